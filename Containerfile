@@ -1,4 +1,4 @@
-# An image with the balancer alone, which runs without root. docs/operations.md shows how to use it.
+# An image with the balancer alone, which runs without root. docs/how-to/operations.md shows how to use it.
 #   docker build -t balancer -f Containerfile .
 #
 # The last word is a clone, or a folder with the wheels of the balancer and of all packages that it needs. In a clone,

@@ -30,7 +30,7 @@ from tests.integration.faults.run import BACKENDS, DEFAULT, ROUND, run_row
 from tests.integration.faults.scenarios import SCENARIOS, Scenario
 from tests.integration.faults.summaries import Summary, summarise
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "faults.md"
+PAGE = Path(__file__).resolve().parent.parent / "docs/benchmarks.md"
 NAMES = (OURS, *PEERS)
 WINS_DUE = 4  # rows better than both peers; and none worse than either
 ROWS = (*(one.name for one in SCENARIOS), *(one.name for one in CONDITIONS))
@@ -222,7 +222,7 @@ def _section(scenario: Scenario, rows: dict[str, list[Summary]], proxies: Sequen
 
 
 def page(proxies: Sequence[str], results: Results, size: Size, rounds: int) -> str:
-    """Return the first part of docs/faults.md."""
+    """Return the first part of docs/benchmarks.md."""
     scenarios = [one for one in SCENARIOS if one.name in results]
     comparison = [
         f"| [{one.name}](#{one.name}) | {' | '.join(map(str, judgements(one, results[one.name]).values()))} |"
@@ -307,7 +307,7 @@ def _capacity_part(
     "--page",
     "target",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Where the page goes (default docs/faults.md, and only after all rows and proxies of a part in full).",
+    help="Where the page goes (default docs/benchmarks.md, and only after all rows and proxies of a part in full).",
 )
 def main(
     *, part: str | None, row: str | None, proxy: str | None, rounds: int | None, earlier: str | None, at_once: int,

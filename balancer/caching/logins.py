@@ -1,4 +1,5 @@
-"""Recognises logins by the names of header fields, cookies and query parameters. docs/cache.md prints these rules.
+"""Recognises logins by the names of header fields, cookies and query parameters. docs/how-to/cache.md prints these
+rules.
 
 No list of whole names can be complete, so the rules look at parts of names. A false match only costs cache hits.
 """

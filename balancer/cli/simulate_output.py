@@ -24,7 +24,7 @@ _LONG_UNITS: Final = ((7200, 3600, "h"), (300, 60, "min"), (10, 1, "s"))  # thre
 
 
 def as_object(comparison: Comparison, rows: Sequence[Row]) -> str:
-    """Return the results as JSON. docs/simulate.md describes the fields. An infinite time becomes null."""
+    """Return the results as JSON. docs/how-to/simulate.md describes the fields. An infinite time becomes null."""
     results = [
         {
             "name": name,

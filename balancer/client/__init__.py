@@ -5,7 +5,7 @@
         async with client.lock("deploy", ttl=10) as grant:
             await client.txn([grant.guard], then=[put("deployed", "v7")])
 
-The client gives these guarantees. docs/coordination-client.md explains them.
+The client gives these guarantees. docs/reference/client.md explains them.
 
 - Reads are linearizable by default. If a server fails, the client repeats the read at another server.
 - Each change is applied at most once. If the answer of an etcd is lost, the call raises OutcomeUnknownError. The

@@ -9,5 +9,6 @@ The text passes through these folders:
 - `hints`: frequent mistakes, and the advice that messages give for them.
 
 A section such as `rate_limits` has a module of the same name in `schema`, `model` and `checks`. `diff` describes the
-changes of a reload, `renames` finds its renamed pools and backends, and `reference` prints docs/configuration.md.
+changes of a reload, `renames` finds its renamed pools and backends, and `reference` prints
+docs/reference/configuration.md.
 """

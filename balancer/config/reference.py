@@ -1,6 +1,6 @@
 """The reference of the configuration file, generated from the schema: `python -m balancer.config.reference` prints it.
 
-docs/configuration.md is this output, and a test checks that it is current.
+docs/reference/configuration.md is this output, and a test checks that it is current.
 """
 
 import re
@@ -22,11 +22,11 @@ from balancer.config.schema.match import Match
 _HEAD = """# Configuration
 
 This page lists every key of the configuration file, its default, and the reason for the default. It is generated:
-`python -m balancer.config.reference > docs/configuration.md` writes it.
+`python -m balancer.config.reference > docs/reference/configuration.md` writes it.
 
 - `balancer check FILE` reports every mistake in a file.
 - `balancer schema` prints a JSON Schema for editors.
-- [config/](../config/README.md) contains examples.
+- [config/](../../config/README.md) contains examples.
 
 ## Sections
 
@@ -72,7 +72,7 @@ _DESCRIBED_AT: dict[type[Base], str] = {
 
 
 def _label(annotation: Any, metadata: list[Any]) -> str:
-    """Return the type of a value in the form that docs/configuration.md uses."""
+    """Return the type of a value in the form that docs/reference/configuration.md uses."""
     for marker in metadata:
         if isinstance(marker, Kind):
             return marker.label

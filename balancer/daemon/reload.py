@@ -2,8 +2,8 @@
 it.
 
 This module makes every change of the configuration. The cause may be a signal, a changed file, a command, new addresses
-of a host name, a newly registered backend, or a replaced certificate. docs/life-of-a-reload.md follows one reload
-through the code.
+of a host name, a newly registered backend, or a replaced certificate. docs/internals/life-of-a-reload.md follows one
+reload through the code.
 
 Invariant: there is only one change at a time. A change that fails before the first Commit leaves everything as it was.
 """

@@ -4,7 +4,7 @@ A `Text` is compiled once. `fill` inserts the values of one request. Each kind o
 such as `for_header`. So a value from a client cannot end a header line, and cannot break out of its position in a URL
 or page.
 
-docs/values.md lists all values.
+docs/how-to/routing.md lists all values.
 """
 
 import binascii

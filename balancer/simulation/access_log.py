@@ -30,7 +30,7 @@ class LogError(BalancerError):
 
 
 class Line(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """The fields of a line that a simulation uses (docs/logs.md)."""
+    """The fields of a line that a simulation uses (docs/how-to/logs.md)."""
 
     time: datetime
     pool: str

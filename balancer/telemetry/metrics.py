@@ -1,4 +1,6 @@
-"""Table of all metric families, with their kinds, descriptions and labels. docs/metrics.md has the same rows."""
+"""Table of all metric families, with their kinds, descriptions and labels. docs/reference/metrics.md has the same
+rows.
+"""
 
 from enum import StrEnum
 from typing import Final

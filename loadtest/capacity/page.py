@@ -1,4 +1,4 @@
-"""The part of docs/faults.md about backends with a limited capacity. It is the last part of the page."""
+"""The part of docs/benchmarks.md about backends with a limited capacity. It is the last part of the page."""
 
 from collections.abc import Sequence
 from statistics import median

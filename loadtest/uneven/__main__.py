@@ -2,7 +2,7 @@
 
 python -m loadtest.uneven [WORKLOAD...] [--contestant NAME,...] [--rounds 3]
 
-docs/uneven-backends.md describes the method.
+docs/benchmarks.md describes the method.
 """
 
 import os
@@ -96,7 +96,7 @@ def _measure(runs: Sequence[Run], commands: Commands, rate_max: int, target: Pat
 @click.option("--json", "target", type=_FILE, help="Store the results here, and not in loadtest/results/.")
 @click.option("--resume", "resumes", is_flag=True, help="Measure only the runs that the file of --json lacks.")
 @click.option("--stored", type=_FILE, help="Measure nothing, and show the results in this file.")
-@click.option("--publish", "publishes", is_flag=True, help="Write the results into docs/uneven-backends.md.")
+@click.option("--publish", "publishes", is_flag=True, help="Write the results into docs/benchmarks.md.")
 @click.option("--gates", "enforces", is_flag=True, help="Exit with status 1 if a gate is missed.")
 @click.option("--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="The program of nginx.")
 @click.option("--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="That of HAProxy.")

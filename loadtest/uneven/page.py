@@ -1,4 +1,4 @@
-"""The parts of docs/uneven-backends.md that come from results. Each one stands between two comments with its name.
+"""The parts of docs/benchmarks.md that come from results. Each one stands between two comments with its name.
 
 The text around these parts is never changed.
 """
@@ -13,7 +13,7 @@ from loadtest.uneven.picture import picture
 from loadtest.uneven.results import Results, write_results
 from loadtest.uneven.tables import gate_table, host_lines, workload_tables
 
-PAGE: Final = HERE.parent / "docs" / "uneven-backends.md"
+PAGE: Final = HERE.parent / "docs/benchmarks.md"
 PICTURE: Final = PAGE.with_suffix(".svg")
 PUBLISHED: Final[Path] = HERE / "results" / "uneven.json"
 

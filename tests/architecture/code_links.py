@@ -1,4 +1,5 @@
-"""The links from docs/consensus.md to lines of the code. `python -m tests.architecture.code_links` repairs their lines.
+"""The links from docs/internals/consensus.md to lines of the code. `python -m tests.architecture.code_links` repairs
+their lines.
 
 The page defines each link at its end. The label of a link is `module.function` or `Class.method`.
 """
@@ -7,7 +8,7 @@ import ast
 import re
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "consensus.md"
+PAGE = Path(__file__).resolve().parent.parent.parent / "docs/internals/consensus.md"
 LINK = re.compile(r"^\[`(?P<label>[\w.]+)`\]: (?P<path>\.\./\S+\.py)#L\d+$", re.MULTILINE)
 
 

@@ -1,4 +1,4 @@
-"""Checks docs/acceptance.md: each line names a proof, and each proof exists."""
+"""Checks tests/acceptance.md: each line names a proof, and each proof exists."""
 
 import ast
 import re
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 PROJECT = Path(__file__).resolve().parent.parent.parent
-TEXT = (PROJECT / "docs" / "acceptance.md").read_text(encoding="utf-8")
+TEXT = (PROJECT / "tests/acceptance.md").read_text(encoding="utf-8")
 LAST = {"A": 10, "B": 8, "C": 9, "D": 5, "E": 8, "F": 4, "G": 4, "H": 4, "I": 3}
 LINES = [f"{part}{number}" for part, last in LAST.items() for number in range(1, last + 1)]
 

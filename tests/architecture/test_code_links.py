@@ -1,4 +1,4 @@
-"""Compares the links and the excerpts of docs/consensus.md with the code."""
+"""Compares the links and the excerpts of docs/internals/consensus.md with the code."""
 
 import re
 from textwrap import indent
@@ -41,7 +41,7 @@ def test_a_wrong_line_is_repaired() -> None:
 
 def test_a_link_to_a_missing_function_is_an_error() -> None:
     with pytest.raises(LookupError, match=r"has no commit\.nothing"):
-        repaired("[`commit.nothing`]: ../balancer/cluster/raft/commit.py#L1")
+        repaired("[`commit.nothing`]: ../../balancer/cluster/raft/commit.py#L1")
 
 
 def test_a_changed_excerpt_is_found() -> None:

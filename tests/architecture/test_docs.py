@@ -137,8 +137,8 @@ def test_documented_paths_exist() -> None:
 
 def test_the_two_code_paths_in_the_architecture_page_name_existing_functions() -> None:
     """Each path has at most three steps, and each step names a function that exists."""
-    assert "](docs/architecture.md)" in (PROJECT / "README.md").read_text(encoding="utf-8")
-    text = (PROJECT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    assert "](docs/internals/architecture.md)" in (PROJECT / "README.md").read_text(encoding="utf-8")
+    text = (PROJECT / "docs/internals/architecture.md").read_text(encoding="utf-8")
     section = text.partition("## Two short trails\n")[2].partition("\n## ")[0]
     trails = [re.findall(r"^\d\. `([\w/.]+)`: `([\w.]+)`", trail, re.M) for trail in section.split("From here to")[1:]]
     assert [0 < len(trail) <= 3 for trail in trails] == [True, True]
@@ -268,13 +268,13 @@ def test_every_reason_in_the_access_log_is_explained() -> None:
     """If a word in the page ends with _, it explains all reasons that begin with this word."""
     words = set()
     for name in ("troubleshooting.md", "tcp.md"):
-        words |= set(re.findall(r"`([a-z_]+)`", (PROJECT / "docs" / name).read_text(encoding="utf-8")))
+        words |= set(re.findall(r"`([a-z_]+)`", (PROJECT / "docs/how-to" / name).read_text(encoding="utf-8")))
     beginnings = tuple(word for word in words if word.endswith("_"))
     assert [reason for reason in OUTCOMES if reason not in words and not reason.startswith(beginnings)] == []
 
 
 def test_status_messages_quoted_in_the_troubleshooting_page_exist_in_the_code() -> None:
-    text = (PROJECT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+    text = (PROJECT / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8")
     section = text.partition("\n## Problems in the status\n")[2].partition("\n## ")[0]
     quoted = [part for cell in re.findall(r"^\| (`.+?) \|", section, re.M) for part in re.findall(r"`(.+?)`", cell)]
     source = "".join(path.read_text(encoding="utf-8") for path in (PROJECT / "balancer").rglob("*.py"))
@@ -284,12 +284,12 @@ def test_status_messages_quoted_in_the_troubleshooting_page_exist_in_the_code() 
 
 
 def test_the_admin_page_has_each_kind_of_problem() -> None:
-    section = (PROJECT / "docs" / "admin.md").read_text(encoding="utf-8").partition("\n### Problems\n")[2]
+    section = (PROJECT / "docs/reference/admin-api.md").read_text(encoding="utf-8").partition("\n### Problems\n")[2]
     assert [kind for kind in KINDS if f"`{kind}`" not in section.partition("\n### ")[0]] == []
 
 
 def test_the_glossary_defines_each_required_term() -> None:
-    text = (PROJECT / "docs" / "glossary.md").read_text(encoding="utf-8")
+    text = (PROJECT / "docs/internals/glossary.md").read_text(encoding="utf-8")
     terms = [*TERMS, *PHRASES]
     assert [term for term in terms if not re.search(rf"(^\| {term} \||\b{term}[,.])", text, re.MULTILINE)] == []
 
@@ -332,7 +332,7 @@ def test_the_documentation_contains_no_todo() -> None:
     ("check", "text"),
     [
         (lambda text: broken_links(PROJECT / "README.md", text), "[a](docs/nothing.md)"),
-        (lambda text: broken_links(PROJECT / "README.md", text), "[a](docs/testing.md#nothing)"),
+        (lambda text: broken_links(PROJECT / "README.md", text), "[a](docs/internals/testing.md#nothing)"),
         (wrong_commands, "`balancer dance`"),
         (wrong_commands, "```sh\nbalancer check --nothing\n```"),
     ],
@@ -343,7 +343,7 @@ def test_a_mistake_in_a_page_is_found(check: Callable[[str], Iterator[str]], tex
 
 def test_the_page_about_patroni_shows_the_same_files_as_the_example() -> None:
     """The page shows the files of pg1. The files of the other machines differ only in their own name and addresses."""
-    text = (PROJECT / "docs" / "patroni.md").read_text(encoding="utf-8")
+    text = (PROJECT / "docs/how-to/patroni.md").read_text(encoding="utf-8")
     for name in ("balancer.yaml", "patroni.yaml"):
         first, *others = (
             (PROJECT / "config" / "patroni" / f"pg{number}" / name).read_text(encoding="utf-8") for number in (1, 2, 3)

@@ -1,4 +1,4 @@
-"""Checks that the table of metric families, docs/metrics.md and the metrics in the code agree."""
+"""Checks that the table of metric families, docs/reference/metrics.md and the metrics in the code agree."""
 
 import re
 from collections.abc import Callable
@@ -9,7 +9,7 @@ from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Family, K
 from balancer.telemetry.registry import EARLIER_BOUNDS
 
 PROJECT = Path(__file__).resolve().parent.parent.parent
-PAGE = (PROJECT / "docs" / "metrics.md").read_text(encoding="utf-8")
+PAGE = (PROJECT / "docs/reference/metrics.md").read_text(encoding="utf-8")
 SOURCES = sorted((PROJECT / "balancer").rglob("*.py"))
 
 

@@ -51,7 +51,7 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
 ASSERTS: set[str] = set()
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
-# docs/coordination.md is one that a reader has.
+# docs/concepts/cluster.md is one that a reader has.
 UNKNOWN_SOURCES = re.compile(
     r"""\bDESIGN\b|(?<!docs/)(?<!"docs" / ")\b(peers|algorithms|coordination|style)\.md\b|/work/"""
 )
@@ -211,9 +211,11 @@ def words(name: str) -> str:
 
 @cache
 def banned_words() -> tuple[str, ...]:
-    """The words that names must not contain: those in `code type` in the column "Not used" of docs/glossary.md."""
+    """The words that names must not contain: those in `code type` in the column "Not used" of
+    docs/internals/glossary.md.
+    """
     banned: list[str] = []
-    for line in (PROJECT / "docs" / "glossary.md").read_text(encoding="utf-8").splitlines():
+    for line in (PROJECT / "docs/internals/glossary.md").read_text(encoding="utf-8").splitlines():
         if line.startswith("|"):
             banned += re.findall(r"`([a-z_]+)`", line.split("|")[-2])
         elif "are not used in any name" in line:

@@ -1,4 +1,5 @@
-"""`python -m tests.conformance`: run all cases with our daemon, nginx and HAProxy, and write docs/conformance.md.
+"""`python -m tests.conformance`: run all cases with our daemon, nginx and HAProxy, and write
+docs/reference/conformance.md.
 
 The file build/conformance-cases.md shows what each target did in the cases in which a target differs. It is not
 committed.
@@ -19,7 +20,7 @@ from tests.conformance.table import TargetResult, render, render_cases
 from tests.support.peers import TARGETS, TargetError
 
 PROJECT = Path(__file__).resolve().parents[2]
-PAGE = PROJECT / "docs" / "conformance.md"
+PAGE = PROJECT / "docs/reference/conformance.md"
 DETAILS = PROJECT / "build" / "conformance-cases.md"
 
 
@@ -37,7 +38,7 @@ def run_target(name: str, cases: list[AnyCase]) -> TargetResult:
 @click.option("--target", "names", multiple=True, type=click.Choice(list(TARGETS)), help="Only these targets; no page.")
 @click.option("--cases", default="", help="Only cases whose name contains this; no page.")
 def main(names: tuple[str, ...], cases: str) -> None:
-    """Run the conformance suite at all targets and write docs/conformance.md."""
+    """Run the conformance suite at all targets and write docs/reference/conformance.md."""
     every: tuple[AnyCase, ...] = (*CASES, *HTTP2_CASES)
     chosen = [case for case in every if cases in case.name]
     try:

@@ -39,7 +39,7 @@ def test_case_names_are_unique() -> None:
 
 
 def test_the_page_shows_every_rule(project: Path) -> None:
-    page = (project / "docs" / "conformance.md").read_text(encoding="utf-8")
+    page = (project / "docs/reference/conformance.md").read_text(encoding="utf-8")
     missing = [row for row in ROWS if f"| {row} |" not in page]
     assert not missing, "run `python -m tests.conformance` to write the page anew"
 

@@ -1,6 +1,7 @@
 """A small model of a shared cache after RFC 9111, 9213 and 5861. It uses no code of the balancer, and parses no text.
 
-`Copy.allows` decides what the RFCs permit. `Copy.is_kept` decides what must be stored according to docs/cache.md.
+`Copy.allows` decides what the RFCs permit. `Copy.is_kept` decides what must be stored according to
+docs/how-to/cache.md.
 """
 
 from dataclasses import dataclass, replace

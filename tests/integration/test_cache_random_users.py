@@ -25,7 +25,7 @@ from tests.support.scripted import Message, Origin, Scene, Talk, ok, request
 
 USERS = ("ann", "bob", "eve")
 GUEST = "guest"
-MANUAL = (Path(__file__).parents[2] / "docs/cache.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs/how-to/cache.md").read_text()
 # The names of tokens are made from the rule that the manual prints, and not from the code.
 PARTS = re.findall(r"`(\w+)`", re.findall(r"The name contains one of (.*)", MANUAL)[0])
 ENDINGS = re.findall(r"`(\w+)`", re.findall(r"A word of the name ends with one of (.*)", MANUAL)[0])

@@ -1,4 +1,4 @@
-"""A service that runs only on the machine that has the lock. docs/patroni.md describes this at its end."""
+"""A service that runs only on the machine that has the lock. docs/how-to/patroni.md describes this at its end."""
 
 import http.client
 import os
@@ -16,7 +16,7 @@ from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.ci
 
-PAGE = Path(__file__).parents[2] / "docs" / "patroni.md"
+PAGE = Path(__file__).parents[2] / "docs/how-to/patroni.md"
 PATIENCE = 100.0
 
 # Answers every path with its port.

@@ -1,4 +1,4 @@
-"""The instructions in docs/operations.md work as they are written."""
+"""The instructions in docs/how-to/operations.md work as they are written."""
 
 import re
 import shutil
@@ -16,7 +16,7 @@ from tests.support.real_systemd import RealSystemd
 from tests.support.steady_load import SteadyLoad
 
 PROJECT = Path(balancer.__file__).parent.parent
-PAGE = (PROJECT / "docs" / "operations.md").read_text(encoding="utf-8")
+PAGE = (PROJECT / "docs/how-to/operations.md").read_text(encoding="utf-8")
 
 
 def block(heading: str, language: str = "") -> str:

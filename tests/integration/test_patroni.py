@@ -1,5 +1,5 @@
-"""PostgreSQL with Patroni on three machines, as docs/patroni.md describes it. Clients can write again if a machine
-fails.
+"""PostgreSQL with Patroni on three machines, as docs/how-to/patroni.md describes it. Clients can write again if a
+machine fails.
 
 The tests use the files and the connection string of the page. They print how long no client could write, and how many
 confirmed commits were lost.
@@ -30,7 +30,7 @@ pytestmark = [
     pytest.mark.timeout(3600),
 ]
 
-PAGE = Path(__file__).parents[2] / "docs" / "patroni.md"
+PAGE = Path(__file__).parents[2] / "docs/how-to/patroni.md"
 CLIENTS = Path(__file__).parents[1] / "support" / "database_clients.py"
 PATIENCE = 200.0
 TTL = 20.0

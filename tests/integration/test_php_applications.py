@@ -1,4 +1,4 @@
-"""The examples for PHP applications in docs/php.md, with the real applications and a real browser."""
+"""The examples for PHP applications in docs/how-to/php.md, with the real applications and a real browser."""
 
 import os
 import re
@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.timeout(200),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can lay copies over the folders of the packages"),
 ]
-DOCS = Path(__file__).parents[2] / "docs" / "php.md"
+DOCS = Path(__file__).parents[2] / "docs/how-to/php.md"
 PRIVATE = {
     "phpmyadmin": ["/phpmyadmin/libraries/vendor_config.php"],
     "mediawiki": ["/mediawiki/maintenance/install.php", "/mediawiki/images/a/upload.php"],

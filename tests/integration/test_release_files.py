@@ -1,4 +1,6 @@
-"""Each release file can be installed on a new system as docs/operations.md describes it, and then serves requests."""
+"""Each release file can be installed on a new system as docs/how-to/operations.md describes it, and then serves
+requests.
+"""
 
 import os
 import shutil

@@ -100,7 +100,7 @@ def test_access_log_lines_have_all_fields_of_the_last_release(release: Path, tmp
         assert get(daemon.address("web"), "/")[0] == 200
         assert wait_until(lambda: log.read_text().endswith("\n"), PATIENCE)
     chosen = {*FURTHER, *FORMATS, *AccessLog.model_fields}  # the configuration can ask for these
-    page = (Path(__file__).parents[2] / "docs" / "logs.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/how-to/logs.md").read_text()
     missing = before - json.loads(log.read_text()).keys() - chosen
     assert {word for word in missing if f"`{word}`" not in page} == set(), "the page explains variables of nginx"
 

@@ -1,4 +1,4 @@
-"""Each backend gets the share of requests that docs/strategies.md promises. The backends are real servers.
+"""Each backend gets the share of requests that docs/concepts/balancing.md promises. The backends are real servers.
 
 tests/simulation/test_shares.py checks the same without sockets, with every strategy in every condition.
 """

@@ -1,4 +1,5 @@
-"""The strategy `adaptive` keeps the promises of docs/strategies.md under load, with one and with several workers.
+"""The strategy `adaptive` keeps the promises of docs/concepts/balancing.md under load, with one and with several
+workers.
 
 Outlier detection is off, so only the strategy avoids bad backends. All simulations have fixed seeds.
 """
@@ -133,7 +134,9 @@ MIXES = {
 @pytest.mark.parametrize("name", MIXES)
 def test_slow_pages_delay_as_few_fast_pages_of_their_route_as_with_least_connections(name: str) -> None:
     ours, theirs = MIXES[name].run("adaptive")[0], MIXES[name].run("least_connections")[0]
-    print(f"{name}: {ours:.1f} % with adaptive, {theirs:.1f} % with least_connections")  # for docs/strategies.md
+    print(
+        f"{name}: {ours:.1f} % with adaptive, {theirs:.1f} % with least_connections"
+    )  # for docs/concepts/balancing.md
     assert ours <= 1.2 * theirs + 0.2
 
 

@@ -48,7 +48,7 @@ BY_SEED = {  # these pairs have the published order with only some of the seeds
 
 
 def simulated(rule: str, size: Size, seed: int) -> dict[tuple[float, float], float]:
-    """Return the seconds for each column, which is a load and a percentile. Prints them for docs/simulate.md."""
+    """Return the seconds for each column, which is a load and a percentile. Prints them for docs/how-to/simulate.md."""
     results = {load: run(rule, load, size, seed) for load in (0.7, 0.9)}
     times = {(load, share): results[load].percentile(share) for load, share in COLUMNS}
     print(f"{rule:12}", *(f"{time * 1000:5.0f}" for time in times.values()), " published:", *PUBLISHED[rule])

@@ -1,4 +1,5 @@
-"""The strategies give backends the shares of requests that docs/strategies.md promises, with one and several workers.
+"""The strategies give backends the shares of requests that docs/concepts/balancing.md promises, with one and several
+workers.
 
 Pools, strategies and the table of loads are real. Requests are only counted, and each takes some virtual time.
 """

@@ -30,7 +30,7 @@ from tests.support.programs import in_ci
 
 NAMES = ("pg1", "pg2", "pg3")
 _PROJECT = Path(__file__).parents[2]
-_PAGE = _PROJECT / "docs" / "patroni.md"
+_PAGE = _PROJECT / "docs/how-to/patroni.md"
 _PATRONI = Path("/opt/patroni/bin")
 _START_SECONDS = 200.0
 
@@ -153,7 +153,9 @@ class DatabaseMachines:
     def __init__(self, change: Callable[[str], str] = str, *, with_haproxy: bool = False) -> None:
         able = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", str(self.python), "--version"]
         if subprocess.run(able, capture_output=True, check=False).returncode:
-            reason = f"the user postgres cannot run {self.python}: install Patroni as docs/patroni.md describes it"
+            reason = (
+                f"the user postgres cannot run {self.python}: install Patroni as docs/how-to/patroni.md describes it"
+            )
             pytest.fail(reason, pytrace=False) if in_ci() else pytest.skip(reason)
         try:
             self.network = Namespaces(NAMES)

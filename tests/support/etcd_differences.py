@@ -1,4 +1,6 @@
-"""Which differences from etcd are permitted: docs/etcd-differences.yaml says so, and here each has its rule."""
+"""Which differences from etcd are permitted: docs/reference/etcd-differences.yaml says so, and here each has its
+rule.
+"""
 
 import json
 import re
@@ -15,7 +17,7 @@ from tests.support.etcd_answers import Outcome
 from tests.support.etcd_steps import Await, Call, Page, Step
 from tests.support.etcd_streams import PROGRESS
 
-TABLE = Path(__file__).resolve().parent.parent.parent / "docs" / "etcd-differences.yaml"
+TABLE = Path(__file__).resolve().parent.parent.parent / "docs/reference/etcd-differences.yaml"
 
 # Go's encoding/json, gogo's jsonpb and encoding/base64.
 _GO_JSON = re.compile(

@@ -1,4 +1,4 @@
-"""The shares that docs/strategies.md promises, as numbers, and the conditions in which tests measure them.
+"""The shares that docs/concepts/balancing.md promises, as numbers, and the conditions in which tests measure them.
 
 No backend fails in these conditions.
 """

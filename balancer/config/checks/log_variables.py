@@ -88,7 +88,7 @@ def hint(text: str) -> str:
         return ""
     missing = [variable for variable, ours in found.items() if ours is None]
     if missing:
-        return f"{missing[0]} is not a value here, and would be logged unchanged; remove it, or see docs/logs.md"
+        return f"{missing[0]} is not a value here, and would be logged unchanged; remove it, or see docs/how-to/logs.md"
     ours = _VARIABLE.sub(lambda match: found.get(match[0]) or match[0], text)
     for name, template in TEMPLATES.items():
         if ours.lower() == template.lower():

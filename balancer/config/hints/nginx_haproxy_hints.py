@@ -1,8 +1,8 @@
 """Keys and strategies of nginx, HAProxy, Traefik and Caddy, with their counterparts in the balancer's configuration.
 Error messages contain these counterparts.
 
-docs/migrating.md has a table with the words of nginx and HAProxy, and a test compares it with this module. All words
-are in lower case, with `_` instead of `-`.
+docs/how-to/migrating.md has a table with the words of nginx and HAProxy, and a test compares it with this module. All
+words are in lower case, with `_` instead of `-`.
 """
 
 import re

@@ -18,7 +18,7 @@ VALUES: Final = {
     "query": "query with its question mark, or nothing if there is none",
     "target": "path and query as the client sent them",
     "request_id": "X-Request-Id of the request",
-    "user": "name of the user who logged in ([access](access.md#the-users-name))",
+    "user": "name of the user who logged in ([access](logins.md#the-users-name))",
     "tls.subject": "subject of the client's certificate, such as `CN=alice,O=Example`",
     "tls.common_name": "common name in this subject, such as `alice`",
     "tls.san": "alternative names of the certificate, such as `DNS:a.example,email:alice@example.com`",
@@ -28,7 +28,7 @@ VALUES: Final = {
     "tls.certificate": "certificate in the PEM format, escaped as in a URL",
     "tls.verify": "`SUCCESS` if the client has a certificate, and otherwise `NONE`",
 }
-"""The description of each value, for docs/values.md."""
+"""The description of each value, for docs/how-to/routing.md."""
 FAMILIES: Final = {
     "header": "header field `NAME` of the request",
     "cookie": "cookie `NAME` of the request",

@@ -140,7 +140,7 @@ class AccessLog(Base):
     format: Annotated[str, of("json, logfmt, common, combined, or a text with values", _format)] | None = key(
         None,
         description="json, logfmt, common, combined, or a text with values such as {client} and {status} (see "
-        "docs/logs.md). Unset: the format of the next level, and at last json, which programs read without "
+        "docs/how-to/logs.md). Unset: the format of the next level, and at last json, which programs read without "
         "a pattern.",
     )
     fields: Annotated[

@@ -36,7 +36,9 @@ Cookie = Annotated[str, of("cookie name", _cookie)]
 
 
 class Cache(Base):
-    """Answer from stored responses of the backends ([cache.md](cache.md)). A single value is `on`, `off` or `time`."""
+    """Answer from stored responses of the backends ([how](../how-to/cache.md)). A single value is `on`, `off` or
+    `time`.
+    """
 
     short: ClassVar[str] = "time"
 

@@ -47,7 +47,8 @@ Page = Annotated[str | None, Kind("path, on or off", _page, _FORM)]
 
 
 class ErrorPages(Base):
-    """Error pages that replace the default text, such as `502 Bad Gateway` ([error-pages.md](error-pages.md)). Set one
+    """Error pages that replace the default text, such as `502 Bad Gateway` ([how](../how-to/files.md#error-pages)).
+    Set one
     page for all errors, or write a mapping from a status (`404`) or a class (`5xx`) to a page. A page is a file, or
     `on` for the built-in page.
     """

@@ -41,6 +41,7 @@ class FastCgi(Base):
     )
     params: dict[Annotated[str, of("parameter", _param)], Text] = key(
         dict,
-        description="More parameters for the scripts, such as APP_ENV. They replace the usual ones (see docs/php.md), "
+        description="More parameters for the scripts, such as APP_ENV. They replace the usual ones "
+        "(see docs/how-to/php.md), "
         "and can contain values of the request, such as {client}. Empty: none.",
     )

@@ -1,7 +1,7 @@
 """The types of values in the schema. Each parses text, and has a JSON Schema for editors.
 
 pydantic gets the file as mappings, lists and *text*. A `Kind` converts the text into a value. The label of a `Kind` is
-the name of the type in docs/configuration.md.
+the name of the type in docs/reference/configuration.md.
 """
 
 import posixpath
@@ -219,7 +219,9 @@ def _located(path: str, info: SerializationInfo) -> str:
 
 
 def of(label: str, parse: Callable[[str], Any]) -> Kind:
-    """Return a type whose values are checked and converted by `parse`. `label` is its name in docs/configuration.md."""
+    """Return a type whose values are checked and converted by `parse`. `label` is its name in
+    docs/reference/configuration.md.
+    """
     return Kind(label, lambda text: parse(str(text)), _TEXT_SCHEMA)
 
 

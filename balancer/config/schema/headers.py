@@ -10,7 +10,7 @@ class HeaderEdits(Base):
     set: dict[HeaderName, HeaderValue] = key(
         dict,
         description="Fields to set. They replace fields with the same name. They can contain values of the request, "
-        "such as {client} (see docs/values.md). Empty: none.",
+        "such as {client} (see docs/how-to/routing.md). Empty: none.",
     )
     add: dict[HeaderName, HeaderValue] = key(
         dict, description="Fields to add. Existing fields with the same name stay. Empty: none."

@@ -66,7 +66,7 @@ class Redirect(Base):
 
     to: Text = key(
         description="Target of the redirect: a path or URL. It can contain values of the request, such as {host}, "
-        "{path} and {query} (see docs/values.md). {query} includes the question mark.",
+        "{path} and {query} (see docs/how-to/routing.md). {query} includes the question mark.",
         example="https://{host}{path}",
     )
     status: Annotated[int, one_status(301, 302, 303, 307, 308)] = key(
@@ -160,7 +160,7 @@ class Route(Base):
         "0",
         description="If requests wait for a pool, those with a higher number go first. Every tenth turn goes to a "
         "lower priority, so that no request starves. A text with values of the request, such as {map.plan}, counts as "
-        "0 if its result is no number (see docs/queue.md). 0: other routes can be above or below.",
+        "0 if its result is no number (see docs/concepts/balancing.md). 0: other routes can be above or below.",
     )
     max_body: Annotated[int, size("1B", "1024TiB")] | None = key(
         None, description="Size of the request body on this route. Unset: the limit of the listener applies."

@@ -1,7 +1,7 @@
 """What the import does with each option of Traefik.
 
 Option names are in lower case. Object names and list indexes are removed from them. The entry `a.*` applies to all
-options below `a` that have no entry of their own. docs/migrating.md lists the most important options for users.
+options below `a` that have no entry of their own. docs/how-to/migrating.md lists the most important options for users.
 """
 
 import re

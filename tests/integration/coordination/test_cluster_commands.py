@@ -530,7 +530,7 @@ def test_at_a_terminal_the_command_gets_input_and_interrupts_directly(etcd: Etcd
 
 @pytest.mark.ci
 def test_the_documented_loop_registers_again_after_its_lease_was_lost(etcd: Etcd, project: Path) -> None:
-    text = (project / "docs" / "coordination.md").read_text(encoding="utf-8")
+    text = (project / "docs/concepts/cluster.md").read_text(encoding="utf-8")
     loop = text.partition("## Backends that register themselves")[2].partition("```sh\n")[2].partition("```")[0]
     loop = loop.replace("http://127.0.0.1:2379", etcd.urls[0]).replace("sleep 3", "sleep 0.1")
     loop = loop.replace("balancer cluster", f"{sys.executable} -m balancer cluster")
@@ -550,7 +550,7 @@ def test_the_documented_loop_registers_again_after_its_lease_was_lost(etcd: Etcd
 
 
 def test_the_documented_python_example_works(etcd: Etcd, project: Path) -> None:
-    text = (project / "docs" / "coordination-client.md").read_text(encoding="utf-8")
+    text = (project / "docs/reference/client.md").read_text(encoding="utf-8")
     example = text.partition("```python\n")[2].partition("```")[0]
     assert '["http://10.0.0.1:2379", "http://10.0.0.2:2379"]' in example
     code = example.replace('["http://10.0.0.1:2379", "http://10.0.0.2:2379"]', repr(etcd.urls))

@@ -95,7 +95,7 @@ class Moving(Three):
 @pytest.mark.timeout(900)
 @pytest.mark.raft_only("release 0.1.0 has no other engine")
 def test_daemons_of_release_0_1_become_an_encrypted_cluster_under_load(tmp_path: Path) -> None:
-    """The two rounds of docs/running-a-cluster.md: first both forms of connections, then only encrypted ones."""
+    """The two rounds of docs/how-to/running-a-cluster.md: first both forms of connections, then only encrypted ones."""
     with Moving(tmp_path) as three:
         assert three.serving(), three.said()
         ports, tls = three.clients.values(), Tls(**certificates())

@@ -1,4 +1,4 @@
-"""The steps of docs/running-a-cluster.md from the embedded cluster to a real etcd, and back."""
+"""The steps of docs/how-to/running-a-cluster.md from the embedded cluster to a real etcd, and back."""
 
 import subprocess
 import sys
@@ -16,7 +16,7 @@ from tests.support.ports import free_ports
 from tests.support.three_balancers import PATIENCE, ask, configuration, put, value_at
 from tests.support.upgrades import upgrade
 
-MANUAL = Path(__file__).parents[3] / "docs" / "running-a-cluster.md"
+MANUAL = Path(__file__).parents[3] / "docs/how-to/running-a-cluster.md"
 LEASED = "bGVhc2Vk"
 
 

@@ -31,7 +31,7 @@ from tests.support.three_balancers import NAMES, PATIENCE, Three, members_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "coordination.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/concepts/cluster.md"
 PREFIX = "/services/api/"
 
 

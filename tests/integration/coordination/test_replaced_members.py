@@ -1,4 +1,6 @@
-"""All members of a cluster are replaced by the steps of docs/running-a-cluster.md, while clients write and lock."""
+"""All members of a cluster are replaced by the steps of docs/how-to/running-a-cluster.md, while clients write and
+lock.
+"""
 
 import shutil
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Our gateway gives the same answers as real etcds. docs/etcd-differences.yaml explains the exceptions."""
+"""Our gateway gives the same answers as real etcds. docs/reference/etcd-differences.yaml explains the exceptions."""
 
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,7 @@ def check(folder: Path, counts: dict[str, int], *, member: bool = False) -> None
     comparison = run(folder, PLANNED_ONES + sequences, member=member)
     assert not comparison.faults, "\n".join(comparison.faults)
     unused = comparison.differences.pairs - comparison.differences.used.keys()
-    assert not unused, f"entries of docs/etcd-differences.yaml that no answer needed: {sorted(unused)}"
+    assert not unused, f"entries of docs/reference/etcd-differences.yaml that no answer needed: {sorted(unused)}"
 
 
 @pytest.mark.ci

@@ -80,9 +80,11 @@ def compare(original: Seen, ours: Seen, path: str, *, refuses_methods: bool = Fa
     if original.status == 405 and ours.status >= 400:
         return Result.REFUSED  # both refuse the method
     if original.status == 405 and not refuses_methods and ours.received.startswith(("POST", "DELETE")):
-        return Result.REFUSED  # files refuse the method; here the application answers it (docs/migrating.md)
+        return Result.REFUSED  # files refuse the method; here the application answers it (docs/how-to/migrating.md)
     if original.status == 403 and path.rstrip("/") == BARE_FOLDER and ours.body[:5] in (b"file ", b""):
-        return Result.REFUSED  # the folder has no index; here clients get the page for missing files (docs/files.md)
+        return (
+            Result.REFUSED
+        )  # the folder has no index; here clients get the page for missing files (docs/how-to/files.md)
     if original.status == 413 and not ours.received:
         return Result.REFUSED  # the balancer answers by itself, and no backend gets the body
     if original.is_refused:

@@ -1,4 +1,5 @@
-"""Simulates an operator who maintains a cluster of real members under faults, as docs/running-a-cluster.md describes.
+"""Simulates an operator who maintains a cluster of real members under faults, as docs/how-to/running-a-cluster.md
+describes.
 
 `python -m tests.simulation.operations --engine raft|paxos --seed N` repeats one history.
 """

@@ -116,7 +116,7 @@ def test_a_token_in_a_parameter_that_the_key_lacks_is_a_login() -> None:
 
 
 def test_the_manual_prints_the_rules_for_logins() -> None:
-    manual = (Path(__file__).parents[3] / "docs/cache.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/how-to/cache.md").read_text()
     for parts in (logins.PARTS, logins.WORD_ENDINGS, logins.RESPONSE_ENDINGS):
         assert ", ".join(f"`{part}`" for part in parts) in manual
 

@@ -1,4 +1,4 @@
-"""Runs the example of docs/consensus.md on both engines, and compares their logs with the drawings."""
+"""Runs the example of docs/internals/consensus.md on both engines, and compares their logs with the drawings."""
 
 import re
 from pathlib import Path
@@ -14,7 +14,7 @@ from tests.unit.cluster.engine.network import Network
 from tests.unit.cluster.paxos import network as paxos
 from tests.unit.cluster.raft import network as raft
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "consensus.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/internals/consensus.md"
 A, B, C = MEMBERS = (1, 2, 3)
 
 

@@ -1,4 +1,4 @@
-"""docs/configuration.md is current and complete."""
+"""docs/reference/configuration.md is current and complete."""
 
 import re
 import subprocess
@@ -7,11 +7,11 @@ from pathlib import Path
 
 from balancer.config.reference import reference
 
-PAGE = Path(__file__).parents[3] / "docs" / "configuration.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/configuration.md"
 
 
 def test_the_page_is_current() -> None:
-    assert PAGE.read_text() == reference(), "run: python -m balancer.config.reference > docs/configuration.md"
+    assert PAGE.read_text() == reference(), "run: python -m balancer.config.reference > docs/reference/configuration.md"
 
 
 def test_the_module_prints_the_page() -> None:

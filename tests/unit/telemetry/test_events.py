@@ -1,4 +1,4 @@
-"""The table of events, the log calls in the code and docs/logs.md have the same events and fields."""
+"""The table of events, the log calls in the code and docs/how-to/logs.md have the same events and fields."""
 
 import ast
 import json
@@ -14,7 +14,7 @@ from balancer.telemetry.access_line import ENDINGS, format_line, head_of
 from balancer.telemetry.events import EVENTS
 
 PROJECT = Path(__file__).resolve().parents[3]
-PAGE = (PROJECT / "docs" / "logs.md").read_text(encoding="utf-8")
+PAGE = (PROJECT / "docs/how-to/logs.md").read_text(encoding="utf-8")
 SOURCES = sorted((PROJECT / "balancer").rglob("*.py"))
 METHODS = {"debug", "info", "warning", "error", "exception", "critical"}
 CONSTANTS = {name: value for name, value in vars(events).items() if isinstance(value, str) and value in EVENTS}
@@ -97,7 +97,7 @@ def test_event_names_have_the_form_subject_dot_event() -> None:
 
 
 def rows_under(heading: str) -> list[tuple[str, ...]]:
-    """Return the rows of the table under this heading in docs/logs.md, without the header row."""
+    """Return the rows of the table under this heading in docs/how-to/logs.md, without the header row."""
     section = PAGE.split(f"## {heading}\n")[1].split("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("|")][2:]
     return [tuple(cell.strip() for cell in row.strip("|").split("|")) for row in rows]

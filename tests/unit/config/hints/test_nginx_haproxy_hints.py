@@ -14,7 +14,7 @@ from tests.support.rows import failing
 
 PROJECT = Path(__file__).parents[4]
 README = (PROJECT / "README.md").read_text(encoding="utf-8")
-MIGRATING = (PROJECT / "docs" / "migrating.md").read_text(encoding="utf-8")
+MIGRATING = (PROJECT / "docs/how-to/migrating.md").read_text(encoding="utf-8")
 OWNERS: dict[str, tuple[str | int, ...]] = {
     "listener": ("listeners", "web"),
     "route": ("routes", 0),
@@ -164,7 +164,9 @@ def test_every_key_that_a_hint_names_exists() -> None:
 
 
 def rows(column: int) -> dict[str, str]:
-    """Map the first word of each cell in a column of docs/migrating.md to the cell with the key of this balancer."""
+    """Map the first word of each cell in a column of docs/how-to/migrating.md to the cell with the key of this
+    balancer.
+    """
     tables = MIGRATING.split("| nginx | HAProxy | this balancer |")[1:]
     found: dict[str, str] = {}
     for line in (line for table in tables for line in table.split("\n\n")[0].splitlines()[2:]):
