@@ -17,6 +17,8 @@ from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exposition import CODES
 
 UP = "up"
+UNCHECKED = "unchecked"  # the backend is in use, but no health check and no request has ended there yet
+FAILING = "failing"  # the backend is in use, but its last attempts failed, and nothing has succeeded since
 DRAINING = "draining"
 UNRESOLVED = "unresolved"  # the host name of the backend has no address
 PARTLY = "partly"  # some addresses of the backend are in use, and others are not
@@ -44,13 +46,17 @@ class Lately(msgspec.Struct, frozen=True, kw_only=True):
     """The traffic of the last minute. If the daemon started less than a minute ago, this is the traffic since the
     start.
 
-    `errors` counts 5xx responses and attempts without a response.
+    `errors` counts the failed requests of clients or, for a backend, its failed attempts. `client_errors` counts the
+    responses with 4xx. The bytes are those from and to clients, and are None where workers do not count them.
     """
 
     seconds: float = 60.0
     requests: int = 0
     per_second: float = 0.0
     errors: int = 0
+    client_errors: int = 0
+    bytes_in: int | None = None
+    bytes_out: int | None = None
     latency: Latency = Latency()
 
 
@@ -61,6 +67,8 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, order=True):
     - `outages`, `last_outage`: how often the working backend became unhealthy or was ejected, and the last reason. Both
       are empty if the backend has been stable for a while.
     - `failures_in_a_row`, `last_failure`: the failed attempts since its last success, and the reason of the last one.
+    - `failing_since`, `last_failure_at`: the times of the first of these attempts and of the last failure (RFC 3339),
+      or "".
     - `slow_ms`, `usual_ms`: its current and its usual time to the first byte. Both are set only if the backend is much
       slower than before, and are otherwise 0.
     - `slowed`: the reason why outlier detection last reduced its share.
@@ -73,9 +81,20 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, order=True):
     slowed: str = ""
     last_failure: str = ""
     last_outage: str = ""
+    failing_since: str = ""
+    last_failure_at: str = ""
 
 
 NO_FAULTS = Faults()
+
+
+class LastCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """The latest health check of a backend. `result` is a short text, such as "200" or "connection refused"."""
+
+    time: str
+    ok: bool
+    result: str
+    ms: float
 
 
 class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,6 +103,8 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     - `address`: the address in the configuration file.
     - `addresses`: the addresses that are in use for the backend now.
     - `state`: one word, such as "up" if the backend is in use.
+    - `health`: the word that people are shown. It equals `state`, except that "up" needs evidence, and is otherwise
+      "unchecked" or "failing". Old daemons send "".
     - `since`: the time when this state began (RFC 3339, UTC).
     - `evidence`: the reason for the state.
     - `weight`: the weight in use.
@@ -107,6 +128,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     addresses: tuple[str, ...] = ()
     state: str = UP
+    health: str = ""
     since: str | None = None
     evidence: str = ""
     source: str = "file"  # the origin of the backend: file, api, cluster or container
@@ -127,6 +149,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     rejected: int = 0
     kept_in_use: str = ""
     faults: Faults = NO_FAULTS
+    last_check: LastCheck | None = None
     connections: Connections = Connections()
 
 
@@ -149,7 +172,8 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     `needed` is true if a route or a TCP listener uses the pool without a fallback. `panic` is true if too few backends
     are usable, so that the pool uses failing backends, too. `affinity` is true if sticky sessions or a hash choose the
-    backend, so that the backends get different kinds of requests.
+    backend, so that the backends get different kinds of requests. `queued` is the number of requests that wait in the
+    queue now. `last_minute` has the requests of clients, or None from an old daemon.
     """
 
     name: str
@@ -158,6 +182,8 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     needed: bool = False
     panic: bool = False
     affinity: bool = False
+    queued: int = 0
+    last_minute: Lately | None = None
     backends: tuple[BackendStatus, ...] = ()
 
 
@@ -308,11 +334,13 @@ def _backend_status(
     live, drained, source = operator.weight(*labels), operator.drained(*labels), operator.source(*labels)
     recent = facts.recent(*labels)
     faults = max((facts.faults(one.slot) for one in resolved), default=NO_FAULTS)
+    state = DRAINING if drained and together.state in (UP, PARTLY, MIXED) else together.state
     return BackendStatus(
         name=backend.name,
         address=address_of(backend),
         addresses=tuple(address_text(*one.address) for one in resolved),
-        state=DRAINING if drained and together.state in (UP, PARTLY, MIXED) else together.state,
+        state=state,
+        health=state,
         since=None if together.since is None else time_text(together.since),
         evidence=together.evidence,
         source=source,
