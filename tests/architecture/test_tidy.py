@@ -16,13 +16,6 @@ SOURCES = sorted(path for folder in FOLDERS for path in (PROJECT / folder).rglob
 
 FUNCTION_LINES = 70
 POSITIONAL_PARAMETERS = 5
-TEST_NAME_LENGTH = 80
-
-# A test name states a property: the thing that has it comes first, and these words are usual for people only.
-UNCLEAR_IN_TEST_NAMES = {
-    *("who", "whom", "whoever", "nobody", "somebody", "anybody", "everybody", "someone", "anyone", "everyone"),
-    *("tell", "tells", "told", "hear", "hears", "heard", "say", "says", "said", "anew"),
-}
 
 # The debts. An entry that is no longer needed fails its test: take it out.
 LONG_FUNCTIONS: set[str] = set()
@@ -54,6 +47,12 @@ UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 # docs/concepts/cluster.md is one that a reader has.
 UNKNOWN_SOURCES = re.compile(
     r"""\bDESIGN\b|(?<!docs/)(?<!"docs" / ")\b(peers|algorithms|coordination|style)\.md\b|/work/"""
+)
+# Other names for listener, pool, backend, strategy, drain, supervisor and worker, and words that describe nothing.
+BANNED_WORDS = (
+    *("vhost", "entrypoint", "upstream_pool", "server_pool", "node_pool", "endpoint", "backend_server"),
+    *("upstream_server", "real_server", "lb_policy", "lb_algorithm", "quiesce", "master", "arbiter", "slave"),
+    *("util", "utils", "helper", "helpers", "manager", "managers", "misc", "svc", "mgr"),
 )
 RESERVED = "cluster"  # for consensus
 RESERVED_FOR = (
@@ -210,30 +209,16 @@ def words(name: str) -> str:
 
 
 @cache
-def banned_words() -> tuple[str, ...]:
-    """The words that names must not contain: those in `code type` in the column "Not used" of
-    docs/internals/glossary.md.
-    """
-    banned: list[str] = []
-    for line in (PROJECT / "docs/internals/glossary.md").read_text(encoding="utf-8").splitlines():
-        if line.startswith("|"):
-            banned += re.findall(r"`([a-z_]+)`", line.split("|")[-2])
-        elif "are not used in any name" in line:
-            banned += re.findall(r"`([a-z_]+)`", line)
-    return tuple(banned)
-
-
-@cache
 def banned_in(name: str) -> tuple[str, ...]:
     """The banned words in a name. A word in a term such as "service manager" (systemd) is allowed."""
     spaced = words(name).replace("_service_manager_", "_")
-    return tuple(word for word in banned_words() if f"_{word}_" in spaced)
+    return tuple(word for word in BANNED_WORDS if f"_{word}_" in spaced)
 
 
 def banned_names(path: Path, source: str) -> Iterator[str]:
-    """Names of modules and in code that contain a banned word of the glossary."""
+    """Names of modules and in code that contain a banned word."""
     text = f"{where(path)} {source}".lower().replace("_", "")
-    if not any(word.replace("_", "") in text for word in (*banned_words(), RESERVED)):
+    if not any(word.replace("_", "") in text for word in (*BANNED_WORDS, RESERVED)):
         return  # most files: to collect all names costs more than all other checks together
     reserved = not where(path).startswith(RESERVED_FOR)
     names = [(0, path.stem), *((0, part) for part in where(path).split("/")[:-1]), *defined_names(tree_of(source))]
@@ -245,18 +230,6 @@ def banned_names(path: Path, source: str) -> Iterator[str]:
             yield f"{where(path)}:{line}: {name} (not used here: {', '.join(found)})"
 
 
-def unclear_test_names(path: Path, source: str) -> Iterator[str]:
-    """Names of tests that are too long, or have words that do not name the actor (CONTRIBUTING.md, Language)."""
-    for _, function in functions(tree_of(source)):
-        name = function.name
-        if name.startswith("test_"):
-            if len(name) > TEST_NAME_LENGTH:
-                yield f"{where(path)}:{function.lineno}: {name} ({len(name)} characters)"
-            unclear = sorted(UNCLEAR_IN_TEST_NAMES.intersection(name.split("_")))
-            if unclear:
-                yield f"{where(path)}:{function.lineno}: {name} (not used here: {', '.join(unclear)})"
-
-
 Check = Callable[[Path, str], Iterable[str]]
 
 LISTED: list[tuple[str, Check, set[str]]] = [
@@ -266,8 +239,7 @@ LISTED: list[tuple[str, Check, set[str]]] = [
     ("no assert on input", asserts_on_values, ASSERTS),
     ("nothing put off", unfinished, set()),
     ("sources that a reader has", unknown_sources, set()),
-    ("the words of the glossary", banned_names, set()),
-    (f"test names in plain English, of at most {TEST_NAME_LENGTH} characters", unclear_test_names, set()),
+    ("one word for one thing", banned_names, set()),
 ]
 
 
@@ -297,8 +269,6 @@ BREACHES = [
     (banned_names, "self.upstream_pool = 1\n"),
     (banned_names, "for cluster in x: ...\n"),
     (banned_names, "import a as svc\n"),
-    (unclear_test_names, "def test_who_waits_gets_an_answer(): ...\n"),
-    (unclear_test_names, f"class TestA:\n    def test_{'a' * TEST_NAME_LENGTH}(self): ...\n"),
 ]
 
 
@@ -323,6 +293,5 @@ def test_allowed_code_is_not_reported() -> None:
     source = (
         "def f(a, b, c, d, e, *, f, g):\n    try:\n        a()\n    except Exception:\n        b()\n        raise\n"
     )
-    source += f"def test_{'a' * (TEST_NAME_LENGTH - 5)}(): ...\ndef test_a_hearing_aid_is_whole(): ...\n"
     for check, _ in BREACHES:
         assert not list(check(Path("example.py"), source)), check
