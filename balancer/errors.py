@@ -1,8 +1,8 @@
 """Every way in which a request, an attempt or a connection can end, and the base class of our exceptions.
 
 Invariant: each of these endings is one row of OUTCOMES. The row says which status the client gets, whether another
-attempt may follow, whether the backend is to blame, and what the log reports. Bad input from a network or a file always
-raises one of the exceptions below, never an AssertionError.
+attempt may follow, whether the backend is to blame, what the log reports, and what `status`, `why` and the manual say
+about it. Bad input from a network or a file always raises one of the exceptions below, never an AssertionError.
 """
 
 from enum import StrEnum
@@ -53,6 +53,12 @@ class Outcome(msgspec.Struct, frozen=True):
     retryable: Retryable = Retryable.NEVER
     counts_against_backend: bool = False
     proxy_status: str = ""  # the error type of RFC 9209
+    cause: str = ""  # a clause that can follow "because"
+    remedy: str = ""  # whole sentences; "" if there is nothing to do
+
+    @property
+    def meaning(self) -> str:
+        return f"{self.cause[:1].upper()}{self.cause[1:]}."
 
 
 OUTCOMES: dict[str, Outcome] = {}
@@ -65,169 +71,482 @@ def _row(
     status: int,
     retryable: Retryable = Retryable.NEVER,
     *,
+    cause: str,
+    remedy: str = "",
     counts: bool = False,
     proxy_status: str = "",
 ) -> Outcome:
-    outcome = Outcome(reason, source, phase, status, retryable, counts, proxy_status)
+    outcome = Outcome(reason, source, phase, status, retryable, counts, proxy_status, cause, remedy)
     OUTCOMES[reason] = outcome
     return outcome
 
 
 _D, _U, _I = Source.DOWNSTREAM, Source.UPSTREAM, Source.INTERNAL
 
-COMPLETED = _row("ok", Source.NONE, Phase.DONE, 0)
+# Remedies that several rows share.
+_BUG = "This is a fault of the balancer. Please report it, with the event `request.failed` from its log."
+_CLIENT_CA = "Give the clients valid certificates, or correct `client_ca` of the listener."
+_FULL = "Add backends, or raise `max_connections` of the backends if they can do more."
+_IMPATIENT = "Often the timeout of the client is shorter than the time that the application needs."
+_LATE = (
+    "Look for what the application waits for, such as a database. If it needs this time, raise `timeouts` of the pool."
+)
+_LOGIN = "Start or repair the login service that `forward_auth` names. Until then, no request may pass."
+_MISUSE = "Correct the client, or block it with `deny`."
+_PROXY = "Let all senders in `proxy_protocol` of the listener send the PROXY header, or remove them from this key."
+_RATE = "The event `request.over_rate_limit` names the limit. Raise it if the client is wanted."
+_ROLE = "Check why another server got the role. New connections go there."
+_ROUTES = "Add or correct a route. `balancer explain METHOD URL` shows why no route matches."
+_TLS_SETTINGS = "Check `tls` of the listener: `min_version`, the ciphers and the type of the certificate's key."
+
+# fmt: off
+COMPLETED = _row(
+    "ok", Source.NONE, Phase.DONE, 0,
+    cause="the response is passed on completely",
+    remedy="If its status is an error, it is the answer of the application: look into its log.",
+)
 
 # Ended by the client.
-BAD_REQUEST = _row("bad_request", _D, Phase.REQUEST_HEAD, 400)
-BAD_BODY = _row("bad_body", _D, Phase.REQUEST_BODY, 400)
-METHOD_REFUSED = _row("method_refused", _D, Phase.REQUEST_HEAD, 405)
-HEAD_TIMEOUT = _row("head_timeout", _D, Phase.REQUEST_HEAD, 408)
-BODY_TIMEOUT = _row("body_timeout", _D, Phase.REQUEST_BODY, 408)
-BODY_TOO_LARGE = _row("body_too_large", _D, Phase.REQUEST_BODY, 413)
-URI_TOO_LONG = _row("uri_too_long", _D, Phase.REQUEST_HEAD, 414)
-EXPECTATION_FAILED = _row("expectation_failed", _D, Phase.REQUEST_HEAD, 417)
-HEAD_TOO_LARGE = _row("head_too_large", _D, Phase.REQUEST_HEAD, 431)
-MISDIRECTED = _row("misdirected", _D, Phase.REQUEST_HEAD, 421)
-METHOD_UNKNOWN = _row("method_unknown", _D, Phase.REQUEST_HEAD, 501)
-CODING_UNKNOWN = _row("coding_unknown", _D, Phase.REQUEST_HEAD, 501)
-VERSION_UNSUPPORTED = _row("version_unsupported", _D, Phase.REQUEST_HEAD, 505)
-DESTINATION_ELSEWHERE = _row("destination_elsewhere", _D, Phase.ROUTE, 502)  # RFC 4918 section 9.8.5 has this status
-CLIENT_CONNECTIONS = _row("client_connections", _D, Phase.CONNECTION, 429)
-CLIENT_DENIED = _row("client_denied", _D, Phase.ROUTE, 403)
-LOGIN_REQUIRED = _row("login_required", _D, Phase.LOGIN, 401)
-NO_REQUEST = _row("no_request", _D, Phase.CONNECTION, 0)  # the client connected and sent nothing
-CONNECTION_RATE = _row("connection_rate", _D, Phase.CONNECTION, 429)
-RATE_LIMITED = _row("rate_limited", _D, Phase.ROUTE, 429)
-AUTH_REFUSED = _row("auth_refused", _D, Phase.LOGIN, 401)  # another service refused the login
-TLS_NOT_SPOKEN = _row("tls_not_spoken", _D, Phase.CONNECTION, 400)
-TLS_NO_SHARED_VERSION = _row("tls_no_shared_version", _D, Phase.CONNECTION, 0)
-TLS_NO_SHARED_CIPHER = _row("tls_no_shared_cipher", _D, Phase.CONNECTION, 0)
-TLS_CERTIFICATE_MISSING = _row("tls_certificate_missing", _D, Phase.CONNECTION, 0)
-TLS_CERTIFICATE_REFUSED = _row("tls_certificate_refused", _D, Phase.CONNECTION, 0)
-TLS_REFUSED_BY_CLIENT = _row("tls_refused_by_client", _D, Phase.CONNECTION, 0)
-TLS_HANDSHAKE_BROKEN = _row("tls_handshake_broken", _D, Phase.CONNECTION, 0)
-TLS_HANDSHAKE_TIMEOUT = _row("tls_handshake_timeout", _D, Phase.CONNECTION, 0)
-TLS_CLIENT_GONE = _row("tls_client_gone", _D, Phase.CONNECTION, 0)
-PROXY_HEADER_INVALID = _row("proxy_header_invalid", _D, Phase.CONNECTION, 0)
-PROXY_HEADER_TIMEOUT = _row("proxy_header_timeout", _D, Phase.CONNECTION, 0)
-CLIENT_GONE = _row("client_gone", _D, Phase.RESPONSE_HEAD, 499)
-CLIENT_GONE_IN_QUEUE = _row("client_gone_in_queue", _D, Phase.PICK, 499)
-CLIENT_GONE_IN_REQUEST = _row("client_gone_in_request", _D, Phase.REQUEST_BODY, 499)
-CLIENT_GONE_IN_RESPONSE = _row("client_gone_in_response", _D, Phase.RESPONSE_BODY, 499)
-CLIENT_STALLED = _row("client_stalled", _D, Phase.RESPONSE_BODY, 0)
-FRAME_FLOOD = _row("frame_flood", _D, Phase.CONNECTION, 0)
-RESET_FLOOD = _row("reset_flood", _D, Phase.CONNECTION, 0)
-ERROR_FLOOD = _row("error_flood", _D, Phase.CONNECTION, 0)
-UNREAD_FLOOD = _row("unread_flood", _D, Phase.RESPONSE_BODY, 0)
+BAD_REQUEST = _row(
+    "bad_request", _D, Phase.REQUEST_HEAD, 400,
+    cause="the request is not valid HTTP, or programs could read it in different ways",
+    remedy="Correct the client, or block it with `deny`. The event `request.refused` has the details.",
+)
+BAD_BODY = _row(
+    "bad_body", _D, Phase.REQUEST_BODY, 400,
+    cause="the body of the request is not valid",
+    remedy="Correct the client. The event `request.refused` has the details.",
+)
+METHOD_REFUSED = _row(
+    "method_refused", _D, Phase.REQUEST_HEAD, 405,
+    cause="the balancer does not forward CONNECT and TRACE",
+)
+HEAD_TIMEOUT = _row(
+    "head_timeout", _D, Phase.REQUEST_HEAD, 408,
+    cause="the client does not send the head of its request within `timeouts.head`",
+    remedy="Set `limits.max_connections_per_client` against attacks.",
+)
+BODY_TIMEOUT = _row(
+    "body_timeout", _D, Phase.REQUEST_BODY, 408,
+    cause="the client sends its body too slowly",
+    remedy="Raise `timeouts.body_idle` of the listener.",
+)
+BODY_TOO_LARGE = _row(
+    "body_too_large", _D, Phase.REQUEST_BODY, 413,
+    cause="the body of the request exceeds `max_body` (413)",
+    remedy="Raise `max_body`.",
+)
+URI_TOO_LONG = _row(
+    "uri_too_long", _D, Phase.REQUEST_HEAD, 414,
+    cause="the URL is too long (414)",
+    remedy="Raise `limits.uri_bytes` of the listener if these clients are wanted.",
+)
+EXPECTATION_FAILED = _row(
+    "expectation_failed", _D, Phase.REQUEST_HEAD, 417,
+    cause="the request has an Expect field other than `100-continue`",
+    remedy="Correct the client.",
+)
+HEAD_TOO_LARGE = _row(
+    "head_too_large", _D, Phase.REQUEST_HEAD, 431,
+    cause="the head of the request is too large (431)",
+    remedy="Raise `limits.head_bytes` or `limits.header_count` of the listener if these clients are wanted.",
+)
+MISDIRECTED = _row(
+    "misdirected", _D, Phase.REQUEST_HEAD, 421,
+    cause="a browser uses an HTTP/2 connection for a name in `tls.passthrough` of the listener",
+    remedy="The browser repeats the request on a new connection, so users notice nothing.",
+)
+METHOD_UNKNOWN = _row(
+    "method_unknown", _D, Phase.REQUEST_HEAD, 501,
+    cause="the method is unknown",
+    remedy="Add it to `extra_methods` of the listener.",
+)
+CODING_UNKNOWN = _row(
+    "coding_unknown", _D, Phase.REQUEST_HEAD, 501,
+    cause="the request has a Transfer-Encoding other than chunked",
+    remedy="Correct the client.",
+)
+VERSION_UNSUPPORTED = _row(
+    "version_unsupported", _D, Phase.REQUEST_HEAD, 505,
+    cause="the balancer does not support the version of HTTP",
+    remedy="Correct the client.",
+)
+DESTINATION_ELSEWHERE = _row(  # RFC 4918 section 9.8.5 has this status
+    "destination_elsewhere", _D, Phase.ROUTE, 502,
+    cause="a WebDAV client copies or moves a file to a path that another route serves",
+    remedy="Let one route serve both paths.",
+)
+CLIENT_CONNECTIONS = _row(
+    "client_connections", _D, Phase.CONNECTION, 429,
+    cause="a client has more connections than `limits.max_connections_per_client` allows",
+    remedy="Raise the limit if the client is wanted, or block the client with `deny`.",
+)
+CLIENT_DENIED = _row(
+    "client_denied", _D, Phase.ROUTE, 403,
+    cause="`allow` or `deny` excludes the address of the client",
+    remedy="Check these keys, and `trusted_proxies` behind a proxy. The access log has the checked address as "
+    "`client`.",
+)
+LOGIN_REQUIRED = _row(
+    "login_required", _D, Phase.LOGIN, 401,
+    cause="the password is missing or wrong",
+    remedy="Check the users in `basic_auth`. `balancer check` lists those who cannot log in.",
+)
+NO_REQUEST = _row(  # the client connected and sent nothing
+    "no_request", _D, Phase.CONNECTION, 0,
+    cause="the client connects, and sends nothing for `timeouts.head`",
+    remedy="This is usual: browsers open connections that they may need later.",
+)
+CONNECTION_RATE = _row(
+    "connection_rate", _D, Phase.CONNECTION, 429,
+    cause="the client opens more connections than a rate limit allows",
+    remedy=_RATE,
+)
+RATE_LIMITED = _row(
+    "rate_limited", _D, Phase.ROUTE, 429,
+    cause="the client exceeds a rate limit",
+    remedy=_RATE,
+)
+AUTH_REFUSED = _row(  # another service refused the login
+    "auth_refused", _D, Phase.LOGIN, 401,
+    cause="the login service of `forward_auth` refuses the request",
+    remedy="Look into the log of the login service.",
+)
+TLS_NOT_SPOKEN = _row(
+    "tls_not_spoken", _D, Phase.CONNECTION, 400,
+    cause="the client does not speak TLS",
+    remedy="Let the clients use https://, or send them to a listener without TLS.",
+)
+TLS_NO_SHARED_VERSION = _row(
+    "tls_no_shared_version", _D, Phase.CONNECTION, 0,
+    cause="the client speaks only older versions of TLS",
+    remedy=_TLS_SETTINGS,
+)
+TLS_NO_SHARED_CIPHER = _row(
+    "tls_no_shared_cipher", _D, Phase.CONNECTION, 0,
+    cause="the client has no cipher that fits",
+    remedy=_TLS_SETTINGS,
+)
+TLS_CERTIFICATE_MISSING = _row(
+    "tls_certificate_missing", _D, Phase.CONNECTION, 0,
+    cause="the client sends no certificate",
+    remedy=_CLIENT_CA,
+)
+TLS_CERTIFICATE_REFUSED = _row(
+    "tls_certificate_refused", _D, Phase.CONNECTION, 0,
+    cause="the certificate of the client is not accepted",
+    remedy=_CLIENT_CA,
+)
+TLS_REFUSED_BY_CLIENT = _row(
+    "tls_refused_by_client", _D, Phase.CONNECTION, 0,
+    cause="the client rejects the certificate",
+    remedy="Give the listener a valid certificate for the requested name, with its whole chain.",
+)
+TLS_HANDSHAKE_BROKEN = _row(
+    "tls_handshake_broken", _D, Phase.CONNECTION, 0,
+    cause="the client sends invalid TLS",
+    remedy=_TLS_SETTINGS,
+)
+TLS_HANDSHAKE_TIMEOUT = _row(
+    "tls_handshake_timeout", _D, Phase.CONNECTION, 0,
+    cause="the client does not finish the TLS handshake in time",
+    remedy="Check the network, and the load of the balancer.",
+)
+TLS_CLIENT_GONE = _row(
+    "tls_client_gone", _D, Phase.CONNECTION, 0,
+    cause="the client disconnects during the TLS handshake",
+    remedy="This is usual for scanners, and for health checks that only connect.",
+)
+PROXY_HEADER_INVALID = _row(
+    "proxy_header_invalid", _D, Phase.CONNECTION, 0,
+    cause="the connection has no valid header of the PROXY protocol",
+    remedy=_PROXY,
+)
+PROXY_HEADER_TIMEOUT = _row(
+    "proxy_header_timeout", _D, Phase.CONNECTION, 0,
+    cause="the header of the PROXY protocol does not arrive",
+    remedy=_PROXY,
+)
+CLIENT_GONE = _row(
+    "client_gone", _D, Phase.RESPONSE_HEAD, 499,
+    cause="the client disconnects before the response",
+    remedy=_IMPATIENT,
+)
+CLIENT_GONE_IN_QUEUE = _row(
+    "client_gone_in_queue", _D, Phase.PICK, 499,
+    cause="the client disconnects while its request waits in the queue",
+    remedy=_FULL,
+)
+CLIENT_GONE_IN_REQUEST = _row(
+    "client_gone_in_request", _D, Phase.REQUEST_BODY, 499,
+    cause="the client disconnects before it has sent its whole request",
+)
+CLIENT_GONE_IN_RESPONSE = _row(
+    "client_gone_in_response", _D, Phase.RESPONSE_BODY, 499,
+    cause="the client disconnects before it has the whole response",
+)
+CLIENT_STALLED = _row(
+    "client_stalled", _D, Phase.RESPONSE_BODY, 0,
+    cause="the client takes no byte of the response for `timeouts.send`",
+    remedy="Raise `timeouts.send` if clients pause for longer, as video players do.",
+)
+FRAME_FLOOD = _row(
+    "frame_flood", _D, Phase.CONNECTION, 0,
+    cause="the client sends too many useless frames of HTTP/2, so its connection is closed",
+    remedy=_MISUSE,
+)
+RESET_FLOOD = _row(
+    "reset_flood", _D, Phase.CONNECTION, 0,
+    cause="the client cancels too many streams of HTTP/2, so its connection is closed",
+    remedy=_MISUSE,
+)
+ERROR_FLOOD = _row(
+    "error_flood", _D, Phase.CONNECTION, 0,
+    cause="the client causes too many errors of HTTP/2, so its connection is closed",
+    remedy=_MISUSE,
+)
+UNREAD_FLOOD = _row(
+    "unread_flood", _D, Phase.RESPONSE_BODY, 0,
+    cause="the client leaves too many responses of HTTP/2 unread",
+    remedy=_MISUSE,
+)
 
 # Ended by the balancer itself.
-NO_ROUTE = _row("no_route", _I, Phase.ROUTE, 404)
-METHOD_NOT_ROUTED = _row("method_not_routed", _I, Phase.ROUTE, 405)
-CONNECTION_LOGIN = _row("connection_login", _I, Phase.LOGIN, 0)  # NTLM logs in a whole connection, so it needs HTTP/1.1
-LOGINS_BUSY = _row("logins_busy", _I, Phase.LOGIN, 503)
-INTERNAL_ERROR = _row("internal_error", _I, Phase.ROUTE, 500, proxy_status="proxy_internal_error")
-LOOP = _row("loop", _I, Phase.ROUTE, 508, proxy_status="proxy_loop_detected")
-POOL_EMPTY = _row("pool_empty", _I, Phase.PICK, 503, proxy_status="destination_unavailable")
-POOL_DOWN = _row("pool_down", _I, Phase.PICK, 503, proxy_status="destination_unavailable")
-QUEUE_TIMEOUT = _row("queue_timeout", _I, Phase.PICK, 503, proxy_status="connection_limit_reached")
-POOL_FULL = _row("pool_full", _I, Phase.PICK, 503, proxy_status="connection_limit_reached")
-POOL_RESTING = _row("pool_resting", _I, Phase.PICK, 503, proxy_status="destination_unavailable")
-NOT_CONNECTED = _row(  # we could not connect to the backend, because the balancer was late or its machine is full
-    "not_connected", _I, Phase.CONNECT, 503, Retryable.ALWAYS, proxy_status="proxy_internal_error"
+NO_ROUTE = _row(
+    "no_route", _I, Phase.ROUTE, 404,
+    cause="no route matches the request (404)",
+    remedy=_ROUTES,
 )
-UPLOAD_NOT_STORED = _row("upload_not_stored", _I, Phase.REQUEST_BODY, 503, proxy_status="proxy_internal_error")
-CONNECTIONS = _row("connections", _I, Phase.CONNECTION, 503)
-EXCHANGE_TIMEOUT = _row("exchange_timeout", _I, Phase.RESPONSE_HEAD, 504, proxy_status="http_response_timeout")
-AUTH_UNAVAILABLE = _row("auth_unavailable", _I, Phase.LOGIN, 503, proxy_status="destination_unavailable")
-SHUTDOWN = _row("shutdown", _I, Phase.RESPONSE_BODY, 503)
-ENCODING_FAILED = _row("encoding_failed", _I, Phase.RESPONSE_BODY, 0)
-CACHE_BODY_LOST = _row("cache_body_lost", _I, Phase.RESPONSE_BODY, 0)
+METHOD_NOT_ROUTED = _row(
+    "method_not_routed", _I, Phase.ROUTE, 405,
+    cause="only routes for other methods match the request (405)",
+    remedy=_ROUTES,
+)
+CONNECTION_LOGIN = _row(  # NTLM logs in a whole connection, so it needs HTTP/1.1
+    "connection_login", _I, Phase.LOGIN, 0,
+    cause="NTLM and Negotiate need HTTP/1.1, so the client is asked to repeat the request with it",
+    remedy="Browsers do this by themselves. Let other clients use HTTP/1.1.",
+)
+LOGINS_BUSY = _row(
+    "logins_busy", _I, Phase.LOGIN, 503,
+    cause="too many passwords had to be checked at once",
+    remedy="Look for a client that guesses passwords, and limit its rate.",
+)
+INTERNAL_ERROR = _row(
+    "internal_error", _I, Phase.ROUTE, 500, proxy_status="proxy_internal_error",
+    cause="the balancer had an internal error",
+    remedy=_BUG,
+)
+LOOP = _row(
+    "loop", _I, Phase.ROUTE, 508, proxy_status="proxy_loop_detected",
+    cause="the request returns to this balancer",
+    remedy="Correct the backend that leads back to the balancer.",
+)
+POOL_EMPTY = _row(
+    "pool_empty", _I, Phase.PICK, 503, proxy_status="destination_unavailable",
+    cause="all backends were drained, had the weight 0, had no address, or waited for the first check of their role",
+    remedy="Keep at least one backend in use, or give the route a `fallback` pool.",
+)
+POOL_DOWN = _row(
+    "pool_down", _I, Phase.PICK, 503, proxy_status="destination_unavailable",
+    cause="no backend was usable",
+    remedy="The events of the pool show why its backends were out. A `fallback` pool can answer in such times.",
+)
+QUEUE_TIMEOUT = _row(
+    "queue_timeout", _I, Phase.PICK, 503, proxy_status="connection_limit_reached",
+    cause="all backends were full, and the request got no turn within `queue_timeout`",
+    remedy=_FULL,
+)
+POOL_FULL = _row(
+    "pool_full", _I, Phase.PICK, 503, proxy_status="connection_limit_reached",
+    cause="all backends were full, and the queue was full or off",
+    remedy=_FULL,
+)
+POOL_RESTING = _row(
+    "pool_resting", _I, Phase.PICK, 503, proxy_status="destination_unavailable",
+    cause="all backends have asked for a rest (Retry-After)",
+    remedy="Look why the backend refuses requests: raise its quota, set its `max_connections`, or add backends.",
+)
+NOT_CONNECTED = _row(  # we could not connect to the backend, because the balancer was late or its machine is full
+    "not_connected", _I, Phase.CONNECT, 503, Retryable.ALWAYS, proxy_status="proxy_internal_error",
+    cause="this machine cannot open connections to the backend",
+    remedy="Check the free file descriptors, local ports and memory of this machine, and its load.",
+)
+UPLOAD_NOT_STORED = _row(
+    "upload_not_stored", _I, Phase.REQUEST_BODY, 503, proxy_status="proxy_internal_error",
+    cause="uploads cannot be stored on the disk",
+    remedy="Make room on the disk of the balancer.",
+)
+CONNECTIONS = _row(
+    "connections", _I, Phase.CONNECTION, 503,
+    cause="the limit of client connections or of file descriptors is reached, and no connection is idle",
+    remedy="Raise `max_connections` of the daemon or the listener, or the limit of open files.",
+)
+EXCHANGE_TIMEOUT = _row(
+    "exchange_timeout", _I, Phase.RESPONSE_HEAD, 504, proxy_status="http_response_timeout",
+    cause="the backend does not answer within the `timeout` of the route, which includes all waits and attempts",
+    remedy="Look for what the application waits for, such as a database. If it needs this time, raise the `timeout`.",
+)
+AUTH_UNAVAILABLE = _row(
+    "auth_unavailable", _I, Phase.LOGIN, 503, proxy_status="destination_unavailable",
+    cause="no backend of the login service is usable",
+    remedy=_LOGIN,
+)
+SHUTDOWN = _row(
+    "shutdown", _I, Phase.RESPONSE_BODY, 503,
+    cause="a worker stopped before the end of the request",
+    remedy="Raise `shutdown_grace` or `tunnel_grace` if requests need more time.",
+)
+ENCODING_FAILED = _row(
+    "encoding_failed", _I, Phase.RESPONSE_BODY, 0,
+    cause="the balancer cannot compress the response",
+    remedy="Check the free memory of this machine.",
+)
+CACHE_BODY_LOST = _row(
+    "cache_body_lost", _I, Phase.RESPONSE_BODY, 0,
+    cause="the cache lost the rest of a large response: its fetch failed, or the cache needed the room",
+    remedy="If this is frequent, raise `cache.size`.",
+)
 # Only for attempts: in a pool with `hedge`, the other attempt has answered first.
-OVERTAKEN = _row("overtaken", _I, Phase.RESPONSE_HEAD, 0)
+OVERTAKEN = _row(
+    "overtaken", _I, Phase.RESPONSE_HEAD, 0,
+    cause="the balancer cancelled this attempt, because another backend answered first (`hedge`)",
+    remedy="This is no error.",
+)
 
 # Ended by the backend.
 ATTEMPT_TIMEOUT = _row(
-    "attempt_timeout",
-    _U,
-    Phase.RESPONSE_HEAD,
-    504,
-    Retryable.IDEMPOTENT,
-    counts=True,
+    "attempt_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, counts=True,
     proxy_status="http_response_timeout",
+    cause="the backend does not answer in time, within `timeouts.attempt`",
+    remedy=_LATE,
 )
 CONNECT_FAILED = _row(
-    "connect_failed", _U, Phase.CONNECT, 502, Retryable.ALWAYS, counts=True, proxy_status="connection_refused"
+    "connect_failed", _U, Phase.CONNECT, 502, Retryable.ALWAYS, counts=True, proxy_status="connection_refused",
+    cause="the backend refuses connections or cannot be reached",
+    remedy="Start the application at the backend. If it runs, check its address, its port and the firewall.",
 )
 CONNECT_TIMEOUT = _row(
-    "connect_timeout", _U, Phase.CONNECT, 504, Retryable.ALWAYS, counts=True, proxy_status="connection_timeout"
+    "connect_timeout", _U, Phase.CONNECT, 504, Retryable.ALWAYS, counts=True, proxy_status="connection_timeout",
+    cause="the backend does not accept connections in time",
+    remedy="Check that the machine of the backend runs, that no firewall drops packets, and that it is not overloaded.",
 )
 TLS_FAILED = _row(
-    "tls_failed", _U, Phase.CONNECT, 502, Retryable.ALWAYS, counts=True, proxy_status="tls_protocol_error"
+    "tls_failed", _U, Phase.CONNECT, 502, Retryable.ALWAYS, counts=True, proxy_status="tls_protocol_error",
+    cause="the TLS handshake with the backend fails",
+    remedy="Check that the backend speaks TLS, and that its certificate is valid and fits `ca` and `server_name` in "
+    "`tls` of the pool.",
 )
 TLS_NAME_REFUSED = _row(  # the client chose the name, so the backend is not to blame
-    "tls_name_refused", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="tls_protocol_error"
+    "tls_name_refused", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="tls_protocol_error",
+    cause="the backend has no site or no valid TLS certificate for the requested host",
+    remedy="Add the host to the backend's certificate, or set `server_name` in `tls` of the pool.",
 )
 STALE_CONNECTION = _row(
-    "stale_connection", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="connection_terminated"
+    "stale_connection", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="connection_terminated",
+    cause="the backend closes reused connections without an answer",
+    remedy="Set `keepalive.idle` of the pool to less than the idle timeout of the backend. If it is less already, the "
+    "application drops requests: look into its log for crashes.",
 )
 UPSTREAM_RESET = _row(
-    "upstream_reset",
-    _U,
-    Phase.RESPONSE_HEAD,
-    502,
-    Retryable.IDEMPOTENT,
-    counts=True,
+    "upstream_reset", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, counts=True,
     proxy_status="connection_terminated",
+    cause="the backend closes connections without an answer",
+    remedy="Look into the log of the application for crashes, and for timeouts of its own. If no request works, check "
+    "whether the backend expects TLS: the pool then needs `tls`.",
 )
 FIRST_BYTE_TIMEOUT = _row(
-    "first_byte_timeout",
-    _U,
-    Phase.RESPONSE_HEAD,
-    504,
-    Retryable.IDEMPOTENT,
-    counts=True,
+    "first_byte_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, counts=True,
     proxy_status="http_response_timeout",
+    cause="the backend does not answer in time",
+    remedy="Look for what the application waits for, such as a database. If it needs this time, raise "
+    "`timeouts.first_byte` of the pool.",
 )
 BACKEND_UNHEALTHY = _row(  # the health checks have already counted the failure
-    "backend_unhealthy", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, proxy_status="http_response_timeout"
+    "backend_unhealthy", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, proxy_status="http_response_timeout",
+    cause="the backend does not answer, and its health checks fail",
+    remedy=_LATE,
 )
 BAD_RESPONSE = _row(
-    "bad_response",
-    _U,
-    Phase.RESPONSE_HEAD,
-    502,
-    Retryable.IDEMPOTENT,
-    counts=True,
-    proxy_status="http_protocol_error",
+    "bad_response", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, counts=True, proxy_status="http_protocol_error",
+    cause="the answers of the backend are not valid HTTP",
+    remedy="Check the port of the backend, and whether the pool needs `tls` or `fastcgi`.",
 )
 RESPONSE_HEAD_TOO_LARGE = _row(
-    "response_head_too_large",
-    _U,
-    Phase.RESPONSE_HEAD,
-    502,
-    counts=True,
+    "response_head_too_large", _U, Phase.RESPONSE_HEAD, 502, counts=True,
     proxy_status="http_response_header_section_size",
+    cause="the response heads of the backend are too large: they have more than 80 KiB",
+    remedy="Let the application send fewer or smaller header fields.",
 )
-UPSTREAM_TRUNCATED = _row("upstream_truncated", _U, Phase.RESPONSE_BODY, 0, counts=True)
-BAD_RESPONSE_BODY = _row("bad_response_body", _U, Phase.RESPONSE_BODY, 0, counts=True)
-BODY_IDLE_TIMEOUT = _row("body_idle_timeout", _U, Phase.RESPONSE_BODY, 0, counts=True)
+UPSTREAM_TRUNCATED = _row(
+    "upstream_truncated", _U, Phase.RESPONSE_BODY, 0, counts=True,
+    cause="the backend closes connections in the middle of its answers",
+    remedy="Look into the log of the application for crashes, for timeouts of its own, and for a wrong Content-Length.",
+)
+BAD_RESPONSE_BODY = _row(
+    "bad_response_body", _U, Phase.RESPONSE_BODY, 0, counts=True,
+    cause="the backend sends bodies that are not valid HTTP",
+    remedy="Correct the chunked encoding of the application, or of a proxy in front of it.",
+)
+BODY_IDLE_TIMEOUT = _row(
+    "body_idle_timeout", _U, Phase.RESPONSE_BODY, 0, counts=True,
+    cause="the backend stops in the middle of its answers for `timeouts.body_idle`",
+    remedy=_LATE,
+)
 
 # The backend lost the role that its pool requires (`health_check.role`). This does not count as a failure.
 ROLE_LOST_IN_CONNECT = _row(
-    "role_lost_in_connect", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="connection_terminated"
+    "role_lost_in_connect", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="connection_terminated",
+    cause="the backend lost its role before it got the request",
+    remedy=_ROLE,
 )
-ROLE_LOST = _row("role_lost", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="connection_terminated")
-ROLE_LOST_IN_RESPONSE = _row("role_lost_in_response", _U, Phase.RESPONSE_BODY, 0)
-ROLE_LOST_IN_TUNNEL = _row("role_lost_in_tunnel", _U, Phase.TUNNEL, 0)
+ROLE_LOST = _row(
+    "role_lost", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="connection_terminated",
+    cause="the backend lost its role before it answered",
+    remedy=_ROLE,
+)
+ROLE_LOST_IN_RESPONSE = _row(
+    "role_lost_in_response", _U, Phase.RESPONSE_BODY, 0,
+    cause="the backend lost its role in the middle of its response",
+    remedy=_ROLE,
+)
+ROLE_LOST_IN_TUNNEL = _row(
+    "role_lost_in_tunnel", _U, Phase.TUNNEL, 0,
+    cause="the backend lost its role, so its connections were closed",
+    remedy=_ROLE,
+)
 
 # Ended by the service that decides about logins (`forward_auth`).
-AUTH_FAILED = _row("auth_failed", _U, Phase.LOGIN, 502, proxy_status="destination_unavailable")
-AUTH_TIMEOUT = _row("auth_timeout", _U, Phase.LOGIN, 504, proxy_status="http_response_timeout")
+AUTH_FAILED = _row(
+    "auth_failed", _U, Phase.LOGIN, 502, proxy_status="destination_unavailable",
+    cause="the login service cannot be reached or fails",
+    remedy=_LOGIN,
+)
+AUTH_TIMEOUT = _row(
+    "auth_timeout", _U, Phase.LOGIN, 504, proxy_status="http_response_timeout",
+    cause="the login service does not answer in time",
+    remedy=_LOGIN,
+)
 
-TUNNEL_CLOSED = _row("tunnel_closed", Source.NONE, Phase.TUNNEL, 0)
-TUNNEL_IDLE = _row("tunnel_idle", _I, Phase.TUNNEL, 0)
-RESET_BY_CLIENT = _row("reset_by_client", _D, Phase.TUNNEL, 0)
-RESET_BY_BACKEND = _row("reset_by_backend", _U, Phase.TUNNEL, 0)
+TUNNEL_CLOSED = _row(
+    "tunnel_closed", Source.NONE, Phase.TUNNEL, 0,
+    cause="the client or the backend closes the tunnel",
+)
+TUNNEL_IDLE = _row(
+    "tunnel_idle", _I, Phase.TUNNEL, 0,
+    cause="the tunnel has no traffic for `tunnel_idle` of the pool",
+    remedy="Let the client send pings, or raise `tunnel_idle`.",
+)
+RESET_BY_CLIENT = _row(
+    "reset_by_client", _D, Phase.TUNNEL, 0,
+    cause="the client resets the connection",
+)
+RESET_BY_BACKEND = _row(
+    "reset_by_backend", _U, Phase.TUNNEL, 0,
+    cause="the backend resets the connection",
+    remedy="Look into the log of the backend.",
+)
+# fmt: on
 
 
 class BalancerError(Exception):

@@ -27,7 +27,8 @@ from balancer.admin.coalescing import Coalesced
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
-from balancer.admin.problems import Problem, current_in_turns
+from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import current_in_turns
 from balancer.admin.status import CertificateStatus, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
 from balancer.config.schema.addresses import normal_name

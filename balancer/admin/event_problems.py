@@ -10,9 +10,9 @@ from signal import Signals
 
 import msgspec
 
-from balancer.admin import problems
+from balancer.admin import problem_kinds
 from balancer.admin.history import HOUR
-from balancer.admin.problems import Kind, Problem
+from balancer.admin.problem_kinds import Kind, Problem
 from balancer.admin.status import time_text
 from balancer.telemetry import events
 from balancer.telemetry.recent_events import LoggedEvent, RecentEvents, Value
@@ -78,7 +78,7 @@ _NOT_SAVED = (
 _ROWS = (
     _Row(
         events.CLIENT_FLOODS,
-        problems.CLIENT_FLOODS,
+        problem_kinds.CLIENT_FLOODS,
         SHORT,
         "client {client} floods it: one worker gets {per_second:,.0f} requests per second from this client, which is "
         "{share:.0%} of its requests",
@@ -86,7 +86,7 @@ _ROWS = (
     ),
     _Row(
         events.FLOOD_STOPPED,
-        problems.RATE_LIMITED,
+        problem_kinds.RATE_LIMITED,
         REPEATED,
         "client {client} floods it over HTTP/2, so its connections are closed: {detail}",
         by=("listener", "client"),
@@ -94,14 +94,14 @@ _ROWS = (
     ),
     _Row(
         events.BACKEND_HANGS,
-        problems.BACKEND_HANGS,
+        problem_kinds.BACKEND_HANGS,
         SHORT,
         "it hangs, unless it serves long polls: it has answered none of {waiting} requests for {silent_ms:,} ms",
         by=("pool", "backend"),
     ),
     _Row(
         events.PROTECTIONS_SUSPENDED,
-        problems.POOL_SLOW,
+        problem_kinds.POOL_SLOW,
         SHORT,
         "its working backends were overloaded, so ejected, slow and starting backends got their whole share: "
         "{backends}",
@@ -110,30 +110,30 @@ _ROWS = (
     ),
     _Row(
         events.BACKEND_RESTS,
-        problems.BACKEND_RESTS,
+        problem_kinds.BACKEND_RESTS,
         HOUR,  # the longest possible rest of a backend; `_of_row` ends the problem earlier
         _backend_rests,
         by=("pool", "backend"),
     ),
     _Row(
         events.WORKER_KILLED,
-        problems.WORKER_FAILED,
+        problem_kinds.WORKER_FAILED,
         PAST,
         "worker {worker} hung for {silence_ms:,} ms, so the balancer killed it",
         remedy="The balancer replaces the worker. Check whether the machine swaps or lacks CPU time.",
     ),
-    _Row(events.WORKER_FAILED, problems.WORKER_FAILED, PAST, "worker {worker} failed: {error}"),
-    _Row(events.WORKER_ENDED, problems.WORKER_FAILED, PAST, _worker_ended, by=("asked",)),
+    _Row(events.WORKER_FAILED, problem_kinds.WORKER_FAILED, PAST, "worker {worker} failed: {error}"),
+    _Row(events.WORKER_ENDED, problem_kinds.WORKER_FAILED, PAST, _worker_ended, by=("asked",)),
     _Row(
         events.UPGRADE_FAILED,
-        problems.UPGRADE_FAILED,
+        problem_kinds.UPGRADE_FAILED,
         HOUR,
         "the upgrade failed, and the previous version still runs: {error}",
     ),
-    _Row(events.FILE_NOT_SENT, problems.FILE_NOT_SENT, REPEATED, "{path} was not sent: {detail}"),
+    _Row(events.FILE_NOT_SENT, problem_kinds.FILE_NOT_SENT, REPEATED, "{path} was not sent: {detail}"),
     _Row(
         events.REGISTRATION_REFUSED,
-        problems.BACKENDS_LEFT_OUT,
+        problem_kinds.BACKENDS_LEFT_OUT,
         LONG,
         "the registration {key} has an invalid value: {problem}",
         by=("pool",),
@@ -141,7 +141,7 @@ _ROWS = (
     ),
     _Row(
         events.REGISTRATION_LEFT_OUT,
-        problems.BACKENDS_LEFT_OUT,
+        problem_kinds.BACKENDS_LEFT_OUT,
         LONG,
         "some registered backends are not used, because {reason}",
         by=("pool",),
@@ -149,34 +149,41 @@ _ROWS = (
     ),
     _Row(
         events.LOOK_UPS_FAIL,
-        problems.LOOK_UPS_FAIL,
+        problem_kinds.LOOK_UPS_FAIL,
         HOUR,
         "lookups of host names fail, so backends keep their old addresses: {host}: {error}",
         ended_by=events.LOOK_UPS_WORK,
     ),
     _Row(
         events.ACCESS_LOG_REOPEN_FAILED,
-        problems.NOT_SAVED,
+        problem_kinds.NOT_SAVED,
         HOUR,
         "the access log {path} cannot be opened again, so its old file stays in use: {error}",
         by=("path",),
         ended_by=events.ACCESS_LOG_REOPENED,
     ),
-    _Row(events.UPLOAD_NOT_STORED, problems.NOT_SAVED, REPEATED, "uploads cannot be stored in {folder}: {error}"),
-    _Row(events.CERTIFICATE_NOT_SAVED, problems.NOT_SAVED, LONG, "the certificate {file} cannot be saved: {error}"),
+    _Row(events.UPLOAD_NOT_STORED, problem_kinds.NOT_SAVED, REPEATED, "uploads cannot be stored in {folder}: {error}"),
+    _Row(
+        events.CERTIFICATE_NOT_SAVED, problem_kinds.NOT_SAVED, LONG, "the certificate {file} cannot be saved: {error}"
+    ),
     *(
-        _Row(event, problems.NOT_SAVED, LONG, what + " cannot be saved in {path} for the next start: {error}")
+        _Row(event, problem_kinds.NOT_SAVED, LONG, what + " cannot be saved in {path} for the next start: {error}")
         for event, what in _NOT_SAVED
     ),
     _Row(
         events.TRACE_EXPORT_FAILED,
-        problems.TRACES_LOST,
+        problem_kinds.TRACES_LOST,
         LONG,
         "the collector {collector} does not accept traces: {error}",
         ended_by=events.TRACE_EXPORT_RECOVERED,
     ),
-    _Row(events.TRACES_LOST, problems.TRACES_LOST, REPEATED, _traces_lost, by=("reason",)),
-    _Row(events.REQUEST_FAILED, problems.INTERNAL_ERROR, REPEATED, "an internal error ended the request {request_id}"),
+    _Row(events.TRACES_LOST, problem_kinds.TRACES_LOST, REPEATED, _traces_lost, by=("reason",)),
+    _Row(
+        events.REQUEST_FAILED,
+        problem_kinds.INTERNAL_ERROR,
+        REPEATED,
+        "an internal error ended the request {request_id}",
+    ),
 )
 
 

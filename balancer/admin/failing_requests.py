@@ -9,9 +9,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 
 from balancer import errors
-from balancer.admin import problems
+from balancer.admin import problem_kinds
 from balancer.admin.causes import FULL, cause_of
-from balancer.admin.problems import Problem
+from balancer.admin.problem_kinds import Problem
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exposition import CODES
 from balancer.telemetry.last_minute import LastMinute
@@ -106,7 +106,7 @@ def _failures(pool: str, counts: _Counts) -> list[Problem]:
     if named is None or not counts.errors:
         return of_routes
     of_all = _failure(sum(counts.errors.values(), Counter()), counts.requests.total(), pool=named)
-    some = problems.SOME_REQUESTS_FAIL.name
+    some = problem_kinds.SOME_REQUESTS_FAIL.name
     if of_all is None or (of_all.kind == some and any(each.kind != some for each in of_routes)):
         return of_routes
     return [of_all]
@@ -121,9 +121,9 @@ def _failure(reasons: Counter[str], requests: int, *, pool: str | None, route: s
     most = failed >= requests * MOST and (requests >= REQUESTS_MIN or (failed >= UNANSWERED_MIN and not answered))
     if not most and failed < max(REQUESTS_MIN, requests * SOME):
         return None
-    kind = problems.ERROR_RESPONSES if answered else problems.REQUESTS_FAIL
+    kind = problem_kinds.ERROR_RESPONSES if answered else problem_kinds.REQUESTS_FAIL
     if not most or reason in _OF_POOL_STATE:
-        kind = problems.SOME_REQUESTS_FAIL
+        kind = problem_kinds.SOME_REQUESTS_FAIL
     cause, text = cause_of(reason), f"{failed:,} of {requests:,} requests failed in the last minute"
     if answered:
         text = f"{text}: backends answered {count:,} of them with an error (5xx)"
@@ -140,13 +140,13 @@ def _delays(pool: str, counts: _Counts) -> Iterator[Problem]:
         refused = "1 request was" if counts.refused == 1 else f"{counts.refused:,} requests were"
         parts = [f"{waited} waited in the queue"] if counts.waited else []
         parts += [f"{refused} refused with 503"] if counts.refused else []
-        yield problems.POOL_FULL.problem(f"{FULL.words}, so {' and '.join(parts)} in the last minute", pool=pool)
+        yield problem_kinds.POOL_FULL.problem(f"{FULL.words}, so {' and '.join(parts)} in the last minute", pool=pool)
     if counts.given_up >= max(REQUESTS_MIN, requests * MOST):
         text = f"the backends answer too late: clients gave up {counts.given_up:,} of {requests:,} requests"
-        yield problems.CLIENTS_GIVE_UP.problem(f"{text} in the last minute", pool=pool)
+        yield problem_kinds.CLIENTS_GIVE_UP.problem(f"{text} in the last minute", pool=pool)
     failed = sum(reasons.total() for reasons in counts.errors.values())
     if retries >= max(REQUESTS_MIN, requests * RETRIED) and failed < requests * MOST:
         [(reason, count)] = counts.retries.most_common(1)
         cause, text = cause_of(reason), f"many retries: {retries:,} for {requests:,} requests in the last minute"
         text = f"{text}, because {cause.words}: {count:,} of them with the reason {reason}"
-        yield problems.MANY_RETRIES.problem(text, remedy=cause.remedy, pool=pool)
+        yield problem_kinds.MANY_RETRIES.problem(text, remedy=cause.remedy, pool=pool)

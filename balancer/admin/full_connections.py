@@ -1,6 +1,6 @@
 """Finds the connection limits that caused new clients to be refused in the last minute."""
 
-from balancer.admin.problems import CONNECTIONS_FULL, DESCRIPTORS_SHORT, Problem
+from balancer.admin.problem_kinds import CONNECTIONS_FULL, DESCRIPTORS_SHORT, Problem
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
 from balancer.telemetry.metrics import IDLE_CLOSED, LIMIT_REJECTIONS

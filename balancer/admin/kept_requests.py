@@ -12,7 +12,7 @@ from operator import attrgetter
 
 import msgspec
 
-from balancer.admin.ending_meanings import MEANINGS
+from balancer.errors import OUTCOMES
 from balancer.telemetry.request_record import SLOW, RequestRecord
 
 REQUESTS_MAX = 10_000  # enough for hours of occasional failures; a search through all of them stays short
@@ -75,7 +75,8 @@ class KeptRequests:
         found = [each for each in self if not request_id or _has_id(each, request_id)]
         shown = sorted(found, key=attrgetter("time"), reverse=True)[:limit]
         reasons = {each.reason for each in shown} | {attempt.reason for each in shown for attempt in each.attempts}
-        return RequestList(shown, len(found), {reason: MEANINGS.get(reason, "") for reason in sorted(reasons)})
+        known = [OUTCOMES[reason] for reason in sorted(reasons) if reason in OUTCOMES]  # another version may have more
+        return RequestList(shown, len(found), {each.reason: each.meaning for each in known})
 
     def why_unknown(self) -> str:
         """Return a text for a user who has asked for a request that is not kept."""

@@ -6,8 +6,8 @@ Invariant: the problems do not depend on a working log. They come from metrics a
 import errno
 import os
 
-from balancer.admin import problems
-from balancer.admin.problems import Problem
+from balancer.admin import problem_kinds
+from balancer.admin.problem_kinds import Problem
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
@@ -30,11 +30,11 @@ class LostLogs:
         found += [_lost("standard error", cells[0], reason) for (reason,), cells in self._events.each() if cells]
         if stalled_for >= PATIENCE:
             text = f"standard error has accepted nothing for {stalled_for:,.0f} s, so events wait in memory or are lost"
-            found.append(problems.LOG_STALLED.problem(text))
+            found.append(problem_kinds.LOG_STALLED.problem(text))
         return found
 
 
 def _lost(log: str, lines: float, reason: str) -> Problem:
     slow = "the disk or the program that reads them is too slow"
     cause = slow if reason == QUEUE_FULL else os.strerror(getattr(errno, reason, 0))
-    return problems.LOG_LINES_LOST.problem(f"{lines:,.0f} lines of {log} were lost in the last minute: {cause}")
+    return problem_kinds.LOG_LINES_LOST.problem(f"{lines:,.0f} lines of {log} were lost in the last minute: {cause}")

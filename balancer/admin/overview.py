@@ -11,7 +11,7 @@ from typing import Literal, get_args
 import msgspec
 
 from balancer.admin.cache import CacheStatus
-from balancer.admin.problems import Problem
+from balancer.admin.problem_kinds import Problem
 from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
 from balancer.config.model import Config

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from balancer.admin.problems import WORKER_OVERLOADED, Problem
+from balancer.admin.problem_kinds import WORKER_OVERLOADED, Problem
 
 BUSY = 0.9  # a worker is overloaded above this share of a core, because requests then wait for each other
 LATE = 0.2  # an event loop counts as late from this delay in seconds, which clients notice

@@ -12,7 +12,8 @@ from rich.table import Table
 
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
-from balancer.admin.problems import OUT, Problem, current
+from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import OUT, current
 from balancer.admin.status import UNRESOLVED, UP, BackendStatus, CertificateStatus, PoolStatus
 from balancer.cli.pool_lines import milliseconds, pool_lines, rate, share
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon

@@ -9,7 +9,7 @@ import click
 from balancer.admin.kept_requests import RequestList
 from balancer.cli.running_daemon import RunningDaemon, with_daemon
 from balancer.cli.terminal import printable
-from balancer.errors import COMPLETED
+from balancer.errors import COMPLETED, OUTCOMES
 from balancer.telemetry.request_record import CACHE, LOGIN, QUEUE, RATE_LIMIT, UPLOAD, AttemptRecord, RequestRecord
 
 _WAITS = {
@@ -101,7 +101,8 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
     if not record.scheme:
         got = "the connection ended"
     if record.reason != COMPLETED.reason:
-        return [f"{got}: {record.reason}", meanings.get(record.reason, "")]
+        remedy = OUTCOMES[record.reason].remedy if record.reason in OUTCOMES else ""
+        return [f"{got}: {record.reason}", meanings.get(record.reason, ""), remedy]
     if record.status < 400:
         return [got]
     if record.attempts and record.attempts[-1].status == record.status:

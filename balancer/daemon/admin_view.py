@@ -9,7 +9,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from balancer import __version__
-from balancer.admin import problems
+from balancer.admin import problem_kinds
 from balancer.admin.cache import CacheStatus
 from balancer.admin.changes import ReloadResult, UnknownBackendError
 from balancer.admin.coalescing import Coalesced
@@ -19,7 +19,7 @@ from balancer.admin.event_problems import event_problems
 from balancer.admin.failing_requests import FailingRequests
 from balancer.admin.full_connections import FullConnections
 from balancer.admin.lost_logs import LostLogs
-from balancer.admin.problems import Problem
+from balancer.admin.problem_kinds import Problem
 from balancer.admin.refused_clients import RefusedClients
 from balancer.admin.status import (
     MEDIAN_OF,
@@ -221,18 +221,20 @@ class AdminView:
         found = self._full.problems() + await self._failing.problems() + self._load.problems
         found += await self._refusals.problems(RECENT, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)
-        found += [problems.STOPPING.problem("it is stopping")] if self.draining else []
+        found += [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
         found += [] if self._refused is None else [self._refused]
         self._count_lost_events()
         found += self._lost_logs.problems(standard_streams.stalled_for())
-        found += [problems.CERTIFICATE_NOT_ORDERED.problem(text) for text in self._automatic.warnings()]
-        found += [problems.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
-        found += [problems.CONTAINERS.problem(text) for text in self._containers.remarks()]
+        found += [problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text) for text in self._automatic.warnings()]
+        found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
+        found += [problem_kinds.CONTAINERS.problem(text) for text in self._containers.remarks()]
         if http2.MISSING and any(listener.http2 is not None for listener in self.config.listeners):
-            found.append(problems.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))
-        found += [problems.ROLE_MISSING.problem(f"its health check {ADVICE}", pool=name) for name in self._without_role]
+            found.append(problem_kinds.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))
+        found += [
+            problem_kinds.ROLE_MISSING.problem(f"its health check {ADVICE}", pool=name) for name in self._without_role
+        ]
         if member := self._member_remark():
-            return [*found, problems.MEMBER_DOWN.problem(member)]
+            return [*found, problem_kinds.MEMBER_DOWN.problem(member)]
         return found if self._parts is None or self.draining else found + self._parts.membership.problems()
 
     def _longest_answer(self, pool: str) -> float:
@@ -356,6 +358,6 @@ def _refusal(mistakes: list[str]) -> Problem:
     details = mistakes[:PROBLEMS_MAX]
     if len(mistakes) > PROBLEMS_MAX:
         details.append(f"and {len(mistakes) - PROBLEMS_MAX:,} more")
-    return problems.FILE_REFUSED.problem(
+    return problem_kinds.FILE_REFUSED.problem(
         "the file was refused, and the configuration before it is in use", since=time_text(wall()), details=(*details,)
     )

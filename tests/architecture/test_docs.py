@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-from balancer.admin.problems import KINDS
+from balancer.admin.problem_kinds import KINDS
 from balancer.cli.main import _COMMANDS, main
 from balancer.config.load import load
 from balancer.config.schema.base import Base, element

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
-from balancer.admin.problems import Problem
+from balancer.admin.problem_kinds import Problem
 from balancer.admin.status import CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.config import model
 from balancer.daemon.live_changes import LiveChanges

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from balancer.admin import problems
-from balancer.admin.problems import Problem
+from balancer.admin import problem_kinds
+from balancer.admin.problem_kinds import Problem
 from balancer.admin.status import time_text
 from balancer.client.members import ServerStatus
 from balancer.clock import wall
@@ -63,7 +63,7 @@ class Membership:
     def obstacle(self) -> str:
         if self._nodes.lease is not None:
             return ""
-        return next((each.text for each, _ in self._found() if each.kind != problems.MEMBER_LOST.name), "")
+        return next((each.text for each, _ in self._found() if each.kind != problem_kinds.MEMBER_LOST.name), "")
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
@@ -78,7 +78,7 @@ class Membership:
         """Report that an internal error has ended the work with the cluster."""
         remedy = "Run `balancer upgrade`, and please report the event `cluster.was_left` in the log."
         text = "an internal error ended the work of this balancer with the cluster"
-        self._problems = [problems.CUT_OFF.problem(text, remedy=remedy, since=time_text(wall()))]
+        self._problems = [problem_kinds.CUT_OFF.problem(text, remedy=remedy, since=time_text(wall()))]
 
     async def _ask_etcd(self) -> None:
         while True:
@@ -98,15 +98,15 @@ class Membership:
         member = self._link.member
         found = list(self._of_etcd() if member is None else self._of_embedded(member))
         yield from found
-        if self._nodes.lease is not None or any(each.kind != problems.MEMBER_LOST.name for each, _ in found):
+        if self._nodes.lease is not None or any(each.kind != problem_kinds.MEMBER_LOST.name for each, _ in found):
             return
         if self._nodes.name_is_taken:
             text = f"another process uses the name {self._link.name} of this balancer"
             remedy = "Give each balancer its own `name` in `coordination`, or stop the other process."
-            yield problems.CUT_OFF.problem(text, remedy=remedy), 0.0
+            yield problem_kinds.CUT_OFF.problem(text, remedy=remedy), 0.0
         else:
             failure = self._link.failures.get(PART, "it has not answered yet")
-            yield problems.CUT_OFF.problem(f"this balancer cannot use the cluster: {failure}"), RESTART
+            yield problem_kinds.CUT_OFF.problem(f"this balancer cannot use the cluster: {failure}"), RESTART
 
     def _of_embedded(self, member: MemberConnections) -> _Found:
         report = _report(member)
@@ -114,15 +114,15 @@ class Membership:
             yield _without_report(member), RESTART
             return
         if hang := hang_of(report.disk_wait):
-            yield problems.DISK_HANGS.problem(f"the member of this balancer cannot write: {hang}"), 0.0
+            yield problem_kinds.DISK_HANGS.problem(f"the member of this balancer cannot write: {hang}"), 0.0
         reasons = {name: report.unreached[name] for name in report.members if name in report.unreached}
         if not report.leader_known:
             missing = f"it cannot reach {', '.join(reasons)}" if reasons else "the others do not answer"
             text = f"no majority of its {len(report.members)} members, so there is no leader: {missing}"
-            yield problems.NO_MAJORITY.problem(text, details=_lines(reasons)), ELECTION
+            yield problem_kinds.NO_MAJORITY.problem(text, details=_lines(reasons)), ELECTION
             return
         if report.full:
-            yield problems.STORE_FULL.problem("its store is full, so it refuses new keys and locks"), 0.0
+            yield problem_kinds.STORE_FULL.problem("its store is full, so it refuses new keys and locks"), 0.0
         # If a member hangs, its connection stays open, but the lease of its balancer ends. So the leases show which
         # members hang.
         silent = [] if self._nodes.lease is None else [name for name in report.members if name not in self._nodes.live]
@@ -134,14 +134,14 @@ class Membership:
         if not answers:
             if reasons and self._nodes.lease is None:
                 text = "this balancer cannot reach any member of the etcd"
-                yield problems.CUT_OFF.problem(text, details=_lines(reasons)), ELECTION
+                yield problem_kinds.CUT_OFF.problem(text, details=_lines(reasons)), ELECTION
         elif not self.leader:
             missing = f": it cannot reach {', '.join(reasons)}" if reasons else ""
             text = f"the etcd has no majority of its members, so there is no leader{missing}"
-            yield problems.NO_MAJORITY.problem(text, details=_lines(reasons)), ELECTION
+            yield problem_kinds.NO_MAJORITY.problem(text, details=_lines(reasons)), ELECTION
         else:
             if any("NOSPACE" in error for each in answers for error in each.errors):
-                yield problems.STORE_FULL.problem("the etcd is full, so it refuses new keys and locks"), 0.0
+                yield problem_kinds.STORE_FULL.problem("the etcd is full, so it refuses new keys and locks"), 0.0
             yield from _lost(reasons, len(self._servers))
 
 
@@ -166,15 +166,15 @@ def _without_report(member: MemberConnections) -> Problem:
             "The event `member.start_delayed` in the log tells what the member waits for. If this start has no such "
             "event, check the disk of `data_dir`."
         )
-        return problems.NO_MAJORITY.problem(text, remedy=remedy)
+        return problem_kinds.NO_MAJORITY.problem(text, remedy=remedy)
     remedy = "Look for the event `member.failed` in the log, and check the disk of `data_dir`. Traffic continues."
-    return problems.CUT_OFF.problem(f"the member of this balancer does not serve: {why}", remedy=remedy)
+    return problem_kinds.CUT_OFF.problem(f"the member of this balancer does not serve: {why}", remedy=remedy)
 
 
 def _lost(reasons: dict[str, str], total: int) -> _Found:
     if reasons:
         text = f"it has lost {', '.join(reasons)} ({len(reasons)} of {total} members), but still has a majority"
-        yield problems.MEMBER_LOST.problem(text, details=_lines(reasons)), RESTART
+        yield problem_kinds.MEMBER_LOST.problem(text, details=_lines(reasons)), RESTART
 
 
 def _lines(reasons: dict[str, str]) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from balancer import __version__
 from balancer.admin.api import AdminApi
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
-from balancer.admin.problems import MEMBER_DOWN, Problem
+from balancer.admin.problem_kinds import MEMBER_DOWN, Problem
 from balancer.admin.status import BackendStatus, CertificateStatus, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.telemetry import metrics

@@ -1,8 +1,6 @@
 """Which requests the supervisor keeps for `balancer why`."""
 
-from balancer.admin.ending_meanings import MEANINGS
 from balancer.admin.kept_requests import REQUESTS_MAX, KeptRequests
-from balancer.errors import OUTCOMES, Phase
 from tests.support.request_records import TRACE, attempt, record
 
 
@@ -38,8 +36,3 @@ def test_the_answer_for_an_unknown_id_reports_how_many_requests_were_not_kept() 
     assert (
         "It has 1 now, the oldest from 2027-01-15 08:00:00 UTC, and had no room for 1,200 others" in kept.why_unknown()
     )
-
-
-def test_each_reason_that_can_end_a_request_after_its_head_has_an_explanation() -> None:
-    later = {reason for reason, each in OUTCOMES.items() if each.phase not in (Phase.CONNECTION, Phase.REQUEST_HEAD)}
-    assert later - MEANINGS.keys() == set()

@@ -2,13 +2,14 @@
 
 from typing import Any
 
-from balancer.admin import problems
+from balancer.admin import problem_kinds, problems
 from balancer.admin.causes import CAUSES
 from balancer.admin.latency import Latency
-from balancer.admin.problems import Problem, current
+from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, Faults, Lately, PoolStatus, needed_pools
 from balancer.config.model import Config, PoolAction, Route, SplitAction
-from balancer.errors import CONNECTIONS, OUTCOMES, Source
+from balancer.errors import OUTCOMES, Source
 
 REFUSED = Faults(failures_in_a_row=2, last_failure="connect_failed")
 ERRORS = Lately(requests=9, errors=9)
@@ -36,7 +37,7 @@ def test_each_reason_for_a_failed_request_has_a_cause() -> None:
         for each in OUTCOMES.values()
         if each.source is not Source.DOWNSTREAM and (each.status >= 500 or each.counts_against_backend)
     ]
-    assert [reason for reason in counted if reason not in CAUSES] == [CONNECTIONS.reason], "it has no request"
+    assert [reason for reason in counted if not CAUSES[reason].remedy] == []
 
 
 def test_a_pool_that_is_down_has_the_cause_and_the_remedy_of_its_backends() -> None:
@@ -91,10 +92,10 @@ def test_a_backend_counts_as_slow_if_it_is_slower_than_its_pool_or_than_before()
 
 def test_problems_that_are_causes_are_listed_before_their_effects() -> None:
     own = (
-        problems.FILE_REFUSED.problem("refused"),
-        problems.MANY_RETRIES.problem("many retries", pool="shop"),
-        problems.BACKEND_HANGS.problem("it hangs", pool="shop", backend="a"),
-        problems.CLIENT_FLOODS.problem("a flood"),
+        problem_kinds.FILE_REFUSED.problem("refused"),
+        problem_kinds.MANY_RETRIES.problem("many retries", pool="shop"),
+        problem_kinds.BACKEND_HANGS.problem("it hangs", pool="shop", backend="a"),
+        problem_kinds.CLIENT_FLOODS.problem("a flood"),
     )
     shown = found(backend(state="ejected", faults=REFUSED, last_minute=ERRORS), backend("b"), own=own)
     assert [each.kind for each in shown] == ["client_floods", "backend_ejected", "many_retries", "file_refused"]

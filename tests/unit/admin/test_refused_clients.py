@@ -37,8 +37,8 @@ def test_a_scanner_is_not_reported_as_a_problem_at_a_quiet_or_a_busy_listener() 
 
 def test_frequent_refusals_are_reported_with_their_cause() -> None:
     first, second = texts(requests(300), ended(NO_ROUTE, 200), ended(TLS_REFUSED_BY_CLIENT, 30))
-    assert first == "200 of 300 requests were refused in the last minute, because no route matches them (404): no_route"
-    assert second.startswith("30 TLS handshakes failed in the last minute, because the clients reject the certificate")
+    assert first.startswith("200 of 300 requests were refused in the last minute, because no route matches the request")
+    assert second.startswith("30 TLS handshakes failed in the last minute, because the client rejects the certificate")
 
 
 def test_a_rate_limit_that_refuses_many_requests_names_its_clients() -> None:

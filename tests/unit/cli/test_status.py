@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 
 from balancer import __version__
 from balancer.admin.api import AdminApi
-from balancer.admin.problems import FILE_NEEDS_CARE, Problem
+from balancer.admin.problem_kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.cli.status import command

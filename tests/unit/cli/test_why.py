@@ -38,6 +38,7 @@ def test_the_steps_of_a_request_are_in_the_order_of_time() -> None:
         "    2.3 ms  waited 1.50 s in the queue for a free backend",
         "    1.50 s  the client got 503: queue_timeout",
         "            All backends were full, and the request got no turn within `queue_timeout`.",
+        "            Add backends, or raise `max_connections` of the backends if they can do more.",
     ]
 
 
