@@ -221,6 +221,8 @@ class ProxyServer(ConnectionServer):
         """Update the gauges that are computed only on demand. O(backends), with pauses."""
         if self._snapshot is None:
             return
+        for pool, length in self.live.queue_lengths().items():
+            self.registry.cells(metrics.QUEUE_LENGTH, pool)[0] = length
         backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
         for number, backend in enumerate(backends, start=1):
             if number % BACKENDS_PER_PAUSE == 0:

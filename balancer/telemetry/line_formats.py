@@ -18,7 +18,16 @@ from balancer.config.model.access_log_fields import ALL, FIELDS, TEMPLATES, is_l
 from balancer.config.model.value_names import PLACEHOLDER
 from balancer.telemetry.access_line import TARGET_BYTES, duration, escape, stamp
 from balancer.telemetry.log_writer import PIPE_BYTES
-from balancer.telemetry.logged_request import POSITIONS, Further, LoggedRequest, address, further, local_time
+from balancer.telemetry.logged_request import (
+    POSITIONS,
+    Further,
+    LoggedRequest,
+    address,
+    further,
+    local_time,
+    span_id,
+    trace_id,
+)
 
 Fill = Callable[[bytes, tuple[bytes, ...], tuple[bytes, ...], LoggedRequest, tuple[bytes, ...]], bytes | None]
 fill: Fill = lambda *_: None  # noqa: E731 - `fill_twin` then formats each line
@@ -76,12 +85,16 @@ _OWN: Final = {
     "first_byte_s": ("s", "first_byte"),
     "backend_ms": ("m", "last_attempt"),
     "backend_s": ("s", "last_attempt"),
+    "queue_ms": ("m", "queued"),
+    "queue_s": ("s", "queued"),
     "total_ms": ("m", "total"),
     "total_s": ("s", "total"),
 }
 """The values that need no escapes. Each has its kind (see `Gap`), and the name of the field in LoggedRequest."""
 _NUMBERS: Final = "iurms"
 _COMPUTED: Final[dict[str, Further]] = {"backend_address": address, "time_local": local_time, "v": lambda _: b"1"}
+# A group of `path_regex` with one of these names wins, because released configurations may have such a group.
+_OF_TRACE: Final[dict[str, Further]] = {"trace_id": trace_id, "span_id": span_id}
 
 
 class LineFormat:
@@ -292,6 +305,8 @@ class _Builder:
             gap = Gap(own.upper() if own in "rms" and missing == "-" else own, POSITIONS[source])
         elif name in _COMPUTED:
             gap = self._computed("b", _COMPUTED[name], b"")
+        elif name in _OF_TRACE and name not in self._captures:
+            gap = self._computed("b", _OF_TRACE[name], b"")
         elif name == _REQUEST and kind == "t":
             gap = Gap("q", POSITIONS["method"], safe)
         elif name in ("id", "method", "target"):

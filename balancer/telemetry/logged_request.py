@@ -12,7 +12,9 @@ from typing import Final, NamedTuple
 from balancer.balancing.backend import Address
 from balancer.errors import OUTCOMES, ProtocolError
 from balancer.http1.message import RequestHead
+from balancer.http1.trace_context import parent_of
 from balancer.routing.values import RequestValues, getter
+from balancer.telemetry.request_record import Trace
 
 find_field: Callable[[bytes, bytes], bytes | None] = lambda head, name: None  # noqa: E731 - the fallback is `values()`
 try:
@@ -57,6 +59,8 @@ class LoggedRequest(NamedTuple):
     values: Callable[[], RequestValues] | None = None
     user: bytes | None = None  # the logged-in user, or None if no login was checked
     cache: bytes = b"-"  # what the cache of the route did
+    queued: float = 0.0  # the time in the queues of pools
+    trace: Trace | None = None  # None if the balancer does not trace the request
 
 
 Further = Callable[[LoggedRequest], bytes]
@@ -112,6 +116,16 @@ def _from_field(field: bytes, otherwise: Further, *, whole: bool = False) -> Fur
 def address(logged: LoggedRequest) -> bytes:
     """Return the address of the last backend in the form that nginx uses in its log."""
     return b"-" if logged.address is None else str(logged.address).encode("utf-8")
+
+
+def trace_id(logged: LoggedRequest) -> bytes:
+    """Return the id of the trace that the backend got: our own, or else that of the client's traceparent."""
+    found = logged.trace or (None if logged.head is None else parent_of(logged.head.raw))
+    return b"-" if found is None else found.trace_id.encode("ascii")
+
+
+def span_id(logged: LoggedRequest) -> bytes:
+    return b"-" if logged.trace is None else logged.trace.span_id.encode("ascii")
 
 
 def local_time(logged: LoggedRequest) -> bytes:

@@ -120,6 +120,15 @@ QUEUED = _family(
     "Times that a request waited in the queue, because the backends were at their `max_connections`.",
     "pool",
 )
+QUEUE_LENGTH = _family(
+    "balancer_queue_length", Kind.GAUGE, "Requests that wait in the queue of a pool, over all workers.", "pool"
+)
+QUEUE_WAIT = _family(
+    "balancer_queue_wait_seconds",
+    Kind.HISTOGRAM,
+    "Time in the queue of a pool, whether or not the request got a backend. Requests that did not wait are left out.",
+    "pool",
+)
 SESSION_REQUESTS = _family(
     "balancer_session_requests_total",
     Kind.COUNTER,

@@ -44,6 +44,12 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     values: list[float]
 
 
+def observe(histogram: Cells, seconds: float) -> None:
+    """Add a value to a histogram. The path of usual requests has these lines inline, which saves a call."""
+    histogram[bisect_left(BOUNDS, seconds)] += 1
+    histogram[-1] += seconds
+
+
 def in_buckets(histogram: list[float], given: Sequence[float], wanted: Sequence[float]) -> list[float]:
     """Convert the cells of a histogram from the bounds `given` to the bounds `wanted`.
 

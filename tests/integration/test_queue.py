@@ -25,7 +25,7 @@ from tests.support.upgrades import upgrade
 WORKERS = 4
 # A worker that gets no CPU time for 40 ms loses its turn. On a loaded machine, this share of the turns may go wrong.
 LOST_TURNS = 0.25
-LIMITED = ("order", "fair", "priority", "full", "gone", "tcp", "reloaded")
+LIMITED = ("order", "fair", "priority", "full", "gone", "tcp", "reloaded", "measured")
 RESTING = ("pair", "post", "short", "long", "backup", "relief", "kept", "killed")
 
 
@@ -107,6 +107,7 @@ def configuration(backends: Backends) -> dict[str, Any]:
     pools["second"] = {"backends": [two]}
     routes = {name: {"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in pools}
     routes["priority"]["priority"] = "{header.X-Priority}"
+    routes["measured"]["access_log"] = {"fields": ["all", "queue_ms"]}
     routes["relief"]["fallback"] = "second"
     listeners = {"web": {"bind": "127.0.0.1:0", "http2": True}, "tcp": {"bind": "127.0.0.1:0", "tcp": "tcp"}}
     return {"workers": WORKERS, "listeners": listeners, "routes": list(routes.values()), "pools": pools}
@@ -201,6 +202,27 @@ def test_queued_requests_of_disconnected_clients_reach_no_backend(
         http2.reset(stream)
         assert eventually(lambda: scene.ended("web", "client_gone_in_queue") >= 2 and len(_gone(scene)) == 2)
     assert backends.serve(2) == ["first", "stays"]
+
+
+def test_metrics_and_the_log_show_the_length_of_a_queue_and_the_time_in_it(
+    scene: Scene, backends: Backends, clients: Clients
+) -> None:
+    def length() -> float:
+        return scene.metric("balancer_queue_length", pool="measured")
+
+    clients.occupy(backends, "measured")
+    talks = [clients.send("measured", "waits") for _ in range(3)]
+    assert eventually(lambda: length() == 3)
+    talks[0].close()
+    assert eventually(lambda: length() == 2)
+    backends.serve(3)
+    assert eventually(lambda: length() == 0)
+    assert eventually(lambda: scene.metric("balancer_queue_wait_seconds_count", pool="measured") == 3)
+    assert eventually(lambda: sum(line["route"] == "measured" for line in scene.log()) == 4)
+    first, *others = sorted(line["queue_ms"] for line in scene.log() if line["route"] == "measured")
+    assert first == 0 < others[0]
+    waited = scene.metric("balancer_queue_wait_seconds_sum", pool="measured")
+    assert sum(others) == pytest.approx(waited * 1000, abs=0.1)
 
 
 def _gone(scene: Scene) -> list[dict[str, Any]]:

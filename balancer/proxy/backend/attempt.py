@@ -196,7 +196,7 @@ class Attempt(Picking):
         backend = self._failover_in(pool if destination is None else destination.pool).from_queue(now)
         if backend is None:
             return False
-        self.queue = None
+        self._stop_waiting(now)
         if self._reason:  # empty for the first attempt in a pool
             self._server.count_retry(backend.pool, self._reason)
             self.retry(backend, now)
@@ -483,7 +483,7 @@ class Attempt(Picking):
             self._task = None
         queue = self.queue
         if queue is not None:
-            self.queue = None
+            self._stop_waiting(monotonic())
             queue.leave(self.exchange)
 
     def forget(self) -> None:

@@ -37,6 +37,7 @@ class Journal:
         "_waiting",
         "_waiting_since",
         "left_pool",
+        "queued",
         "trace",
         "waits",
     )
@@ -45,6 +46,7 @@ class Journal:
         self.trace = trace
         self.waits: list[Wait] = []
         self.left_pool = ""
+        self.queued = 0.0  # seconds in the queues of pools
         self._started = started
         self._rng = rng
         self._attempts: list[AttemptRecord] = []
@@ -58,7 +60,7 @@ class Journal:
     def for_copy(self) -> "Journal":
         """Return a journal for a second attempt that runs at the same time. Both journals share their notes."""
         other = Journal(self._started, self.trace, self._rng)
-        other.waits, other.left_pool = self.waits, self.left_pool
+        other.waits, other.left_pool, other.queued = self.waits, self.left_pool, self.queued
         other._attempts, other._decisions = self._attempts, self._decisions
         return other
 
@@ -72,6 +74,9 @@ class Journal:
             since = self._waiting_since
             self.waits.append(Wait(self._waiting, milliseconds(since - self._started), milliseconds(now - since)))
             self._waiting = ""
+
+    def left_queue(self, seconds: float) -> None:
+        self.queued += seconds
 
     def begin_attempt(self, payload: bytes, now: float) -> bytes:
         """Return the request for the backend. In a traced exchange, the request names the attempt's span as its parent

@@ -13,6 +13,7 @@ from balancer.proxy.backend.queue_keys import client_of, priority_of
 from balancer.proxy.backend.wait_queue import RETRIES, WaitQueue
 from balancer.resilience.retry import IDEMPOTENT, SAFE
 from balancer.telemetry import metrics
+from balancer.telemetry.registry import observe
 from balancer.telemetry.request_record import QUEUE
 
 if TYPE_CHECKING:
@@ -29,7 +30,18 @@ class Picking:
     - `session` is the valid code in the cookie of the client, or b"". It is only set in pools with session cookies.
     """
 
-    __slots__ = ("_failover", "_pool", "_reason", "_server", "backend", "exchange", "number", "queue", "session")
+    __slots__ = (
+        "_failover",
+        "_pool",
+        "_queued_at",
+        "_reason",
+        "_server",
+        "backend",
+        "exchange",
+        "number",
+        "queue",
+        "session",
+    )
 
     _pool: "PoolPlan"
 
@@ -39,6 +51,7 @@ class Picking:
         self._failover: Failover | None = None
         self._reason = ""  # the reason for a retry that waits in `queue`, or "" for a first attempt
         self.queue: WaitQueue | None = None
+        self._queued_at = 0.0
         self.backend: BackendState | None = None
         self.number = 0
         self.session = b""
@@ -161,6 +174,7 @@ class Picking:
             return False
         self.failover().began_waiting(now, queue.seconds, for_home=home is not None)
         self.queue = queue
+        self._queued_at = now
         self._reason = reason
         self.exchange.open_journal().begin_wait(QUEUE, now)
         if not rests_until:  # this metric shows that backends are at their limits
@@ -168,3 +182,10 @@ class Picking:
         if self.exchange.uploading:
             self.exchange.downstream.pause_reading()
         return True
+
+    def _stop_waiting(self, now: float) -> None:
+        """Called when the exchange leaves the queue, with or without a backend."""
+        self.queue = None
+        seconds = max(now - self._queued_at, 0.0)
+        observe(self._server.registry.cells(metrics.QUEUE_WAIT, self._pool.name), seconds)
+        self.exchange.open_journal().left_queue(seconds)

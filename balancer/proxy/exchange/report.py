@@ -159,7 +159,7 @@ def _log_as_chosen(exchange: "Exchange", seconds: float) -> None:
     chosen = (exchange.route or downstream.listener).chosen_log
     if chosen is None:  # this log is off
         return
-    head, destination, status = exchange.head, exchange.destination, exchange.status
+    head, destination, status, journal = exchange.head, exchange.destination, exchange.status, exchange.journal
     backend = attempt.backend if attempt.number else None
     ended_by, phase, reason = WORDS[outcome.reason]
     # `head_out` is not valid in two cases. The head of a 101 response is not measured, because it counts as tunnel
@@ -196,6 +196,8 @@ def _log_as_chosen(exchange: "Exchange", seconds: float) -> None:
         exchange.values,
         exchange.user,
         b"-" if exchange.cached is None else exchange.cached.word,
+        0.0 if journal is None else journal.queued,
+        None if journal is None else journal.trace,
     )
     # LoggedRequest(...) would copy the values four times, and take twice as long.
     _append(exchange.server, chosen, tuple.__new__(LoggedRequest, values))

@@ -81,6 +81,11 @@ class LiveStates:
             if len(queue):
                 queue.wake(now)
 
+    def queue_lengths(self) -> dict[str, int]:
+        """Return the number of requests that wait in this worker, for each pool of the configuration. O(pools)."""
+        queues = self._queues
+        return {name: len(queues[name]) if name in queues else 0 for name in self._plans}
+
     def _budget(self, pool: model.Pool, plan: PoolPlan, workers: int) -> RetryBudget | None:
         if pool.retry is None or not plan.state.backends:
             return None
