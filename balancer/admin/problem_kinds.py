@@ -9,12 +9,24 @@ from balancer.admin.causes import FULL, RESTING
 from balancer.admin.status import MIXED, PARTLY, UNRESOLVED
 
 
+class Effect(msgspec.Struct, frozen=True, kw_only=True):
+    """A problem that another problem explains. The fields have the same meaning as in `Problem`."""
+
+    kind: str
+    text: str
+    listener: str | None = None
+    route: str | None = None
+    pool: str | None = None
+    backend: str | None = None
+
+
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """One problem. `text` names the cause, and `remedy` says what the operator can do.
 
     `listener`, `route`, `pool` and `backend` are the names of what is affected, or None. `subject` is one word for the
     affected part of the balancer. `since` is the time when the problem began (RFC 3339, UTC). `details` has further
-    lines of text. If there are many lines, only the first few are included.
+    lines of text. If there are many lines, only the first few are included. `reason` is the cause as a word of logs and
+    metrics, or "". `effects` has all problems that this problem explains. They are not listed separately.
     """
 
     kind: str = ""  # "" if the daemon is so old that it does not report kinds and remedies
@@ -27,6 +39,13 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     route: str | None = None
     pool: str | None = None
     backend: str | None = None
+    reason: str = ""
+    effects: tuple[Effect, ...] = ()
+
+    @property
+    def parts(self) -> "tuple[Problem | Effect, ...]":
+        """Return the problem and its effects. Together they name everything that is affected."""
+        return (self, *self.effects)
 
     @property
     def place(self) -> str:
@@ -59,6 +78,7 @@ class Kind(msgspec.Struct, frozen=True):
         route: str | None = None,
         pool: str | None = None,
         backend: str | None = None,
+        reason: str = "",
     ) -> Problem:
         return Problem(
             kind=self.name,
@@ -71,6 +91,7 @@ class Kind(msgspec.Struct, frozen=True):
             route=route,
             pool=pool,
             backend=backend,
+            reason=reason,
         )
 
 
