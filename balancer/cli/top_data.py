@@ -24,6 +24,8 @@ class Event(msgspec.Struct, frozen=True):
     level: str
     event: str
     fields: dict[str, Value] = {}
+    count: int = 1
+    first_time: str = ""
 
 
 class _Events(msgspec.Struct):
@@ -76,7 +78,10 @@ class Camera:
             self._curves, self._curves_until = {}, monotonic() + SECONDS
         for part in PARTS:
             self._fetch_curves(part, rows_of(overview, part))
-        events = daemon.decoded(daemon.ask(f"/api/v1/events?limit={EVENTS}"), _Events).events
+        answer = daemon.ask(f"/api/v1/events?limit={EVENTS}&fold=1", good=(200, 400))
+        if answer.status == 400:  # an older daemon cannot fold
+            answer = daemon.ask(f"/api/v1/events?limit={EVENTS}")
+        events = daemon.decoded(answer, _Events).events
         coordination = daemon.decoded(daemon.ask("/api/v1/cluster"), CoordinationStatus)
         return Picture(overview, dict(self._curves), events, coordination)
 

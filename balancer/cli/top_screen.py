@@ -275,7 +275,8 @@ def _event(event: Event, settings: Settings) -> list[Text]:
     # If the event names a backend, leave out the address: it is usually the same as the name.
     values = {name: value for name, value in event.fields.items() if name != "address" or "backend" not in event.fields}
     fields = " ".join(f"{name}={value}" for name, value in values.items() if value not in ("", None))
-    text = f"{event.time[11:19]} {event.event} {fields}"
+    repeats = f" ({event.count:,} times, last {event.time[11:19]})" if event.count > 1 else ""
+    text = f"{(event.first_time or event.time)[11:19]} {event.event}{repeats} {fields}"
     lines = [printable(text)] if settings.view == "all" else _wrapped(text, settings.width)
     return [Text(line, _LEVEL_STYLES.get(event.level, "")) for line in lines]
 

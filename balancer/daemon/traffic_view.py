@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import chain
+from operator import attrgetter
 
 import msgspec
 
 from balancer import __version__
 from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.folded_events import folded
 from balancer.admin.history import HOUR, History, Piece
 from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, Tables, refresh_seconds
 from balancer.admin.problems import current_in_turns
@@ -107,8 +109,13 @@ class TrafficView:
                 return json_response({"step_s": SECONDS, "times": [time_text(at) for at in times], "curves": curves})
 
     async def _events(self, request: Request) -> Response:
-        limit = Query(request, "limit").number("limit", 200, EVENTS_MAX)
-        logged = RECENT.since(wall() - HOUR)
+        query, start = Query(request, "limit", "fold"), wall() - HOUR
+        limit, fold = query.number("limit", 200, EVENTS_MAX), query.choice("fold", ("0", "1"), "0") == "1"
+        # Older events are folded too, so that a trouble of several hours keeps its first time.
+        logged = [row for row in folded(RECENT.since(0.0)) if row.time > start] if fold else RECENT.since(start)
+        chosen = newest_of_each_kind(logged, limit)
+        if fold:
+            chosen.sort(key=attrgetter("began"))  # a row stays in its place, so its repeats push out no later change
         shown = [
             {
                 "time": time_text(each.time),
@@ -116,8 +123,9 @@ class TrafficView:
                 "event": each.event,
                 "meaning": EVENTS[each.event].help if each.event in EVENTS else "",
                 "fields": each.fields if self._view.config.admin.read_token_file is None else without_values(each),
+                **({"count": each.count, "first_time": time_text(each.began)} if fold else {}),
             }
-            for each in newest_of_each_kind(logged, limit)
+            for each in chosen
         ]
         return json_response({"total": len(logged), "events": shown})
 

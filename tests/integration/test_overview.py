@@ -85,6 +85,7 @@ def test_the_error_for_a_wrong_query_shows_the_correct_form(daemon: Daemon) -> N
         "history?name=web": "one of listener, route, pool, backend",
         "history?kind=pool": "give 1 to 200 names",
         "events?limit=1001": "from 0 to 1000",
+        "events?fold=yes": "one of 0, 1",
     }
     answers = {path: get(daemon.admin_address, f"/api/v1/{path}") for path in advice}
     assert [
@@ -96,6 +97,15 @@ def test_events_of_the_supervisor_and_of_workers_are_listed_at_any_log_level(dae
     assert get(daemon.address("front"), "/%zz/../..")[0] == 400
     wanted = {"daemon.started", "backend.became_unhealthy", "request.refused"}
     assert wait_until(lambda: wanted <= {each["event"] for each in ask(daemon, "events")["events"]}, PATIENCE)
+
+
+def test_events_are_folded_only_on_request(daemon: Daemon) -> None:
+    def starts(query: str) -> list[dict[str, Any]]:
+        return [each for each in ask(daemon, f"events?{query}")["events"] if each["event"] == "worker.started"]
+
+    single = starts("")
+    assert single[0].keys() == {"time", "level", "event", "meaning", "fields"}
+    assert starts("fold=1") == [single[-1] | {"count": len(single), "first_time": single[0]["time"]}]
 
 
 @pytest.mark.ci

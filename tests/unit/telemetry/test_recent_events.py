@@ -29,6 +29,30 @@ def test_frequent_events_do_not_push_out_a_rare_one() -> None:
     assert newest_of_each_kind(kept, 3) == [kept[0], *kept[-2:]]
 
 
+def ejected(time: float, backend: str) -> LoggedEvent:
+    return LoggedEvent(time, "warning", "ejection", {"pool": "app", "backend": backend})
+
+
+def test_repeats_of_one_backend_do_not_push_out_another_and_stay_counted() -> None:
+    recent = RecentEvents()
+    recent.add([ejected(1, "other"), *(ejected(time, "dead") for time in range(2, 1002))])
+    other, *dead = recent.since(0)
+    assert (other, len(dead)) == (ejected(1, "other"), EACH_MAX - 1)
+    assert (dead[0].began, sum(each.count for each in dead)) == (2, 1000)
+
+
+def test_the_oldest_subjects_make_room_if_nothing_repeats_or_they_are_too_old_to_be_shown() -> None:
+    recent = RecentEvents()
+    recent.add(ejected(time, str(time)) for time in range(1, 301))
+    assert [each.time for each in recent.since(0)] == list(range(301 - EACH_MAX, 301))
+    recent.add(ejected(time, "dead") for time in range(5000, 5010))
+    assert (len(recent.since(0)), len(recent.since(300))) == (EACH_MAX, 10)
+
+
+def test_an_event_of_a_release_without_counts_is_taken_over() -> None:
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode([1.0, "info", "a", {}]), type=LoggedEvent) == at(1, "a")
+
+
 def test_events_are_selected_by_time_and_kind_and_sorted_by_time() -> None:
     recent = RecentEvents()
     recent.add([at(4, "a"), at(3, "b"), at(2, "a"), at(1, "a")])
