@@ -72,7 +72,7 @@ class _Kind:
 
     def add(self, logged: LoggedEvent) -> None:
         subject = logged.subject()
-        repeats = self._by_subject[subject] = self._by_subject.pop(subject, None) or deque()
+        repeats = self._by_subject[subject] = self._by_subject.pop(subject, deque())
         repeats.append(logged)
         self._size += 1
         if self._size > EACH_MAX:
