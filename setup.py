@@ -38,7 +38,7 @@ proxy/plans: snapshot
 proxy/files: file_source
 proxy/cache: answers cached_response cached_route entry_source fetch follower lookup results
 proxy/exchange: body client_side encoded_body exchange gate_passage hedge held_response own_request rare_requests
-       recorder report special_responses tracer tunnel
+       recorder report special_responses streams tracer tunnel
 proxy/backend: attempt backend_counters buffering_attempt connections fastcgi_upstream journal judging
        local_source picking pool_plan replay stopwatch tcp_upstream upstream wait_queue
 """

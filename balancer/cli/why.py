@@ -76,6 +76,8 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
         yield f"trace {record.trace.trace_id}"
     steps = [(each.at_ms, [f"waited {_span(each.duration_ms)} {_WAITS.get(each.kind, '')}"]) for each in record.waits]
     steps += [(each.at_ms, _attempt(number, each)) for number, each in enumerate(record.attempts, start=1)]
+    if record.head_ms is not None:
+        steps.append((record.head_ms, ["the stream began; the time after this does not count as a duration"]))
     steps.sort(key=lambda step: step[0])
     yield ""
     for at_ms, (first, *rest) in [*steps, (record.duration_ms, _ending(record, meanings))]:

@@ -54,7 +54,7 @@ def _family(name: str, kind: Kind, help_text: str, *labels: str) -> str:
 REQUESTS = _family(
     "balancer_requests_total",
     Kind.CODES,
-    "Completed exchanges by class of the status; none = the client got no status.",
+    "Requests by class of the status; none = the client got no status. A stream counts when it begins.",
     "listener",
     "route",
     "pool",
@@ -65,7 +65,7 @@ HTTP2_REQUESTS = _family(
 REQUEST_DURATION = _family(
     "balancer_request_duration_seconds",
     Kind.HISTOGRAM,
-    "Time from the end of the request head to the end of the response.",
+    "Time from the end of the request head to the end of the response. For a stream or a tunnel: to its head.",
     "route",
 )
 TERMINATIONS = _family(
@@ -88,14 +88,14 @@ REQUEST_ERRORS = _family(
 BACKEND_REQUESTS = _family(
     "balancer_backend_requests_total",
     Kind.CODES,
-    "Completed attempts by class of the backend's status; none = the backend sent no response head.",
+    "Attempts by class of the backend's status; none = the backend sent no response head.",
     "pool",
     "backend",
 )
 BACKEND_DURATION = _family(
     "balancer_backend_duration_seconds",
     Kind.HISTOGRAM,
-    "Duration of attempts. For a tunnel: the time until the backend accepted it.",
+    "Duration of attempts. For a stream or a tunnel: the time until its head.",
     "pool",
     "backend",
 )

@@ -74,6 +74,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     status: int  # the status that the client got, or 0
     reason: str
     duration_ms: float
+    head_ms: float | None = None  # for a stream or a tunnel: the time until its head, which the metrics count
     kept_as: str = ""  # FAILED, REPEATED or WAS_SLOW; "" if the record is only for a trace
     left_pool: str = ""  # the first pool, if the request went on to the fallback pool
     cache: str = ""  # what the cache of the route did, as in the access log

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from balancer import __version__
-from balancer.errors import COMPLETED, OUTCOMES, Phase, Source
+from balancer.errors import COMPLETED, OUTCOMES, OVERTAKEN, Phase, Source
 from balancer.telemetry.request_record import AttemptRecord, RequestRecord, Trace
 
 SERVER, CLIENT = 2, 3  # SpanKind
@@ -79,6 +79,7 @@ def _of_request(record: RequestRecord) -> _Values:
         "balancer.listener": record.listener,
         "balancer.route": record.route,
         "balancer.pool": record.pool,
+        "balancer.head_ms": record.head_ms,
     }
 
 
@@ -118,10 +119,13 @@ def _with_result(values: _Values, status: int, reason: str, *, errors_from: int,
 
 
 def _is_fault(reason: str) -> bool:
-    """Whether a backend or the balancer broke off the exchange. The timeout of an idle tunnel is no fault."""
+    """Whether a backend or the balancer broke off the exchange.
+
+    The timeout of an idle tunnel is no fault, and neither is the end of an attempt that a hedged request overtook.
+    """
     outcome = OUTCOMES.get(reason, COMPLETED)
     return outcome.source is Source.UPSTREAM or (
-        outcome.source is Source.INTERNAL and outcome.phase is not Phase.TUNNEL
+        outcome.source is Source.INTERNAL and outcome.phase is not Phase.TUNNEL and outcome is not OVERTAKEN
     )
 
 

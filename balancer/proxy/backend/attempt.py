@@ -68,6 +68,7 @@ class Attempt(Picking):
         "_active",
         "_client_was_away",
         "_held",
+        "_is_counted",
         "_loads",
         "_stopwatch",
         "_task",
@@ -98,6 +99,7 @@ class Attempt(Picking):
         super().__init__(exchange, server)
         self._loads = server.loads.own
         self._active = False
+        self._is_counted = False  # the running attempt carries a stream, which is already in the metrics
         self._task: asyncio.Task[None] | None = None  # the task that opens a connection
         self.excused = False  # if true, do not judge the backend by the result of this attempt
         self.target = b""
@@ -454,6 +456,12 @@ class Attempt(Picking):
             self._stopwatch.stop(COMPLETED, self.exchange.status, now)
             self._stopwatch = None
 
+    def count_stream(self, status: int, answered_at: float) -> None:
+        """Count the running attempt in the metrics of its backend. The backend is still judged at the end."""
+        if self._active and self.backend is not None:
+            self._is_counted = True
+            self.backend.counters.count_stream(status, answered_at - self.started)
+
     def responding(self) -> None:
         """Called when the backend sends the first bytes of a response. So the reused connection was not stale."""
         self.reused = False
@@ -567,7 +575,10 @@ class Attempt(Picking):
             self._stopwatch = None
         counters: BackendCounters = backend.counters
         self.latency_cell = cell = bisect_left(BOUNDS, latency)
-        if status or outcome is not OVERTAKEN:
+        if self._is_counted:
+            self._is_counted = False
+            counters.open_streams -= 1
+        elif status or outcome is not OVERTAKEN:
             counters.codes[CODES_CELL[status]] += 1
             duration = counters.duration
             duration[cell] += 1

@@ -5,7 +5,7 @@ from typing import Final
 
 from balancer.resilience.latency_outliers import NO_TIMES, AnswerTimes
 from balancer.telemetry import metrics
-from balancer.telemetry.registry import Cells, Registry
+from balancer.telemetry.registry import Cells, Registry, observe
 
 CODES_CELL: Final = tuple(min(status // 100, 5) for status in range(1000))
 """Maps each status to its cell in a counter of kind CODES. For example, cell 2 counts the statuses 2xx. Cell 0 counts
@@ -21,6 +21,7 @@ class BackendCounters:
     `first_byte_logs` the logarithms of these times. `spoiled` counts attempts that failed although their status was
     good. `answered_at` is the time when `take_successes` last found a success. `overtaken` counts attempts that were
     cancelled because another backend answered first. They are not in `codes`, where they would look like errors.
+    `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
     """
 
     __slots__ = (
@@ -34,6 +35,7 @@ class BackendCounters:
         "first_byte",
         "first_byte_logs",
         "last_first_byte",
+        "open_streams",
         "overtaken",
         "spoiled",
     )
@@ -43,7 +45,7 @@ class BackendCounters:
         self.duration: Cells = registry.cells(metrics.BACKEND_DURATION, pool, backend)
         self.first_byte = self.last_first_byte = 0.0
         self.first_byte_logs = 0.0
-        self.spoiled = self.overtaken = 0
+        self.spoiled = self.overtaken = self.open_streams = 0
         self.answered_at = -math.inf
         self._reported = self.successes()
         self._reported_timed = self.timed()
@@ -59,8 +61,13 @@ class BackendCounters:
     def count_overtaken(self) -> None:
         self.overtaken += 1
 
+    def count_stream(self, status: int, seconds: float) -> None:
+        self.codes[CODES_CELL[status]] += 1
+        observe(self.duration, seconds)
+        self.open_streams += 1
+
     def ended(self) -> int:
-        return int(sum(self.codes)) + self.overtaken
+        return int(sum(self.codes)) + self.overtaken - self.open_streams
 
     def take_successes(self, now: float) -> tuple[int, AnswerTimes]:
         """Return the number of successful attempts since the last call, and their response times. The times include
@@ -82,8 +89,8 @@ class BackendCounters:
 
     def successes(self) -> int:
         codes = self.codes
-        return int(codes[1] + codes[2] + codes[3] + codes[4]) - self.spoiled
+        return int(codes[1] + codes[2] + codes[3] + codes[4]) - self.spoiled - self.open_streams
 
     def timed(self) -> int:
         """Return the number of responses in `first_byte`."""
-        return int(self.codes[1] + self.codes[2]) - self.spoiled
+        return int(self.codes[1] + self.codes[2]) - self.spoiled - self.open_streams

@@ -67,6 +67,8 @@ class Fetch(Exchange):
 
     __slots__ = ("_cache", "_client", "_edit", "_fill", "_home", "_key", "_lookup", "_source", "_stale", "_unsent")
 
+    has_client = False
+
     def __init__(
         self, original: Exchange, cache: "CachedRoute", destination: "Destination", key: bytes, stale: Entry | None
     ) -> None:
@@ -205,6 +207,8 @@ class Fetch(Exchange):
         self.persists = head.keep_alive
         self.attempt.accepted(now)
         upstream.answer_begins(IN_BODY)
+        if behind < 0:
+            self.watch_for_stream(head)
         passing.end(self.server.cache, self._key)
         self._unsent = entry, self._own(head)
         self._add(content, ended=behind >= 0, clean=behind == len(data))

@@ -99,6 +99,7 @@ class CatchUp(Fetch):
         self.status, self.response_body, self.persists = head.status, ResponseBody(head), head.keep_alive
         self.attempt.accepted(now)
         upstream.answer_begins(IN_BODY)
+        self.watch_for_stream(head)
         self.response_data(data, end)
 
     def _is_same_version(self, head: ResponseHead) -> bool:

@@ -369,7 +369,7 @@ class Http2Stream:
         self._send_early(response_head(head, 2, False, b"", None))
 
     def _send_early(self, out: bytes) -> None:
-        self.bytes_out += len(out)
+        self._count_out(len(out))
         self._connection.session.respond(self.number, out, b"", False, b"")
         self._connection.send_soon()
 
@@ -388,14 +388,14 @@ class Http2Stream:
             out = response_head(head, 2, False, b"" if head.has_date else self.server.date.refresh(), edit)
             queued = self._connection.session.respond(self.number, out, content, last, trailers)
         self.head_out = size = len(out)
-        self.bytes_out += size + len(content)
+        self._count_out(size + len(content))
         if not last:
             self._connection.send_soon()
             if queued > HIGH_WATER or (queued and self.behind):
                 self._slow_down(queued)
 
     def send_body(self, content: bytes) -> None:
-        self.bytes_out += len(content)
+        self._count_out(len(content))
         queued = self._connection.session.send(self.number, content, False, b"")
         self._connection.send_soon()
         if self._stalled_size >= 0:
@@ -405,10 +405,14 @@ class Http2Stream:
 
     def end_body(self, content: bytes, trailers: bytes) -> None:
         """Send the last content of the response, and its trailer fields if the client wants them."""
-        self.bytes_out += len(content)
+        self._count_out(len(content))
         if trailers and not self.exchange.head.rare.te_trailers:
             trailers = b""
         self._connection.session.send(self.number, content, True, trailers)
+
+    def _count_out(self, size: int) -> None:
+        self.bytes_out += size
+        self.listener.bytes_out[0] += size
 
     def _slow_down(self, queued: int) -> None:
         self._stalled_size = queued
@@ -421,7 +425,7 @@ class Http2Stream:
         out = reply.text(self.server.date.refresh(), close=False, head=head)
         rest = b"" if head else reply.rest
         self.head_out = out.find(b"\r\n\r\n") + 4
-        self.bytes_out += len(out) + len(rest)
+        self._count_out(len(out) + len(rest))
         self._connection.session.respond(self.number, out, rest, True, b"")
 
     def exchange_ended(self, unread: bool, now: float) -> None:

@@ -82,7 +82,7 @@ class ResponseWriter(ClientConnection):
         else:
             self._chunked = length < 0 and minor == 1
             out += self._framed(content, last, trailers)
-        self.bytes_out += len(out)
+        self._count_out(len(out))
         self.transport.write(out)
 
     def send_body(self, content: bytes) -> None:
@@ -130,6 +130,10 @@ class ResponseWriter(ClientConnection):
         self.transport.write(refuse(self, outcome, detail, begun, seconds, close=True))
 
     def _write(self, out: bytes) -> None:
-        self.bytes_out += len(out)
+        self._count_out(len(out))
         if not self.closed:
             self.transport.write(out)
+
+    def _count_out(self, size: int) -> None:
+        self.bytes_out += size
+        self.listener.bytes_out[0] += size

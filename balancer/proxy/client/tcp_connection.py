@@ -245,11 +245,7 @@ class TcpConnection(ClientConnection):
         self.transport.write(content)
 
     def before_report(self) -> None:
-        """Called just before the exchange is reported. This class adds bytes to the metric as they are sent, because an
-        exchange may last for days. The report adds `bytes_out` again, so subtract it here.
-        """
         self._over = True
-        self.listener.bytes_out[0] -= self.bytes_out
 
     def pause_reading(self) -> None:
         if not self._paused and not self.closed and not self.transport.is_closing():

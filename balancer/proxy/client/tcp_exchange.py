@@ -4,8 +4,8 @@ routes, gates, pools, attempts, queues, retries, tunnels, logs and metrics.
 1. `start` gets the route for the server name that the client sent, and passes its gates.
 2. `TcpAttempt` chooses a backend and connects to it. Until this succeeds, another backend can be tried, because nothing
    was sent.
-3. `connected` opens the tunnel between client and backend.
-4. `ended` counts and logs.
+3. `connected` opens the tunnel between client and backend, and counts the connection.
+4. `ended` logs.
 """
 
 from typing import TYPE_CHECKING, Final, cast
@@ -172,6 +172,7 @@ class TcpExchange(Exchange):
         """Called when a backend has accepted the connection."""
         assert self.destination is not None
         self.status = CARRIED
+        self.count_stream(monotonic())
         idle = self.destination.pool.tunnel_idle
         tunnel = self.tunnel = TcpTunnel(self.downstream, upstream, idle, self.ended)
         from_client, client_ended = self._client.tunnel_opened()

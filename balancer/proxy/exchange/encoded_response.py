@@ -119,6 +119,8 @@ class ResponseEncoding:
         ended = behind >= 0
         if ended and length < 0 and len(content) < self._min_size:
             return False
+        if not ended:
+            exchange.watch_for_stream(head)
         send_encoded(exchange, upstream, response, content, ended=ended, clean=behind == len(data))
         return True
 

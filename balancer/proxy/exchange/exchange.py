@@ -15,7 +15,7 @@ connection has no exchange.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from balancer.clock import monotonic
 from balancer.errors import (
@@ -38,12 +38,12 @@ from balancer.proxy.backend.attempt import Attempt
 from balancer.proxy.backend.buffering_attempt import BufferingAttempt
 from balancer.proxy.backend.journal import Journal
 from balancer.proxy.backend.upstream import IN_BODY, Upstream, deadline_after
-from balancer.proxy.exchange import local_replies, lost_sides, rare_requests, special_responses
+from balancer.proxy.exchange import local_replies, lost_sides, rare_requests, special_responses, streams
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.gate_passage import pass_gates
 from balancer.proxy.exchange.interim import InterimResponses
 from balancer.proxy.exchange.refusals import log_refusal
-from balancer.proxy.exchange.report import report
+from balancer.proxy.exchange.report import count_request, report
 from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.routing.values import RequestValues
 
@@ -73,6 +73,7 @@ class Exchange:
     - `encoded` is set while the client gets the response in another form than the backend sends it, usually compressed.
     - `journal` has notes for `balancer why` and for traces. It is None for an ordinary request.
     - `cached` is what the cache of the route did with the request. It is None if no cache has seen the request.
+    - `head_s` is the time until the head of the response, if the exchange was counted as a stream. Otherwise it is -1.
     - `timer` ends the exchange after the `timeout` of the route.
     - `user` is the name of the logged-in user, and can be empty. It is None if no gate has accepted a login.
     """
@@ -81,6 +82,7 @@ class Exchange:
         "_body_limit",
         "_changes",
         "_ours",
+        "_stream_timer",
         "attempt",
         "cached",
         "chunked_bytes",
@@ -89,6 +91,7 @@ class Exchange:
         "edits",
         "encoded",
         "head",
+        "head_s",
         "interims",
         "journal",
         "outcome",
@@ -106,6 +109,8 @@ class Exchange:
     )
     __deletable__ = ("attempt", "downstream")  # for mypyc
 
+    has_client: ClassVar[bool] = True  # False for the balancer's own requests, which count only for their backends
+
     _body_limit: int | None  # `max_body`, for a request with a body
     _ours: bytes  # the header fields that we add; they are needed again if the request goes to another pool
     edits: "RouteEdits | RoutePlan"
@@ -119,6 +124,8 @@ class Exchange:
         self.route: RoutePlan | None = None
         self.destination: Destination | None = None
         self.timer: Deadline | None = None
+        self._stream_timer: Deadline | None = None
+        self.head_s = -1.0
         self.tunnel: Tunnel | None = None
         self.interims: InterimResponses | None = None
         self.response_body: ResponseBody | None = None
@@ -150,6 +157,7 @@ class Exchange:
         self.head = head
         self.started = now = monotonic()
         self.status = 0
+        self.head_s = -1.0
         self.response_body = self.destination = self.user = self.cached = None
         self.uploading = False
         self._changes = ()
@@ -327,6 +335,9 @@ class Exchange:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
+        if self._stream_timer is not None:
+            self._stream_timer.cancel()
+            self._stream_timer = None
         if self.interims is not None:
             self.interims.stop()
             self.interims = None
@@ -476,6 +487,7 @@ class Exchange:
             self.fail(error.outcome, error.detail)
             return
         if behind < 0:
+            self.watch_for_stream(head)
             self.downstream.send_head(head, edit, content, False)
             upstream.watch_until(deadline_after(self.attempt.timeouts.body_idle))
         else:
@@ -489,12 +501,32 @@ class Exchange:
 
     def open_tunnel(self, upstream: Upstream, head: ResponseHead, early: bytes) -> None:
         """Called when the backend switches to WebSocket. `early` is the data that it sent after its response."""
+        now = monotonic()
         self.status = 101
-        self.attempt.accepted(monotonic())
+        self.attempt.accepted(now)
+        self.count_stream(now)
         self.stop_timers()  # the exchange is answered, and a tunnel has its own timeout
         assert self.destination is not None
         self.tunnel = Tunnel(self.downstream, upstream, self.destination.pool.tunnel_idle, self.ended)
         self.tunnel.open(head, self.edits.edit_response, early)
+
+    def watch_for_stream(self, head: ResponseHead) -> None:
+        """Called when the body does not end with the read that brought `head`."""
+        if not streams.may_be_stream(head):
+            return
+        now = monotonic()
+        if streams.is_live(head):
+            self.count_stream(now)
+        else:
+            self._stream_timer = self.server.deadlines.at(now + streams.STREAM_AFTER, self.count_stream, now)
+
+    def count_stream(self, answered_at: float) -> None:
+        """Count the request and its attempt now instead of at their end, with the time until the head."""
+        self._stream_timer = None
+        self.head_s = answered_at - self.started
+        self.attempt.count_stream(self.status, answered_at)
+        if self.has_client:
+            count_request(self, self.head_s)
 
     # Step 5: the response's body.
 
@@ -542,7 +574,7 @@ class Exchange:
         if unread and self.attempt.client_is_away(now):
             self.attempt.excuse()
         self.attempt.complete(self.status, now, clean and self.persists and not unread, whole)
-        if self.timer is not None or self.interims is not None:
+        if self.timer is not None or self.interims is not None or self._stream_timer is not None:
             self.stop_timers()
         report(self, now - self.started)
         self.downstream.exchange_ended(unread, now)
@@ -594,6 +626,6 @@ class Exchange:
 
     def _finish(self, now: float) -> None:
         self.attempt.forget()
-        if self.timer is not None or self.interims is not None:
+        if self.timer is not None or self.interims is not None or self._stream_timer is not None:
             self.stop_timers()
         report(self, now - self.started)

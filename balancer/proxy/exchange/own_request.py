@@ -108,6 +108,8 @@ class OwnRequest(Exchange):
 
     __slots__ = ("_client", "_result", "_values")
 
+    has_client = False
+
     def __init__(self, server: "WorkerContext", head: RequestHead, values: RequestValues) -> None:
         client = _MemoryClient(values)
         super().__init__(cast("ClientSide", client), server)

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
-from balancer.errors import COMPLETED, Phase, Source
+from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, Phase, Source
 from balancer.proxy.backend.journal import TEXT_MAX, milliseconds, path_of
 from balancer.telemetry.logged_request import PROTOCOLS
 from balancer.telemetry.request_record import FAILED, REPEATED, SLOW, WAS_SLOW, Recorded, RequestRecord
@@ -83,17 +83,19 @@ class Recorder:
 def _reason_to_keep(exchange: "Exchange", seconds: float) -> str:
     """Return the reason to keep this exchange for `balancer why`, or "".
 
-    A tunnel is not kept just because it lasted long, or because its client or a timeout ended it. That is normal for
-    tunnels.
+    A stream is not kept just because it lasted long, or because its client ended it. That is normal for streams, and so
+    is the timeout of a tunnel.
     """
     outcome, journal = exchange.outcome, exchange.journal
     if exchange.status >= 400:
         return FAILED
-    if outcome is not COMPLETED and (outcome.phase is not Phase.TUNNEL or outcome.source is Source.UPSTREAM):
+    is_stream = exchange.head_s >= 0.0
+    is_normal = outcome is COMPLETED or (is_stream and outcome is CLIENT_GONE_IN_RESPONSE)
+    if not is_normal and (outcome.phase is not Phase.TUNNEL or outcome.source is Source.UPSTREAM):
         return FAILED
     if exchange.attempt.number > 1 or (journal is not None and journal.left_pool):
         return REPEATED
-    return WAS_SLOW if seconds >= SLOW and exchange.status != 101 else ""
+    return WAS_SLOW if (exchange.head_s if is_stream else seconds) >= SLOW else ""
 
 
 def _record(exchange: "Exchange", seconds: float, kept_as: str, traced: bool) -> RequestRecord:
@@ -119,6 +121,7 @@ def _record(exchange: "Exchange", seconds: float, kept_as: str, traced: bool) ->
         status=exchange.status,
         reason=exchange.outcome.reason,
         duration_ms=milliseconds(seconds),
+        head_ms=None if exchange.head_s < 0.0 else milliseconds(exchange.head_s),
         kept_as=kept_as,
         cache="" if exchange.cached is None else exchange.cached.word.decode("ascii"),
         left_pool=journal.left_pool,

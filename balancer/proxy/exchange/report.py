@@ -23,22 +23,11 @@ if TYPE_CHECKING:
 _SLOW: Final[float] = SLOW  # a local copy, because compiled code looks up constants of interpreted modules at each use
 
 
-def report(exchange: "Exchange", seconds: float) -> None:
-    """Count an exchange that ended, and log it. Its `status` is 0 if the client got no response."""
-    downstream = exchange.downstream
-    listener = downstream.listener
-    status = exchange.status
-    outcome = exchange.outcome
-    attempt = exchange.attempt
+def count_request(exchange: "Exchange", seconds: float) -> None:
+    """Count a request by its status, and add `seconds` to the durations of its route."""
     route = exchange.route
-    plan: Destination | RoutePlan | ListenerPlan | None
-    if route is None:
-        plan = listener
-    else:
-        plan = exchange.destination
-        if plan is None:
-            plan = route
-        duration = route.duration
+    if route is not None:
+        attempt, duration = exchange.attempt, route.duration
         # If the last attempt took exactly as long as the exchange, its cell in the histogram is already known. This
         # saves 2 % of the time that Python needs for a request.
         duration[attempt.latency_cell if seconds == attempt.latency else bisect_left(BOUNDS, seconds)] += 1
@@ -46,10 +35,26 @@ def report(exchange: "Exchange", seconds: float) -> None:
     cached = exchange.cached
     if cached is not None:
         cached.requests[0] += 1
-    plan.requests[CODES_CELL[status]] += 1
-    listener.bytes_out[0] += downstream.bytes_out
+    _plan_of(exchange).requests[CODES_CELL[exchange.status]] += 1
+
+
+def _plan_of(exchange: "Exchange") -> "Destination | RoutePlan | ListenerPlan":
+    route, destination = exchange.route, exchange.destination
+    if route is None:
+        return exchange.downstream.listener
+    return route if destination is None else destination
+
+
+def report(exchange: "Exchange", seconds: float) -> None:
+    """Count an exchange that ended, and log it. Its `status` is 0 if the client got no response."""
+    downstream = exchange.downstream
+    status = exchange.status
+    outcome = exchange.outcome
+    attempt = exchange.attempt
+    if exchange.head_s < 0.0:  # a stream is already counted
+        count_request(exchange, seconds)
     if outcome is not COMPLETED:
-        count_termination(exchange.server.registry, listener.name, outcome)
+        count_termination(exchange.server.registry, downstream.listener.name, outcome)
         # The response can also break off after the client has received its status.
         if outcome.source is not Source.DOWNSTREAM and (outcome.status >= 500 or outcome.counts_against_backend):
             _count_error(exchange, outcome.reason)
@@ -61,7 +66,7 @@ def report(exchange: "Exchange", seconds: float) -> None:
     access_log = exchange.server.access_log
     if access_log is None:
         return
-    log_head = plan.log_head
+    log_head = _plan_of(exchange).log_head
     if log_head is None:
         _log_as_chosen(exchange, seconds)
         return
@@ -83,6 +88,7 @@ def report(exchange: "Exchange", seconds: float) -> None:
         attempt.first_byte_s,
         seconds,
     )
+    cached = exchange.cached
     if cached is not None:
         line = line[:-2] + cached.field
     access_log.append(with_protocol(line) if head.minor == 2 else line)
