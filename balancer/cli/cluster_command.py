@@ -9,11 +9,14 @@ lock.
 
 import asyncio
 import ctypes
+import errno
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from balancer.client.claim import Grant
 
@@ -52,15 +55,7 @@ class Command:
         """
         environ = {**self._environ, TOKEN_VARIABLE: str(grant.token), KEY_VARIABLE: os.fsdecode(grant.key)}
         with _terminal() as terminal:
-            self._process = await asyncio.create_subprocess_exec(
-                *self._words,
-                env=environ,
-                process_group=0,
-                # The function in `preexec_fn` runs between fork and exec. It would deadlock on any lock that another
-                # thread held at the fork. Other threads may be looking up host names now, so the function must not use
-                # the resolver's locks.
-                preexec_fn=_prepare(os.getpid(), terminal),
-            )
+            self._process = await _start(self._words, environ, terminal)
             try:
                 return await self._end_or_loss(self._process, grant)
             except BaseException:
@@ -90,6 +85,30 @@ class Command:
                     await asyncio.sleep(_POLL)
         self.signal(signal.SIGKILL)
         await process.wait()
+
+
+async def _start(words: Sequence[str], environ: Mapping[str, str], terminal: int | None) -> asyncio.subprocess.Process:
+    """Start a program as execvp(3) does: the shell runs a script without `#!`. Raises OSError."""
+    # The function in `preexec_fn` runs between fork and exec. It would deadlock on any lock that another thread held at
+    # the fork. Other threads may be looking up host names now, so the function must not use the resolver's locks.
+    prepare = _prepare(os.getpid(), terminal)
+    start = partial(asyncio.create_subprocess_exec, env=environ, process_group=0, preexec_fn=prepare)
+    path = shutil.which(words[0])
+    try:
+        return await start(*words)
+    except OSError as error:
+        if path is not None and error.errno == errno.ENOENT:
+            reason = "the interpreter in its line `#!` does not exist, or this line ends with a carriage return"
+            raise OSError(error.errno, reason) from None
+        if path is None or error.errno != errno.ENOEXEC or _is_binary(path):
+            raise
+    return await start("/bin/sh", "--", path, *words[1:])
+
+
+def _is_binary(path: str) -> bool:
+    """Such a file may be a program for another processor. The shell would take its bytes for commands."""
+    with open(path, "rb") as file:
+        return b"\0" in file.readline(256)
 
 
 def _exists(group: int) -> bool:

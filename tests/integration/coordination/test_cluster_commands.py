@@ -385,6 +385,25 @@ def test_the_exit_status_is_128_plus_the_signal_that_killed_the_command(etcd: Et
     assert run(etcd, "lock", "l", "--", "sh", "-c", "kill -9 $$").exit_code == 128 + 9
 
 
+@pytest.mark.parametrize(
+    ("command", "content", "code", "error"),
+    [
+        ("lock", b'exit "$1"\n', 7, ""),
+        ("elect", b'exit "$1"\n', 7, ""),
+        ("lock", b"#!/bin/sh\r\nexit 0\r\n", 126, "the interpreter in its line `#!` does not exist"),
+        ("lock", b"\x7fELF\0\0\nexit 7\n", 126, "Exec format error"),
+    ],
+)
+def test_a_script_needs_no_first_line_with_its_interpreter(
+    etcd: Etcd, tmp_path: Path, command: str, content: bytes, code: int, error: str
+) -> None:
+    script = tmp_path / "deploy.sh"
+    script.write_bytes(content)
+    script.chmod(0o755)
+    result = run(etcd, command, "l", "--", str(script), "7")
+    assert (result.exit_code, error in result.stderr) == (code, True), result.stderr
+
+
 def test_signals_are_passed_on_to_the_locked_command(etcd: Etcd) -> None:
     script = "trap 'echo usr1' USR1; trap 'echo term; exit 5' TERM; echo on; while :; do sleep 0.01; done"
     with started(etcd, "lock", "l", "--", "sh", "-c", script) as holding:
