@@ -261,6 +261,23 @@ def test_a_file_in_internal_deny_is_refused_in_every_spelling(
     assert scene.ask("web", "/denied").status == 403
 
 
+@pytest.mark.parametrize("field", ["X-Accel-Redirect: /internal/", "X-Sendfile: {site}/"])
+def test_cors_and_security_fields_of_the_application_stay(scene: Scene, origin: Origin, site: Path, field: str) -> None:
+    cors = {"access-control-allow-origin": "https://a.test", "access-control-expose-headers": "ETag", "vary": "Origin"}
+    every = cors | {"content-security-policy": "sandbox", "x-content-type-options": "nosniff"}
+    lines = [f"{name}: {value}" for name, value in every.items()]
+    for file, asked, status, kept in (
+        ("app.js", [], 200, every),
+        ("app.js", ["Range: bytes=0-1"], 206, every),
+        ("app.js", ["If-None-Match: *"], 304, every),
+        ("missing", [], 404, cors),
+    ):
+        names(origin, "/given/cors", field.format(site=site) + file, *lines)
+        answer = scene.ask("web", "/given/cors", *asked)
+        assert answer.status == status
+        assert [name for name, value in kept.items() if value not in ", ".join(answer.all(name))] == []
+
+
 def test_an_empty_x_sendfile_names_no_file(scene: Scene, origin: Origin, site: Path) -> None:
     names(origin, "/given/empty", "X-Sendfile:")
     names(origin, "/given/second", "X-Sendfile:", "X-Accel-Redirect: /internal/app.js")

@@ -37,12 +37,16 @@ LINES_PER_MINUTE: Final = 5  # per route
 PATH_BYTES: Final = 300
 _UNESCAPED: Final = "/!$&'()*+,;=:@"  # RFC 3986 section 3.3
 _CONTENT_TYPE: Final = re.compile(rb"\r\ncontent-type:[ \t]*([^\r]*)", re.IGNORECASE)
-# nginx keeps these fields of the backend's response. Content-Type is kept as well, but `file_responses` writes that
-# field.
-_KEPT_BY_NGINX: Final = re.compile(
-    rb"\r\n(?:set-cookie|content-disposition|cache-control|expires):[^\r]*", re.IGNORECASE
+# The fields that stay after X-Accel-Redirect. nginx keeps only the first four. Without the rest, browsers would refuse
+# a download from another origin, or run scripts in an uploaded file, and caches would mix up users. Content-Type is
+# kept as well, but `file_responses` writes that field.
+_KEPT: Final = re.compile(
+    rb"\r\n(?:set-cookie|content-disposition|cache-control|expires|vary|access-control-[a-z-]+|timing-allow-origin"
+    rb"|cross-origin-[a-z-]+|content-security-policy(?:-report-only)?|x-content-type-options|x-frame-options"
+    rb"|referrer-policy):[^\r]*",
+    re.IGNORECASE,
 )
-_COOKIES: Final = re.compile(rb"\r\nset-cookie:[^\r]*", re.IGNORECASE)
+_KEPT_IN_ERRORS: Final = re.compile(rb"\r\n(?:set-cookie|vary|access-control-[a-z-]+):[^\r]*", re.IGNORECASE)
 # Apache keeps all fields except those that describe the body of the backend's response.
 _DROPPED_BY_APACHE: Final = re.compile(
     rb"\r\n(?:content-(?:type|length|encoding|range)|accept-ranges|last-modified|etag|date"
@@ -148,7 +152,7 @@ class _Wanted:
         media_type = _CONTENT_TYPE.search(lines)
         if media_type is not None and media_type[1]:
             found = found._replace(media_type=media_type[1])
-        kept = _DROPPED_BY_APACHE.sub(b"", lines) if self.by_place else b"".join(_KEPT_BY_NGINX.findall(lines))
+        kept = _DROPPED_BY_APACHE.sub(b"", lines) if self.by_place else b"".join(_KEPT.findall(lines))
         file = found.file
         if self.by_place:
             found = found._replace(file=_with_validators(file, lines))
@@ -167,11 +171,11 @@ class _Wanted:
         self._reply(status, b"")
 
     def _reply(self, status: int, fields: bytes) -> None:
-        """Send an error with the backend's cookies. Drop the backend's caching headers, which are meant for
-        the file.
+        """Send an error with the backend's cookies and CORS fields. Drop the backend's caching headers, which are meant
+        for the file.
         """
-        cookies = b"".join(line[2:] + b"\r\n" for line in _COOKIES.findall(self._lines))
-        self._exchange.send_reply(local_replies.with_status(self._exchange, status, fields + cookies))
+        kept = b"".join(line[2:] + b"\r\n" for line in _KEPT_IN_ERRORS.findall(self._lines))
+        self._exchange.send_reply(local_replies.with_status(self._exchange, status, fields + kept))
 
 
 def _with_validators(file: StoredFile, lines: bytes) -> StoredFile:
