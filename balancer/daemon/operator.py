@@ -35,7 +35,7 @@ class Operator:
     """Implements the `SupervisorChanges` of the admin API.
 
     `upgrade()` starts the successor and returns its version. `end_tunnels(slots)` ends the tunnels to the backends with
-    these slots.
+    these slots. `reopen_logs()` opens the access logs again that were rotated.
     """
 
     def __init__(
@@ -46,12 +46,14 @@ class Operator:
         *,
         upgrade: Callable[[], Awaitable[str]],
         end_tunnels: Callable[[frozenset[int]], None],
+        reopen_logs: Callable[[], None],
     ) -> None:
         self._live = live
         self._standings = standings
         self._reloader = reloader
         self._upgrade = upgrade
         self._end_tunnels = end_tunnels
+        self._reopen_logs = reopen_logs
         self._one_at_a_time = asyncio.Lock()
         self.upgrading = False
         """Whether an upgrade is under way. The successor starts with the present state of this daemon. So operators may
@@ -112,6 +114,7 @@ class Operator:
 
     async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
         if not dry_run:
+            self._reopen_logs()
             self._refuse_during_upgrade()
         async with self._one_at_a_time:
             return await self._reloader.reload(dry_run=dry_run, discard_live=discard_live)

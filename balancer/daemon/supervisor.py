@@ -172,7 +172,12 @@ class Supervisor:
             included=opened.included,
         )
         self._operator = Operator(
-            self._live, self._standings, self._reloader, upgrade=self.upgrade, end_tunnels=self._end_tunnels
+            self._live,
+            self._standings,
+            self._reloader,
+            upgrade=self.upgrade,
+            end_tunnels=self._end_tunnels,
+            reopen_logs=self._reopen_moved_logs,
         )
         if parts is not None:
             parts.connect(self._operator.reapply, session_secret)
@@ -542,7 +547,12 @@ class Supervisor:
         held_back = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}  # blocked since this process started
         signal.pthread_sigmask(signal.SIG_UNBLOCK, held_back)
 
+    def _reopen_moved_logs(self) -> None:
+        """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""
+        access_log_file.reopen(self._config, self._workers.living(), if_moved=True)
+
     def _reload_requested_by_signal(self) -> None:
+        self._reopen_moved_logs()
         if self._view.ready:
             self._reload_later()
         else:

@@ -117,9 +117,9 @@ class AccessLogs:
         self._finishing.append(log)
         self._share_memory()
 
-    def reopen(self) -> None:
+    def reopen(self, *, if_moved: bool = False) -> None:
         for log in self.by_path.values():
-            log.reopen()
+            log.reopen(if_moved=if_moved)
 
     def close(self, deadline: float) -> None:
         """Write the queued lines of all logs, for at most `deadline` seconds, and close them. This blocks."""

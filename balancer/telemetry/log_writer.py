@@ -62,6 +62,7 @@ class LogWriter:
         self._idle = False  # True while the writer sleeps and must be woken
         self._wake: SimpleQueue[None] = SimpleQueue()  # unlike an Event, this is safe in finalizers and signal handlers
         self._reopen = False
+        self._only_if_moved = False
         self._stop = threading.Event()
         self._give_up_at = inf
         self._released = False
@@ -119,8 +120,11 @@ class LogWriter:
         if self._idle:
             self._wake_writer()
 
-    def reopen(self) -> None:
-        """Open the path again, after a log rotation. Queued lines still go to the old file."""
+    def reopen(self, *, if_moved: bool = False) -> None:
+        """Open the path again, after a log rotation. Queued lines still go to the old file. With `if_moved`, nothing
+        happens if the path still leads to the open file.
+        """
+        self._only_if_moved = if_moved and (self._only_if_moved or not self._reopen)
         self._reopen = isinstance(self._target, str)
         self._wake_writer()
 
@@ -228,8 +232,17 @@ class LogWriter:
                 return None
             raise
 
+    def _has_moved(self) -> bool:
+        self._waiting_since = min(self._waiting_since, monotonic())
+        try:
+            return self._file is not None and not os.path.samestat(os.stat(self._target), os.fstat(self._file.fd))
+        except OSError:
+            return True
+
     def _open_again(self) -> None:
         self._reopen = False
+        if self._only_if_moved and not self._has_moved():
+            return
         try:
             file = self._open()
         except OSError as error:

@@ -1,7 +1,8 @@
 """Makes the access logs writable for the daemon's user, before the workers open these files.
 
 The workers open the files by their paths: when they start, in a reload, and again after a rotation. If root started the
-daemon, the folder may be writable for root only, and a file that logrotate created there may belong to root.
+daemon, the folder may be writable for root only, and a file that logrotate created there may belong to
+another user.
 """
 
 import os
@@ -28,17 +29,22 @@ def make_all_ready(config: Config) -> None:
         make_ready(path, "log.access" if place == ("log",) else f"{place[0]}.{place[1]}.access_log")
 
 
-def make_ready(path: str, key: str = "log.access") -> None:
+def make_ready(path: str, key: str = "log.access", *, rotated: bool = False) -> None:
     """Make sure that the daemon's user may write to the log at `path`.
 
     If this is impossible, raises PrivilegeError with advice for the operator. The message begins with `key`, which is
     the configuration key of the log. A disk that does not answer is no error: the workers keep the lines meanwhile.
+    After a rotation, an empty file is taken over from any owner, because logrotate has just created it for the daemon.
     """
     if path in NO_FILES or probe(path, _may_write) is not False:
         return
-    if _root_may_give(path):
+    if _root_may_give(path, rotated=rotated):
         with suppress(OSError), as_starter():
-            _give_to_user(path)
+            _give_to_user(path, rotated=rotated)
+    elif rotated:
+        with suppress(OSError):
+            if _is_empty(os.lstat(path)):
+                os.unlink(path)  # as the daemon's user, so only in a folder where the workers can create the file
     if not _may_write(path):
         raise PrivilegeError(f"{key}: {_refusal(path)}")
 
@@ -56,7 +62,7 @@ def _refusal(path: str) -> str:
     )
 
 
-def _root_may_give(path: str) -> bool:
+def _root_may_give(path: str, *, rotated: bool = False) -> bool:
     """Whether root started this process, and can safely transfer the log to the daemon's user.
 
     Returns False if that user can replace a part of the path, because the user could then trick root into transferring
@@ -72,19 +78,19 @@ def _root_may_give(path: str) -> bool:
             found = os.lstat(path)
         except FileNotFoundError:
             return True
-        return _is_given(found) and bool(found.st_mode & stat.S_IWUSR)
+        return _is_given(found, rotated=rotated) and bool(found.st_mode & stat.S_IWUSR)
 
 
-def reopen(config: Config, workers: Iterable[WorkerProcess]) -> None:
+def reopen(config: Config, workers: Iterable[WorkerProcess], *, if_moved: bool = False) -> None:
     """Make the workers open all log files again after a rotation. Log an error for each file that is not writable."""
     for path in log_places(config):
         try:
-            make_ready(path)
+            make_ready(path, rotated=True)
         except PrivilegeError as error:
             text = str(error)
             log.error(events.ACCESS_LOG_REOPEN_FAILED, path=path, error=text)  # noqa: TRY400 - no traceback is needed
     for child in workers:
-        child.send(ReopenLogs())
+        child.send(ReopenLogs(if_moved))
 
 
 def _may_write(path: str) -> bool:
@@ -98,7 +104,7 @@ def _may_write(path: str) -> bool:
     return os.access(os.path.dirname(os.path.realpath(path)), os.W_OK | os.X_OK)
 
 
-def _give_to_user(path: str) -> None:
+def _give_to_user(path: str, *, rotated: bool) -> None:
     """Create the file if it does not exist, and make the daemon's user its owner.
 
     The file keeps its group, because programs that read the log may belong to that group. Call this as root. Root may
@@ -108,15 +114,19 @@ def _give_to_user(path: str) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, MODE)
     try:
         found = os.fstat(descriptor)
-        if _is_given(found):
+        if _is_given(found, rotated=rotated):
             os.fchown(descriptor, os.getuid(), -1)
     finally:
         os.close(descriptor)
 
 
-def _is_given(file: os.stat_result) -> bool:
+def _is_given(file: os.stat_result, *, rotated: bool) -> bool:
     """Whether `_give_to_user` changes the owner of this file."""
-    return stat.S_ISREG(file.st_mode) and file.st_nlink == 1 and file.st_uid == 0
+    return stat.S_ISREG(file.st_mode) and file.st_nlink == 1 and (file.st_uid == 0 or (rotated and _is_empty(file)))
+
+
+def _is_empty(file: os.stat_result) -> bool:
+    return stat.S_ISREG(file.st_mode) and file.st_size == 0
 
 
 def _name(uid: int) -> str:

@@ -220,7 +220,9 @@ class Unlisten(Struct, frozen=True, tag=True):
 
 
 class ReopenLogs(Struct, frozen=True, tag=True):
-    """Open the log files again, because they were rotated."""
+    """Open the log files again, because they were rotated. `if_moved` leaves out the files that are still there."""
+
+    if_moved: bool = False
 
 
 class LogLevel(Struct, frozen=True, tag=True):

@@ -184,8 +184,8 @@ class Worker:
                 received.close_descriptors()
             case LogLevel(level):
                 logs.set_level(level)
-            case ReopenLogs():
-                self._logs.reopen()
+            case ReopenLogs(if_moved):
+                self._logs.reopen(if_moved=if_moved)
             case BackendStates(_, changes, down, failing):
                 # There is no server before the first Prepare. Nothing is lost: the supervisor sends all states again
                 # after Prepare.

@@ -100,6 +100,7 @@ class Balancer:
             cast("Reloader", self),
             upgrade=self.upgrade,
             end_tunnels=lambda _: None,
+            reopen_logs=lambda: None,
         )
         self._slots: dict[tuple[str, str], int] = {}
         self.put_to_use(file, starting=True)

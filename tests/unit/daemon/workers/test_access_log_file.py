@@ -78,6 +78,24 @@ def test_a_file_keeps_its_owner_if_the_user_could_have_put_it_there(folder: Path
 
 
 @AS_ROOT
+@pytest.mark.parametrize(("content", "owner"), [("", NOBODY), ("lines of another program", 12345)])
+def test_after_a_rotation_only_an_empty_file_of_another_user_is_taken_over(
+    folder: Path, content: str, owner: int
+) -> None:
+    path = folder / "access.log"
+    path.write_text(content)
+    os.chown(path, 12345, 12345)
+    script = (
+        "import sys\nfrom balancer.daemon.privileges.privileges import *\n"
+        "from balancer.daemon.workers.access_log_file import make_ready\n"
+        "become(find_account('nobody', None))\n"
+        "try: make_ready(sys.argv[1], rotated=True)\nexcept PrivilegeError: pass"
+    )
+    subprocess.run([sys.executable, "-c", script, str(path)], check=True, timeout=30)
+    assert (path.stat().st_uid, path.read_text()) == (owner, content)
+
+
+@AS_ROOT
 def test_a_read_only_log_file_is_refused(folder: Path) -> None:
     path = folder / "access.log"
     path.touch(0o444)
