@@ -29,7 +29,7 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current_in_turns
-from balancer.admin.status import CertificateStatus, PoolStatus
+from balancer.admin.status import CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
@@ -67,6 +67,9 @@ class SupervisorView(Protocol):
 
     async def pools(self) -> list[PoolStatus]:
         """Return the current state of every pool, in the order of the configuration file."""
+
+    async def last_minute(self) -> Lately:
+        """Return the requests of all clients, also those without a route or pool."""
 
     def certificates(self) -> list[CertificateStatus]:
         """Return the state of every automatic certificate."""
@@ -204,6 +207,7 @@ class AdminApi:
             "remarks": await self._view.problems(),
             "certificates": self._view.certificates(),
             "pools": pools,
+            "last_minute": await self._view.last_minute(),
             "generation": self._view.generation(),
             "version": __version__,
             "compiled_parts": COMPILED_PARTS,

@@ -65,6 +65,7 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
     refresh_s: float
     problems: list[Problem]
     problems_total: int
+    last_minute: Lately = Lately()  # all requests, also those without a route or pool
     listeners: Rows
     routes: Rows
     pools: Rows
@@ -158,13 +159,7 @@ class Tables:
         return Rows(len(ranked), shown)
 
     def _lately(self, tally: Tally) -> Lately:
-        return Lately(
-            seconds=self._seconds,
-            requests=round(tally.requests),
-            per_second=round(tally.requests / self._seconds, 2),
-            errors=round(tally.errors),
-            latency=tally.latency(),
-        )
+        return tally.lately(self._seconds)
 
 
 _RANKS: dict[Order, Callable[[Row, Tally], float | str]] = {

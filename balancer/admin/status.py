@@ -3,7 +3,7 @@ all workers.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Literal, Protocol
 
@@ -117,7 +117,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     - `keeps_sessions`: whether the backend is drained, but still gets the requests of clients with a session there.
     - `in_flight_elsewhere`: for each other balancer, its number of requests in flight at the backend, or null if the
       number is not known yet. This is only set if the backend is drained in the whole cluster.
-    - `requests`, `latency`: values since the start.
+    - `requests`, `latency`, `failed_attempts`: values since the start.
     - `last_minute`: the traffic of the last minute.
     - `rejected`: the number of its answers with 4xx in the last minute.
     - `kept_in_use`: usually "". If a failing backend stays in use, for example because of `max_ejected`, this describes
@@ -145,12 +145,18 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     in_flight_elsewhere: dict[str, int | None] = {}
     requests: dict[str, int] = {}
     latency: Latency = Latency()
+    failed_attempts: int | None = None
     last_minute: Lately = Lately()
     rejected: int = 0
     kept_in_use: str = ""
     faults: Faults = NO_FAULTS
     last_check: LastCheck | None = None
     connections: Connections = Connections()
+
+    @property
+    def word(self) -> str:
+        """`health`, or `state` from an old daemon."""
+        return self.health or self.state
 
 
 class CertificateStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -244,7 +250,8 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     `in_flight(slot)` returns the number of requests in flight from this machine to one address.
     `elsewhere(pool, backend)` returns the number of requests in flight from each other balancer to one backend.
     `faults(slot)` returns the faults of one address. `newest` is like `recent`, but goes back only far enough to
-    include MEDIAN_OF requests. `needed` has the result of `needed_pools`.
+    include MEDIAN_OF requests. `needed` has the result of `needed_pools`. `health(slot)` returns the word for an
+    address that is up. `failed` returns the cell of FAILED_ATTEMPTS, and `clients(pool)` the requests of a pool.
     """
 
     aggregate: Aggregate
@@ -256,7 +263,11 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     why_unresolved: WhyUnresolved
     elsewhere: Callable[[str, str], dict[str, int | None]]
     faults: Callable[[int], Faults] = lambda slot: NO_FAULTS
+    health: Callable[[int], str] = lambda slot: UP
+    last_check: Callable[[int], LastCheck | None] = lambda slot: None
     newest: RecentCounts = lambda pool, name: None
+    failed: RecentCounts = lambda pool, name: None
+    clients: Callable[[str], Lately | None] = lambda pool: None
     needed: Collection[str | None] = ()
 
 
@@ -304,6 +315,8 @@ async def pool_statuses(
                 needed=pool.name in facts.needed,
                 panic=bool(facts.aggregate.values(metrics.PANIC, (pool.name,))[0]),
                 affinity=pool.sticky is not None or pool.strategy == "consistent_hash",
+                queued=int(facts.aggregate.values(metrics.QUEUE_LENGTH, (pool.name,))[0]),
+                last_minute=facts.clients(pool.name),
                 backends=tuple(backends),
             )
         )
@@ -335,14 +348,16 @@ def _backend_status(
     recent = facts.recent(*labels)
     faults = max((facts.faults(one.slot) for one in resolved), default=NO_FAULTS)
     state = DRAINING if drained and together.state in (UP, PARTLY, MIXED) else together.state
+    health, evidence = _health(resolved, facts) if state == UP else (state, "")
+    checks = [check for one in resolved if (check := facts.last_check(one.slot)) is not None]
     return BackendStatus(
         name=backend.name,
         address=address_of(backend),
         addresses=tuple(address_text(*one.address) for one in resolved),
         state=state,
-        health=state,
+        health=health,
         since=None if together.since is None else time_text(together.since),
-        evidence=together.evidence,
+        evidence=evidence or together.evidence,
         source=source,
         weight=backend.weight if live is None else live,
         weight_by=operator.weight_by(*labels),
@@ -357,10 +372,12 @@ def _backend_status(
         in_flight_elsewhere=facts.elsewhere(*labels),
         requests={code: int(count) for code, count in zip(CODES, codes, strict=True)},
         latency=latency_of(aggregate.values(metrics.BACKEND_DURATION, labels)),
-        last_minute=_lately(recent, facts.idle),
+        failed_attempts=failures_of(codes, aggregate.values(metrics.FAILED_ATTEMPTS, labels)),
+        last_minute=_lately(recent, facts.failed(*labels), facts.idle),
         rejected=0 if recent is None else round(recent[CODES.index("4xx")]),
         kept_in_use=together.kept,
         faults=confirmed(faults, facts.newest(*labels)) if faults.slow_ms else faults,
+        last_check=max(checks, key=lambda check: (not check.ok, check.time), default=None),
         connections=Connections(
             active=connections("active"),
             idle=connections("idle"),
@@ -368,6 +385,27 @@ def _backend_status(
             failed=connects("failed") + connects("timeout"),
         ),
     )
+
+
+def _health(resolved: list[model.ResolvedBackend], facts: PoolFacts) -> tuple[str, str]:
+    """Return the word for a backend whose state is "up", and the evidence if it is another word."""
+    words = [facts.health(one.slot) for one in resolved]
+    if FAILING in words:
+        one = resolved[words.index(FAILING)]
+        faults, place = facts.faults(one.slot), f"{address_text(*one.address)}: " if len(resolved) > 1 else ""
+        count = faults.failures_in_a_row
+        failed = "its last attempt failed:" if count == 1 else f"{count:,} failures in a row, last"
+        return FAILING, f"{place}{failed} {faults.last_failure}"
+    if UP in words:
+        return UP, ""
+    return UNCHECKED, "it has no health check, and has answered no request since it came into use"
+
+
+def failures_of(codes: Sequence[float], failed: Sequence[float] | None) -> int:
+    """Return the failures, from the cells of a counter by status and those of its counter of failures. The workers of
+    older versions, which take part in an upgrade, report only the statuses.
+    """
+    return round(max(codes[CODES.index("5xx")], failed[0] if failed else 0.0))
 
 
 def confirmed(faults: Faults, cells: list[float] | None) -> Faults:
@@ -383,16 +421,17 @@ def confirmed(faults: Faults, cells: list[float] | None) -> Faults:
     return msgspec.structs.replace(faults, slow_ms=0.0, usual_ms=0.0)
 
 
-def _lately(cells: list[float] | None, idle: Lately) -> Lately:
+def _lately(cells: list[float] | None, failed: list[float] | None, idle: Lately) -> Lately:
     if cells is None:
-        return idle
+        return idle if failed is None else msgspec.structs.replace(idle, errors=round(failed[0]))
     codes, durations = cells[: len(CODES)], cells[len(CODES) :]
     requests = sum(codes)
     return Lately(
         seconds=idle.seconds,
         requests=round(requests),
         per_second=round(requests / idle.seconds, 2),
-        errors=round(codes[CODES.index("none")] + codes[CODES.index("5xx")]),
+        errors=failures_of(codes, failed),
+        client_errors=round(codes[CODES.index("4xx")]),
         latency=latency_of(durations),
     )
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from balancer.admin.status import UP, PoolStatus
+from balancer.admin.status import UNCHECKED, UP, Lately, PoolStatus
 from balancer.cli.terminal import printable
 
-_HEADINGS = ("pool", "backends", "in flight", "req/s", "errors")
+_HEADINGS = ("pool", "backends", "in flight", "req/s", "errors", "4xx", "failed attempts")
 
 
 def pool_lines(pools: Sequence[PoolStatus]) -> Iterator[str]:
@@ -24,20 +24,36 @@ def pool_lines(pools: Sequence[PoolStatus]) -> Iterator[str]:
 
 def _cells(pool: PoolStatus) -> tuple[str, ...]:
     backends = pool.backends
-    requests = sum(backend.last_minute.requests for backend in backends)
-    errors = sum(backend.last_minute.errors for backend in backends)
+    attempts = Lately(
+        requests=sum(backend.last_minute.requests for backend in backends),
+        per_second=sum(backend.last_minute.per_second for backend in backends),
+        errors=sum(backend.last_minute.errors for backend in backends),
+        client_errors=sum(backend.rejected for backend in backends),
+    )
+    clients = pool.last_minute or attempts  # an old daemon counts only attempts
+    unchecked = sum(backend.word == UNCHECKED for backend in backends)
+    up = f"{sum(backend.word == UP for backend in backends)}/{len(backends)} up"
     return (
         printable(pool.name),
-        f"{sum(backend.state == UP for backend in backends)}/{len(backends)} up",
+        f"{up}, {unchecked} unchecked" if unchecked else up,
         f"{sum(backend.in_flight for backend in backends):,}",
-        rate(sum(backend.last_minute.per_second for backend in backends)),
-        f"{errors:,} ({share(errors / requests)})" if errors else "0",
+        rate(clients.per_second),
+        failures(clients.errors, clients.requests),
+        f"{clients.client_errors:,}",
+        failures(attempts.errors, attempts.requests),
     )
 
 
-def _colour(pool: PoolStatus) -> str:
-    up = [backend.state == UP for backend in pool.backends]
-    return "green" if all(up) else "yellow" if any(up) else "red"
+def _colour(pool: PoolStatus) -> str | None:
+    words = {backend.word for backend in pool.backends}
+    if words <= {UP, UNCHECKED}:
+        return None if UNCHECKED in words else "green"
+    return "yellow" if words & {UP, UNCHECKED} else "red"
+
+
+def failures(errors: int, requests: int) -> str:
+    """Streams count as requests when they begin, so a minute can have more errors than requests."""
+    return f"{errors:,} ({share(errors / requests)})" if 0 < errors <= requests else f"{errors:,}"
 
 
 def rate(per_second: float) -> str:

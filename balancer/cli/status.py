@@ -14,8 +14,17 @@ from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
-from balancer.admin.status import UNRESOLVED, UP, BackendStatus, CertificateStatus, PoolStatus
-from balancer.cli.pool_lines import milliseconds, pool_lines, rate, share
+from balancer.admin.status import (
+    FAILING,
+    UNCHECKED,
+    UNRESOLVED,
+    UP,
+    BackendStatus,
+    CertificateStatus,
+    Lately,
+    PoolStatus,
+)
+from balancer.cli.pool_lines import failures, milliseconds, pool_lines, rate
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.terminal import printable, table_console
 from balancer.clock import time_left, wall
@@ -25,10 +34,22 @@ from balancer.telemetry.compiled_parts import in_words
 _ROWS_MAX = 50
 # If the terminal has fewer columns than this, the table does not show addresses, totals and connections.
 _WIDTH_FULL = 110
-_COLUMNS = ("weight", "share", "in flight", "req/s", "errors", "p50", "p99", "since start", "failed", "idle/open")
-_ONLY_WIDE = ("since start", "failed", "idle/open")
+_COLUMNS = (
+    "weight",
+    "share",
+    "in flight",
+    "req/s",
+    "errors",
+    "4xx",
+    "p50",
+    "p99",
+    "since start",
+    "failed",
+    "idle/open",
+)
+_ONLY_WIDE = ("4xx", "since start", "failed", "idle/open")
 # All other states are shown in yellow. Those states are either temporary, or set by the operator.
-_STATE_STYLES = {UP: "green", UNRESOLVED: "red", "unhealthy": "red", "ejected": "red"}
+_STATE_STYLES = {UP: "green", UNCHECKED: "dim", FAILING: "red", UNRESOLVED: "red", "unhealthy": "red", "ejected": "red"}
 # Without --all, at most this many problems are shown. Further problems usually have the same cause.
 _PROBLEMS_MAX = 20
 # If there are more pools than this, each pool gets a line instead of a table, unless the user has named that pool.
@@ -44,6 +65,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     remarks: list[Problem] = []
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
+    last_minute: Lately | None = None
     pools: list[PoolStatus]
 
 
@@ -58,9 +80,11 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
 
     If there are many pools, each pool gets one line. Name a POOL to see its backends.
 
-    Requests per second, errors and latencies are those of the last minute. If a weight was set while the daemon runs,
-    the weight in the file is shown, too. The mark `cluster` means that a weight applies at all balancers of the
-    cluster. Exit status: 0 shown, 1 refused, 2 no daemon reached.
+    Requests per second, errors and latencies are those of the last minute. The line `clients` counts each request once.
+    The rows of backends count attempts, so they also show errors that a retry has hidden from the client.
+
+    If a weight was set while the daemon runs, the weight in the file is shown, too. The mark `cluster` means that a
+    weight applies at all balancers of the cluster. Exit status: 0 shown, 1 refused, 2 no daemon reached.
     """
     if as_json:
         body = daemon.ask("/api/v1/status" if only_problems else "/api/v1/pools").body
@@ -85,6 +109,8 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         console.print("\n[bold red]needs attention[/]")
     _show_problems(console, problems, every=every)
     console.print("\n[dim]req/s, errors, p50 and p99 are those of the last minute[/]", highlight=False)
+    if known.last_minute is not None and not pools:
+        console.print(_all_clients(known.last_minute, known.pools), highlight=False, soft_wrap=True)
     troubled = {(problem.pool, problem.backend) for problem in problems}
     if every or pools or len(chosen) <= _TABLES_MAX:
         for pool in chosen:
@@ -117,9 +143,24 @@ def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object],
         backends.sort(key=lambda backend: (pool.name, backend.name) not in troubled)
     console.print()
     console.print(_table(pool, backends[:rows_max], narrow=console.width < _WIDTH_FULL))
+    if pool.last_minute is not None:
+        queued = f"; {pool.queued:,} in the queue now" if pool.queued else ""
+        console.print(f"  clients: {_clients(pool.last_minute)}{queued}", highlight=False, soft_wrap=True)
     for backend in backends[:rows_max]:
-        if (pool.name, backend.name) not in troubled and (backend.state != UP or backend.share < 1):
+        if (pool.name, backend.name) not in troubled and (backend.word not in (UP, UNCHECKED) or backend.share < 1):
             console.print(f"  {escape(printable(_why(backend)))}", highlight=False, soft_wrap=True)
+    if any(backend.word == UNCHECKED for backend in backends[:rows_max]):
+        console.print("  [dim]unchecked: in use, but without a `health_check` or an answer yet[/]", highlight=False)
+
+
+def _clients(lately: Lately) -> str:
+    requests = "1 request" if lately.requests == 1 else f"{lately.requests:,} requests"
+    return f"{requests}, {_failed(lately.errors, lately.requests)} failed, {lately.client_errors:,} got 4xx"
+
+
+def _all_clients(lately: Lately, pools: Sequence[PoolStatus]) -> str:
+    rest = lately.errors - sum(pool.last_minute.errors for pool in pools if pool.last_minute is not None)
+    return f"all clients: {_clients(lately)}" + (f"; {rest:,} of the failed ones had no pool" if rest > 0 else "")
 
 
 def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
@@ -191,21 +232,24 @@ def _certificates(certificates: Sequence[CertificateStatus], now: float) -> Tabl
 
 def _state(backend: BackendStatus, role: str | None) -> str:
     """Return the state of a backend. If the backend is not from the file, add its origin. `role` is the pool's role."""
-    style = _STATE_STYLES.get(backend.state, "yellow")
+    style = _STATE_STYLES.get(backend.word, "yellow")
     if role and backend.state == "unhealthy":
         style = "dim"  # a backend with another role is not a problem, so do not show it in red
     marks = [word for word, holds in (("backup", backend.backup), (backend.source, backend.source != "file")) if holds]
-    state = f"[{style}]{escape(backend.state)}[/]"
+    state = f"[{style}]{escape(backend.word)}[/]"
     return f"{state} [dim]({', '.join(marks)})[/]" if marks else state
 
 
 def _why(backend: BackendStatus) -> str:
     """Return a text for a backend without a problem: its state, the time when this state began, and the reason."""
+    if backend.word == FAILING:
+        return f"{backend.name}: failing since {backend.faults.failing_since}: {backend.evidence}"
     since = f" since {backend.since}" if backend.since else ""
     if backend.drained:
         since = f" {_drained_by(backend)}{since}" + (", until its sessions end" if backend.keeps_sessions else "")
-    if backend.state == UP and backend.share < 1 and not backend.evidence:
-        return f"{backend.name}: up{since}; it gets less than its weight now: slow start, or slower than its pool"
+    if backend.state == UP and backend.share < 1 and (not backend.evidence or backend.word == UNCHECKED):
+        less = "it gets less than its weight now: slow start, or slower than its pool"
+        return f"{backend.name}: {backend.word}{since}; {less}"
     # If the operator has set the state, the backend's last event did not cause it. So do not show that event as a
     # reason.
     joint = ": " if backend.state in OUT or backend.share < 1 else "; the last event there: "
@@ -221,7 +265,9 @@ def _drained_by(backend: BackendStatus) -> str:
 
 def _cells(backend: BackendStatus) -> dict[str, str]:
     requests = sum(backend.requests.values())
-    errors = backend.requests.get("none", 0) + backend.requests.get("5xx", 0)
+    errors = backend.failed_attempts
+    if errors is None:  # an old daemon
+        errors = backend.requests.get("none", 0) + backend.requests.get("5xx", 0)
     lately = backend.last_minute
     weight = str(backend.weight)
     marks = ["cluster"] if backend.weight_by == "cluster" else []
@@ -237,6 +283,7 @@ def _cells(backend: BackendStatus) -> dict[str, str]:
         "in flight": f"{backend.in_flight}{limit}",
         "req/s": rate(lately.per_second),
         "errors": _failed(lately.errors, lately.requests),
+        "4xx": f"{backend.rejected:,}",
         "p50": milliseconds(lately.latency.p50_ms),
         "p99": milliseconds(lately.latency.p99_ms),
         "since start": f"{requests:,}",
@@ -252,4 +299,4 @@ def _share_of_weight(backend: BackendStatus) -> str:
 
 
 def _failed(errors: int, requests: int) -> str:
-    return f"[red]{errors:,} ({share(errors / requests)})[/]" if errors else "0"
+    return f"[red]{failures(errors, requests)}[/]" if errors else "0"

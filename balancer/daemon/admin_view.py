@@ -33,7 +33,7 @@ from balancer.admin.status import (
     time_text,
 )
 from balancer.admin.tokens import places_of
-from balancer.admin.traffic import Traffic
+from balancer.admin.traffic import Tallies, Traffic, no_tallies, total
 from balancer.admin.worker_load import Reading, WorkerLoad
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
@@ -278,19 +278,35 @@ class AdminView:
         read_process(counted)
         return counted
 
-    async def pools(self) -> list[PoolStatus]:
+    async def last_minute(self) -> Lately:
+        tallies = no_tallies()
+        for _ in self.traffic.of_clients(tallies):
+            await asyncio.sleep(0)
+        return total(tallies["listener"].values()).lately(self._seconds())
+
+    def _seconds(self) -> float:
+        return round(self.traffic.attempts.seconds(monotonic()), 1)
+
+    async def pools(self, tallies: Tallies | None = None) -> list[PoolStatus]:
+        """Return the state of every pool. This also adds the traffic of the last minute to `tallies`."""
         await self._workers.pull_counters()
-        operator = self._operator
+        operator, seconds, traffic = self._operator, self._seconds(), tallies or no_tallies()
+        for _ in self.traffic.last_minute(traffic):
+            await asyncio.sleep(0)
         facts = PoolFacts(
             aggregate=self.counted,
             in_flight=self._in_flight,
             conditions=lambda pool, name: operator.conditions(pool, name, self._in_flight),
             operator=operator.values,
             recent=self.traffic.attempts.of,
-            idle=Lately(seconds=round(self.traffic.attempts.seconds(monotonic()), 1)),
+            idle=Lately(seconds=seconds),
             why_unresolved=lambda backend: self._names.why_unresolved(backend.looked_up),
             elsewhere=lambda pool, name: {} if self._drained is None else self._drained.elsewhere(pool, name),
             faults=self._standings.faults,
+            health=self._standings.health,
+            last_check=self._standings.last_check,
+            failed=self.traffic.failed_attempts.of,
+            clients=lambda pool: traffic["pool"][pool].lately(seconds),
             newest=partial(self.traffic.attempts.newest, MEDIAN_OF),
             needed=self._needed,
         )

@@ -590,6 +590,7 @@ class Supervisor:
 
     def reported(self, slot: int, report: Counters) -> None:
         self.counted(slot, report.samples)
+        self._standings.results(report.results)
         RECENT.add(report.events)
         if report.recorded is not None:
             self._requests.kept.add(report.recorded.requests, report.recorded.skipped)

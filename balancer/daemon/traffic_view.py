@@ -16,7 +16,7 @@ from balancer.admin.problems import current_in_turns
 from balancer.admin.query import Query, bad_query
 from balancer.admin.status import time_text
 from balancer.admin.tokens import without_values
-from balancer.admin.traffic import PARTS, no_tallies
+from balancer.admin.traffic import PARTS, no_tallies, total
 from balancer.clock import monotonic, wall
 from balancer.daemon.admin_view import AdminView
 from balancer.daemon.handover.takeover_messages import Past
@@ -75,10 +75,10 @@ class TrafficView:
         order = query.choice("sort", ORDERS, "problems")
         selection = Selection(match=query.text("match"), order=order, limit=query.number("limit", 50, ROWS_MAX))
         view, tallies = self._view, no_tallies()
-        config, pools = view.config, await view.pools()
+        config, pools = view.config, await view.pools(tallies)
         problems = await current_in_turns(await view.problems(), pools)
-        await _in_turns(view.traffic.last_minute(tallies))
-        tables = Tables(problems, tallies, round(view.traffic.attempts.seconds(monotonic()), 1), selection)
+        seconds = round(view.traffic.attempts.seconds(monotonic()), 1)
+        tables = Tables(problems, tallies, seconds, selection)
         overview = Overview(
             time=time_text(wall()),
             version=__version__,
@@ -86,6 +86,7 @@ class TrafficView:
             refresh_s=refresh_seconds(config),
             problems=problems[:PROBLEMS_MAX],
             problems_total=len(problems),
+            last_minute=total(tallies["listener"].values()).lately(seconds),
             listeners=await tables.listeners(config),
             routes=await tables.routes(config),
             pools=await tables.pools(pools),

@@ -17,6 +17,7 @@ from balancer.errors import SHUTDOWN, TUNNEL_CLOSED
 from balancer.fastcgi.parameters import Parameters
 from balancer.http1.host_fields import host_fields
 from balancer.http1.loop_mark import LoopMark
+from balancer.proxy.backend.attempt import Attempt
 from balancer.proxy.backend.connections import BackendConnections, Tls
 from balancer.proxy.backend.fastcgi_upstream import FastCgiUpstream
 from balancer.proxy.backend.former_roles import leave_former_role
@@ -35,6 +36,7 @@ from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
 from balancer.resilience.standing import Standing
+from balancer.resilience.streak import Streak
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.logs import get_logger
@@ -236,12 +238,25 @@ class ProxyServer(ConnectionServer):
             ):
                 self.registry.cells(metrics.UPSTREAM_CONNECTIONS, backend.pool, backend.name, state)[0] = value
 
+    def take_results(self) -> Iterator[list[tuple[int, float, Streak]]]:
+        """Yield the slot and the new results of each backend that has some, in parts. O(backends)."""
+        snapshot = self._snapshot
+        backends = [] if snapshot is None else list(snapshot.backends.values())
+        for first in range(0, len(backends), BACKENDS_PER_PAUSE):
+            if self._snapshot is not snapshot:  # the slot of a removed backend may get a new owner
+                return
+            part = backends[first : first + BACKENDS_PER_PAUSE]
+            yield [(each.slot, new[0], new[1]) for each in part if (new := each.counters.take_results()) is not None]
+
     def in_flight(self) -> int:
         """Return the number of exchanges and tunnels under way in this process. O(backends)."""
         if self._snapshot is None:
             return 0
         backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
         return sum(self.loads.own[slot] for slot in {backend.slot for backend in backends})
+
+    def _attempts_at(self, slots: Collection[int]) -> Iterator[Attempt]:
+        return (exchange.attempt for exchange in _under_way(list(self.downstreams), slots))
 
     def end_tunnels(self, slots: Collection[int]) -> None:
         """End all tunnels to these backends, because an operator wants no more traffic there. Data that has arrived is

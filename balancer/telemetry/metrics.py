@@ -77,6 +77,15 @@ TERMINATIONS = _family(
     "phase",
     "reason",
 )
+FAILED_REQUESTS = _family(
+    "balancer_failed_requests_total",
+    Kind.COUNTER,
+    "Requests and TCP connections that got a 5xx status, or that a backend or the balancer broke off. These are the "
+    "errors that `status` and the dashboard show.",
+    "listener",
+    "route",
+    "pool",
+)
 REQUEST_ERRORS = _family(
     "balancer_request_errors_total",
     Kind.COUNTER,
@@ -89,6 +98,13 @@ BACKEND_REQUESTS = _family(
     "balancer_backend_requests_total",
     Kind.CODES,
     "Attempts by class of the backend's status; none = the backend sent no response head.",
+    "pool",
+    "backend",
+)
+FAILED_ATTEMPTS = _family(
+    "balancer_backend_failed_attempts_total",
+    Kind.COUNTER,
+    "Attempts that the backend answered with 5xx or broke off, also if a retry hid this from the client.",
     "pool",
     "backend",
 )

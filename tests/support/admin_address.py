@@ -83,6 +83,9 @@ class Supervisor:
     async def aggregate(self) -> Aggregate:
         return Aggregate()
 
+    async def last_minute(self) -> Lately:
+        return Lately()
+
     async def pools(self) -> list[PoolStatus]:
         config = self.live.apply(self.file)
         named = [(pool.name, entry) for pool in config.pools for entry in pool.backends]

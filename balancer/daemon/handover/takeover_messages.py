@@ -21,6 +21,7 @@ the successor sends it.
 import msgspec
 
 from balancer.config.model import Bind
+from balancer.resilience.streak import NO_STREAK, Streak
 from balancer.telemetry.recent_events import LoggedEvent
 from balancer.telemetry.registry import Sample
 from balancer.telemetry.request_record import RequestRecord
@@ -84,6 +85,8 @@ class KnownBackend(msgspec.Struct, frozen=True, omit_defaults=True):
     ejected_until: float | None = None
     ejections: int = 0  # the number of earlier ejections; each makes the next ejection longer
     check: int = 0  # a checksum of the role and the question of the pool's health checks; 0 if it has none
+    succeeded_at: float = 0.0  # the last success that still shows that the backend works; 0 if there is none
+    failures: Streak = NO_STREAK
 
 
 class TakeOver(Struct, frozen=True, tag=True):

@@ -1,6 +1,6 @@
 """Remembers what went wrong at each address of a backend, so that a problem can name its cause.
 
-The records are made from the reports that workers already send for the standings. The records do not affect traffic.
+The records are made from the reports of workers and from health checks. The records do not affect traffic.
 
 Invariant: there is at most one record for each slot, and its size is fixed.
 """
@@ -10,6 +10,7 @@ from collections.abc import Callable
 from math import exp, log
 
 from balancer.admin.status import NO_FAULTS, OUTAGES_WITHIN, Faults
+from balancer.daemon.health.latest_results import LatestResults
 from balancer.resilience.known_backend import Happening, What
 from balancer.resilience.latency_outliers import INSTANT, AnswerTimes
 
@@ -81,11 +82,11 @@ class _Pace:
 
 
 class _Record:
-    __slots__ = ("ejected", "failure", "in_a_row", "last_outage", "outages", "pace", "slowed", "unhealthy")
+    __slots__ = ("ejected", "last_outage", "outages", "pace", "results", "slowed", "unhealthy")
 
     def __init__(self) -> None:
-        self.failure = self.last_outage = self.slowed = ""
-        self.in_a_row = 0
+        self.last_outage = self.slowed = ""
+        self.results = LatestResults()
         self.ejected = self.unhealthy = False
         self.outages: deque[float] | None = None  # created at the first outage, because it takes 600 bytes
         self.pace = _Pace()
@@ -102,15 +103,10 @@ class FaultRecords:
         self._records = {slot: record for slot, record in self._records.items() if stays(slot)}
 
     def succeeded(self, slot: int, times: AnswerTimes, now: float) -> None:
-        record = self._of(slot)
-        record.in_a_row = 0
-        record.pace.add(times, now)
+        self._of(slot).pace.add(times, now)
 
-    def failed(self, slot: int, reason: str, succeeded: int) -> None:
-        """Record a failed attempt. `succeeded` is the number of successful attempts that came before it."""
-        record = self._of(slot)
-        record.failure = reason
-        record.in_a_row = 1 if succeeded else record.in_a_row + 1
+    def results(self, slot: int) -> LatestResults:
+        return self._of(slot).results
 
     def happened(self, slot: int, happening: Happening, now: float, *, expected: bool) -> None:
         """Record an event of the backend. An outage is not counted if it is `expected`, as during a drain."""
@@ -129,7 +125,7 @@ class FaultRecords:
             record.ejected &= what is not What.RETURNED
             record.unhealthy &= what is not What.BECAME_HEALTHY
             # From now on, a low share is caused by the slow start, not by slow answers.
-            record.in_a_row, record.slowed = 0, ""
+            record.slowed = ""
 
     def faults(self, slot: int, now: float) -> Faults:
         record = self._records.get(slot)
@@ -143,8 +139,10 @@ class FaultRecords:
         return Faults(
             outages=count,
             last_outage=record.last_outage if count else "",
-            failures_in_a_row=record.in_a_row,
-            last_failure=record.failure,
+            failures_in_a_row=record.results.streak.count,
+            last_failure=record.results.reason,
+            failing_since=record.results.failing_since(),
+            last_failure_at=record.results.last_failure_at(),
             slow_ms=round(pace.latest * 1000, 1) if slow else 0.0,
             usual_ms=round(pace.usual * 1000, 1) if slow else 0.0,
             slowed=record.slowed,

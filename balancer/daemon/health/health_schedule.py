@@ -62,7 +62,7 @@ class _Entry:
 class HealthSchedule:
     """Probes every configured slot repeatedly.
 
-    `result(slot, passed, evidence, unanswered)` gets each result. Then the slot's health tracker decides how long
+    `result(slot, passed, evidence, unanswered, seconds)` gets each result. Then the slot's tracker decides how long
     to wait until the next probe. If this machine could not probe, for example because it has no free file descriptors,
     `unable(slot, evidence)` is called instead of `result`. `now()` returns the time. It must run as fast as the event
     loop's clock.
@@ -71,7 +71,7 @@ class HealthSchedule:
     def __init__(
         self,
         *,
-        result: Callable[[int, bool, str, bool], None],
+        result: Callable[[int, bool, str, bool, float], None],
         unable: Callable[[int, str], None],
         rng: Random,
         now: Callable[[], float] = monotonic,
@@ -179,7 +179,7 @@ class HealthSchedule:
                 if done.ours:
                     self._unable(slot, done.evidence)
                 else:
-                    self._result(slot, done.passed, done.evidence, done.unanswered)
+                    self._result(slot, done.passed, done.evidence, done.unanswered, done.seconds)
         finally:
             del self._running[slot]
             current = self._entries.get(slot)

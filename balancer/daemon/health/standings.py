@@ -18,13 +18,14 @@ from zlib import crc32
 import msgspec
 
 from balancer.admin.changes import UnknownBackendError
-from balancer.admin.status import Faults
+from balancer.admin.status import Faults, LastCheck
+from balancer.clock import wall
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.config.renames import Renames, find_renames
 from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.health.fault_records import FaultRecords
 from balancer.daemon.health.kept_sessions import KeptSessions
-from balancer.daemon.workers.messages import BackendStates, Outcomes
+from balancer.daemon.workers.messages import BackendStates, Outcomes, Results
 from balancer.resilience.health import HealthTracker
 from balancer.resilience.known_backend import Address, BackendFacts, Happening, History, What
 from balancer.resilience.pool_standings import PoolStandings
@@ -82,6 +83,7 @@ class Standings:
         self._checksums: dict[str, int] = {}  # of the health checks, by pool
         self._places: dict[int, _Place] = {}
         self._checks: dict[int, HealthTracker] = {}
+        self._checked_elsewhere: set[int] = set()  # the slots whose health checks use another port than requests
         self._awake: dict[str, PoolStandings] = {}  # pools that the next ticks must check
         self._unsent: dict[str, PoolStandings] = {}  # pools that may have changes to send
         # The names of the pools without a usable backend, in the order in which they went down.
@@ -119,7 +121,7 @@ class Standings:
         by_pool: dict[str, list[ResolvedBackend]] = {pool.name: [] for pool in config.pools}
         for backend in backends:
             by_pool[backend.pool].append(backend)
-        places_before = self._places.copy()
+        places_before, checked_before = self._places.copy(), set(self._checks)
         self._forget(config, by_pool)
         self._checksums = {pool.name: _checksum(pool) for pool in config.pools}
         self._kept_sessions.configure(config)
@@ -134,6 +136,8 @@ class Standings:
                 yield
         same = {slot for slot, place in self._places.items() if place.continues(places_before.get(slot))}
         self._records.keep(same.__contains__)
+        for slot in (checked_before & same) - self._checks.keys():
+            self._records.results(slot).stop_checks()
         self._with_sessions = {
             (pool, name): None for pool, name in self.changed_live() if self._pools[pool].wanted(name).has_sessions
         }
@@ -172,6 +176,11 @@ class Standings:
         for backend in backends:
             self._places[backend.slot] = _Place(standings, backend.name, backend.address)
         self._checks.update(standings.trackers())
+        if pool.health_check is not None:
+            for backend in backends:
+                port = standings.wanted(backend.name).entry.check_port or pool.health_check.port
+                if port not in (None, backend.address[1]):
+                    self._checked_elsewhere.add(backend.slot)
         self._happened(standings, happenings)
         self._counted.set(metrics.PANIC, (pool.name,), float(standings.panic))
         self._counted.set(metrics.POOL_HAS_ROLE, (pool.name,), float(standings.role is not None))
@@ -180,6 +189,7 @@ class Standings:
         for slot in standings.slots:
             del self._places[slot]
             self._checks.pop(slot, None)
+            self._checked_elsewhere.discard(slot)
 
     def checks(self) -> Mapping[int, HealthTracker]:
         """Return the health trackers by slot. The returned mapping shows later changes, too."""
@@ -199,7 +209,6 @@ class Standings:
         for bad in message.failures:
             place = self._places.get(bad.slot)
             if place is not None:
-                self._records.failed(bad.slot, bad.reason, bad.succeeded)
                 self._happened(place.pool, place.pool.failed(bad.slot, bad.reason, bad.succeeded, now))
                 self._settle_trial(bad.slot)  # the reason of the failure decides about early trials
         for slot in message.answered:
@@ -213,13 +222,22 @@ class Standings:
                 if other != worker:
                     self._send_to(other, news)
 
-    def checked(self, slot: int, passed: bool, evidence: str, unanswered: bool = False) -> None:
+    def results(self, results: Iterable[Results]) -> None:
+        """Record the latest results of a worker. They only decide what operators see."""
+        epoch = wall() - self._now()
+        for each in results:
+            if each.slot in self._places:
+                self._records.results(each.slot).add(each.succeeded_at, each.failures, epoch)
+
+    def checked(self, slot: int, passed: bool, evidence: str, unanswered: bool = False, seconds: float = 0.0) -> None:
         """Process the result of a health check. The arguments are as in `ProbeResult`."""
         place = self._places.get(slot)
         if place is None or slot not in self._checks:
             return
         self._count(metrics.HEALTH_CHECKS, place, "passed" if passed else "failed")
-        happenings = place.pool.checked(slot, passed, evidence, self._now(), unanswered=unanswered)
+        now, same_port = self._now(), slot not in self._checked_elsewhere
+        self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
+        happenings = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
         if not passed:
             self._unsent[place.pool.name] = place.pool
         if happenings:
@@ -243,6 +261,7 @@ class Standings:
         standings = self._pool_with(pool, name)
         now = self._now()
         wanted = standings.wanted(name)
+        was_in_use = wanted.in_use
         if weight is not None and weight != wanted.weight:
             log.info(events.BACKEND_WEIGHT_SET, pool=pool, backend=name, weight=weight, before=wanted.weight)
             self._happened(standings, standings.set_weight(name, weight, now))
@@ -257,6 +276,8 @@ class Standings:
                 self._with_sessions[pool, name] = None
         for facts in standings.facts(name):
             self._settle_trial(facts.slot)
+            if wanted.in_use and not was_in_use:  # backends are drained in order to be stopped or replaced
+                self._records.results(facts.slot).valid_from = now
         self._send()
 
     def _end_sessions(self, now: float) -> None:
@@ -299,6 +320,7 @@ class Standings:
 
     def known_backends(self) -> list[KnownBackend]:
         """Return what the next supervisor must know about all backends. O(backends)."""
+        results = {(one.pool, one.name, one.address): self._records.results(slot) for slot, one in self._places.items()}
         return [
             KnownBackend(
                 pool=pool.name,
@@ -310,9 +332,12 @@ class Standings:
                 ejected_until=one.ejected_until,
                 ejections=one.ejections,
                 check=self._checksums.get(pool.name, 0),
+                succeeded_at=latest.succeeded_at if latest.succeeded_at > latest.valid_from else 0.0,
+                failures=latest.streak,
             )
             for pool in self._pools.values()
             for one in pool.histories()
+            for latest in [results[pool, one.name, one.address]]
         ]
 
     def remember(self, backends: Sequence[KnownBackend]) -> Renames:
@@ -331,6 +356,7 @@ class Standings:
                     one.name, one.address, one.healthy, one.evidence, one.since, one.ejected_until, one.ejections
                 )
                 self._happened(pool, pool.resume(slot, history, now))
+                self._records.results(slot).add(one.succeeded_at, one.failures, wall() - now)
         self._send()
         return renames
 
@@ -366,6 +392,13 @@ class Standings:
     def faults(self, slot: int) -> Faults:
         """Return what went wrong lately at the address with this slot."""
         return self._records.faults(slot, self._now())
+
+    def health(self, slot: int) -> str:
+        """Return what the evidence says about the address with this slot: "up", "unchecked" or "failing"."""
+        return self._records.results(slot).health(has_checks=slot in self._checks)
+
+    def last_check(self, slot: int) -> LastCheck | None:
+        return self._records.results(slot).last_check()
 
     def longest_answer(self, slot: int) -> float:
         """Return the longest recent time to the first byte of a successful answer from this slot, in seconds."""

@@ -13,6 +13,7 @@ import msgspec
 from balancer.config.model import Bind, Config, Log, ResolvedBackend
 from balancer.resilience.latency_outliers import AnswerTimes
 from balancer.resilience.standing import Standing
+from balancer.resilience.streak import Streak
 from balancer.telemetry.recent_events import LoggedEvent
 from balancer.telemetry.registry import EARLIER_BOUNDS, Sample
 from balancer.telemetry.request_record import Recorded
@@ -184,6 +185,16 @@ class PullCounters(Struct, frozen=True, tag=True):
     """Send `Counters` with everything that has changed since the last report."""
 
 
+class Results(msgspec.Struct, frozen=True, array_like=True):
+    """The time of a worker's last success at a backend, and its failed attempts there since the last report. Unlike
+    `Outcomes`, this includes failures for which the backend may not be to blame.
+    """
+
+    slot: int
+    succeeded_at: float
+    failures: Streak
+
+
 class Counters(Struct, frozen=True, tag=True):
     """Worker: how much its counters have increased since the last report, and the present values of its gauges.
 
@@ -194,6 +205,7 @@ class Counters(Struct, frozen=True, tag=True):
     samples: list[Sample]
     events: tuple[LoggedEvent, ...] = ()
     recorded: Recorded | None = None
+    results: tuple[Results, ...] = ()
 
 
 class ListenOn(msgspec.Struct, frozen=True):

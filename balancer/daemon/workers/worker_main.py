@@ -50,6 +50,7 @@ from balancer.daemon.workers.messages import (
     Ready,
     Refused,
     ReopenLogs,
+    Results,
     SessionTickets,
     SharedLimitUse,
     Start,
@@ -400,6 +401,10 @@ class Worker:
     async def _send_counters(self) -> None:
         if self._server is not None:
             for _ in self._server.refresh_gauges():
+                await asyncio.sleep(0)
+            for results in self._server.take_results():
+                if results and not self._channel.closed:
+                    self._channel.send(Counters([], results=tuple(Results(*each) for each in results)))
                 await asyncio.sleep(0)
         for reason, lost in standard_streams.take_losses().items():
             self._registry.cells(metrics.EVENT_LOG_LOST, reason)[0] += lost

@@ -460,7 +460,7 @@ class Attempt(Picking):
         """Count the running attempt in the metrics of its backend. The backend is still judged at the end."""
         if self._active and self.backend is not None:
             self._is_counted = True
-            self.backend.counters.count_stream(status, answered_at - self.started)
+            self.backend.counters.count_stream(status, answered_at - self.started, answered_at)
 
     def responding(self) -> None:
         """Called when the backend sends the first bytes of a response. So the reused connection was not stale."""
@@ -585,8 +585,10 @@ class Attempt(Picking):
             duration[-1] += latency
         else:
             counters.count_overtaken()
-        if status >= 500 and outcome is COMPLETED and (self.client_is_away(now) or self.is_maintenance(status)):
-            self.excused = True
+        if status < 500 and outcome is COMPLETED:
+            counters.succeeded_at = now
+        else:
+            self._count_unusual(counters, outcome, status, now)
         judge(
             self._server.reports,
             pool.state,
@@ -607,6 +609,13 @@ class Attempt(Picking):
                 self._held = queue
             else:
                 queue.wake(now)
+
+    def _count_unusual(self, counters: BackendCounters, outcome: Outcome, status: int, now: float) -> None:
+        if outcome is COMPLETED and (self.client_is_away(now) or self.is_maintenance(status)):
+            self.excused = True
+        head_at = min(self.asked + self.first_byte_s, now)
+        was_stale = self.keeps_place and outcome is STALE_CONNECTION
+        counters.count_unusual(outcome, status, head_at, now, excused=self.excused or was_stale)
 
     def wake_queue(self, now: float) -> None:
         """Wake the queue after `end` was called with `hold`, so that waiting exchanges can use the freed capacity."""

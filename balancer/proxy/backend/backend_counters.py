@@ -3,8 +3,12 @@
 import math
 from typing import Final
 
+from balancer.errors import Outcome
 from balancer.resilience.latency_outliers import NO_TIMES, AnswerTimes
+from balancer.resilience.retry import NOT_A_FAULT, TIMEOUTS
+from balancer.resilience.streak import NO_STREAK, Streak, one_failure
 from balancer.telemetry import metrics
+from balancer.telemetry.failures import attempt_failure
 from balancer.telemetry.registry import Cells, Registry, observe
 
 CODES_CELL: Final = tuple(min(status // 100, 5) for status in range(1000))
@@ -22,12 +26,19 @@ class BackendCounters:
     good. `answered_at` is the time when `take_successes` last found a success. `overtaken` counts attempts that were
     cancelled because another backend answered first. They are not in `codes`, where they would look like errors.
     `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
+
+    `succeeded_at` is the time of the last success. `rejected` counts the attempts that the backend ended without a
+    response, for example with a reset.
     """
 
     __slots__ = (
+        "_failures",
+        "_labels",
+        "_registry",
         "_reported",
         "_reported_first_byte",
         "_reported_logs",
+        "_reported_success",
         "_reported_timed",
         "answered_at",
         "codes",
@@ -37,7 +48,9 @@ class BackendCounters:
         "last_first_byte",
         "open_streams",
         "overtaken",
+        "rejected",
         "spoiled",
+        "succeeded_at",
     )
 
     def __init__(self, registry: Registry, pool: str, backend: str) -> None:
@@ -51,6 +64,32 @@ class BackendCounters:
         self._reported_timed = self.timed()
         self._reported_first_byte = 0.0
         self._reported_logs = 0.0
+        self._registry = registry
+        self._labels = pool, backend
+        self.rejected = 0
+        self.succeeded_at = self._reported_success = 0.0
+        self._failures = NO_STREAK  # those that were not reported yet
+
+    def count_unusual(self, outcome: Outcome, status: int, head_at: float, now: float, *, excused: bool) -> None:
+        """Count an attempt that did not end with a whole response below 500. Its head arrived at `head_at`."""
+        reason = attempt_failure(outcome, status, excused=excused)
+        if reason:
+            self._registry.cells(metrics.FAILED_ATTEMPTS, *self._labels)[0] += 1
+            if not status and reason not in TIMEOUTS:
+                self.rejected += 1
+        # With a maintenance page or 501, the client has no result, but the backend works.
+        if reason and not (reason.startswith("status_") and (excused or status in NOT_A_FAULT)):
+            self._failures = self._failures.after(self.succeeded_at).merged(one_failure(reason, now))
+        elif status:
+            self.succeeded_at = max(self.succeeded_at, head_at)
+
+    def take_results(self) -> tuple[float, Streak] | None:
+        """Return the time of the last success and the new failures, or None if nothing has changed."""
+        failures = self._failures
+        if self.succeeded_at == self._reported_success and not failures.count:
+            return None
+        self._reported_success, self._failures = self.succeeded_at, NO_STREAK
+        return self.succeeded_at, failures
 
     def answered_since(self, time: float) -> bool:
         """Whether the backend has successfully answered a request since `time`. The check is not exact: an answer up to
@@ -61,7 +100,8 @@ class BackendCounters:
     def count_overtaken(self) -> None:
         self.overtaken += 1
 
-    def count_stream(self, status: int, seconds: float) -> None:
+    def count_stream(self, status: int, seconds: float, answered_at: float) -> None:
+        self.succeeded_at = max(self.succeeded_at, answered_at)  # the stream may last for days
         self.codes[CODES_CELL[status]] += 1
         observe(self.duration, seconds)
         self.open_streams += 1

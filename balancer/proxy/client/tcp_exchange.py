@@ -187,7 +187,8 @@ class TcpExchange(Exchange):
         """Called when the backend has closed or reset the connection."""
         self.attempt.lost()
         if self._connection().broken:
-            self.ended(RESET_BY_BACKEND)
+            # Servers often close without reading a client's last bytes, such as the end of TLS. That is no failure.
+            self.ended(TUNNEL_CLOSED if self.tunnel is not None and self.tunnel.is_ending else RESET_BY_BACKEND)
             self._client.reset()
         elif self.tunnel is not None:
             self.tunnel.end(TUNNEL_CLOSED)

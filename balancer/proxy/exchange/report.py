@@ -4,13 +4,14 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
-from balancer.errors import COMPLETED, Outcome, Source
+from balancer.errors import COMPLETED, Outcome
 from balancer.proxy.backend.backend_counters import CODES_CELL
 from balancer.telemetry import metrics
 from balancer.telemetry.access_line import ENDINGS, format_line, with_protocol
 from balancer.telemetry.chosen_log import ChosenLog
+from balancer.telemetry.failures import error_reason, request_failed
 from balancer.telemetry.logged_request import PROTOCOLS, WORDS, LoggedRequest
-from balancer.telemetry.metrics import BOUNDS, ERROR_RESPONSE
+from balancer.telemetry.metrics import BOUNDS
 from balancer.telemetry.registry import Registry
 from balancer.telemetry.request_record import SLOW
 
@@ -55,13 +56,12 @@ def report(exchange: "Exchange", seconds: float) -> None:
         count_request(exchange, seconds)
     if outcome is not COMPLETED:
         count_termination(exchange.server.registry, downstream.listener.name, outcome)
-        # The response can also break off after the client has received its status.
-        if outcome.source is not Source.DOWNSTREAM and (outcome.status >= 500 or outcome.counts_against_backend):
-            _count_error(exchange, outcome.reason)
+        if request_failed(outcome, status):
+            _count_failure(exchange)
         exchange.server.recorder.add(exchange, seconds)
     elif status >= 400 or seconds >= _SLOW or exchange.journal is not None:
-        if status >= 500 and attempt.number:  # without an attempt, the status comes from the route's `respond` action
-            _count_error(exchange, ERROR_RESPONSE)
+        if status >= 500:
+            _count_failure(exchange)
         exchange.server.recorder.add(exchange, seconds)
     access_log = exchange.server.access_log
     if access_log is None:
@@ -94,11 +94,14 @@ def report(exchange: "Exchange", seconds: float) -> None:
     access_log.append(with_protocol(line) if head.minor == 2 else line)
 
 
-def _count_error(exchange: "Exchange", reason: str) -> None:
-    route, destination = exchange.route, exchange.destination
-    if route is not None:
-        pool = "-" if destination is None else destination.pool.name
-        exchange.server.registry.cells(metrics.REQUEST_ERRORS, route.name, pool, reason)[0] += 1
+def _count_failure(exchange: "Exchange") -> None:
+    registry, destination = exchange.server.registry, exchange.destination
+    route = "-" if exchange.route is None else exchange.route.name
+    pool = "-" if destination is None else destination.pool.name
+    registry.cells(metrics.FAILED_REQUESTS, exchange.downstream.listener.name, route, pool)[0] += 1
+    reason = error_reason(exchange.outcome, exchange.status, attempted=exchange.attempt.number > 0)
+    if reason:
+        registry.cells(metrics.REQUEST_ERRORS, route, pool, reason)[0] += 1
 
 
 def count_termination(registry: Registry, listener: str, outcome: Outcome) -> None:
@@ -123,6 +126,10 @@ def report_refusal(
     listener.requests[outcome.status // 100] += 1
     listener.bytes_out[0] += len(out)
     count_termination(server.registry, listener.name, outcome)
+    if request_failed(outcome, outcome.status):
+        server.registry.cells(metrics.FAILED_REQUESTS, listener.name, "-", "-")[0] += 1
+    if reason := error_reason(outcome, outcome.status, attempted=False):
+        server.registry.cells(metrics.REQUEST_ERRORS, "-", "-", reason)[0] += 1
     if server.access_log is None:
         return
     if listener.log_head is None:

@@ -53,6 +53,11 @@ class Tunnel:
         if ahead:
             self.from_client(ahead)
 
+    @property
+    def is_ending(self) -> bool:
+        """Whether one side has sent its FIN."""
+        return bool(self._ended)
+
     def from_client(self, data: bytes) -> None:
         upstream = self._upstream
         if not upstream.closed:

@@ -10,7 +10,7 @@ from balancer.admin.api import AdminApi
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.problem_kinds import MEMBER_DOWN, Problem
-from balancer.admin.status import BackendStatus, CertificateStatus, PoolStatus
+from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -43,6 +43,9 @@ class View:
 
     async def aggregate(self) -> Aggregate:
         return self.sum
+
+    async def last_minute(self) -> Lately:
+        return Lately()
 
     async def pools(self) -> list[PoolStatus]:
         return [PoolStatus(name="web", strategy="random", backends=(BackendStatus(name="a", address="x:1"),))]

@@ -18,6 +18,7 @@ SAMPLES = [
     Sample(metrics.REQUEST_DURATION, ("shop",), lasting(40, 0.01)),
     Sample(metrics.REQUEST_DURATION, ("export",), lasting(10, 1.0)),
     Sample(metrics.BACKEND_REQUESTS, ("web", "a"), [3, 0, 36, 0, 1, 2]),
+    Sample(metrics.FAILED_ATTEMPTS, ("web", "a"), [5]),
     Sample(metrics.BACKEND_DURATION, ("web", "a"), lasting(42, 0.005)),
     Sample(metrics.BACKEND_REQUESTS, ("api", "b"), [0, 0, 10, 0, 0, 0]),
     Sample(metrics.BACKEND_DURATION, ("api", "b"), lasting(10, 0.5)),
@@ -53,3 +54,17 @@ def test_the_traffic_of_each_part_is_counted_for_the_last_minute_and_last_period
         list(traffic.last_minute(minute))
         list(traffic.last_period(period))
         assert (numbers(minute), numbers(period)) == (EXPECTED, in_period)
+
+
+def test_a_stream_that_breaks_in_a_later_period_is_an_error_of_that_period() -> None:
+    counted, labels = Aggregate(), ("plain", "shop", "web")
+    traffic = Traffic(counted, 0.0)
+    counted.add(0, [Sample(metrics.REQUESTS, labels, [0, 1, 0, 0, 0, 0])])
+    for now in range(7):
+        counted.add(0, [Sample(metrics.FAILED_REQUESTS, labels, [now == 6])])
+        for counts in traffic.counts:
+            list(counts.turn(15.0 * now))
+    for add in (traffic.last_minute, traffic.last_period):
+        tallies = no_tallies()
+        list(add(tallies))
+        assert (tallies["pool"]["web"].requests, tallies["pool"]["web"].errors) == (0, 1)

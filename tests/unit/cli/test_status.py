@@ -142,6 +142,9 @@ class View:
     async def aggregate(self) -> Aggregate:
         return Aggregate()
 
+    async def last_minute(self) -> Lately:
+        return Lately()
+
     async def pools(self) -> list[PoolStatus]:
         return POOLS
 
@@ -176,8 +179,8 @@ def test_the_table_shows_every_pool_and_backend(admin: str, token_file: str) -> 
     row = next(line for line in lines if "a[b]" in line)
     words = row.split()
     assert words == [
-        "a[b]", "127.0.0.1:9001", "up", "5", "(file", "3)", "7/200", "2.0", "6", "(5.0%)", "1.2", "ms", "2.5", "s",
-        "2,000", "5", "(0.2%)", "3/5",
+        "a[b]", "127.0.0.1:9001", "up", "5", "(file", "3)", "7/200", "2.0", "6", "(5.0%)", "0", "1.2", "ms", "2.5",
+        "s", "2,000", "5", "(0.2%)", "3/5",
     ]  # fmt: skip
     assert "unresolved" in next(line for line in lines if "gone" in line)
     assert any("no backends" in line for line in lines)
@@ -225,10 +228,10 @@ def test_many_pools_get_one_line_each_and_those_with_problems_come_first(token_f
         lines = run("--admin", url, "--token-file", token_file).output.splitlines()
         named = run("--admin", url, "--token-file", token_file, "p7", "bad").output
         unknown = run("--admin", url, "--token-file", token_file, "p7", "worse")
-    start = lines.index("pool  backends  in flight  req/s    errors")
+    start = lines.index("pool  backends  in flight  req/s    errors  4xx  failed attempts")
     assert lines[start + 1 : start + 3] == [
-        "bad   1/2 up            3    3.3  2 (1.0%)",
-        "p0    2/2 up            6    6.6  4 (1.0%)",
+        "bad   1/2 up            3    3.3  2 (1.0%)    0         2 (1.0%)",
+        "p0    2/2 up            6    6.6  4 (1.0%)    0         4 (1.0%)",
     ]
     assert len(lines) < 230
     assert [line.split()[0] for line in named.splitlines() if line.rstrip().endswith("  random")] == ["p7", "bad"]
@@ -292,6 +295,7 @@ def test_the_status_shows_problems_first(admin: str, token_file: str) -> None:
         "      -> Replace or correct the file. The balancer then uses it without a reload.",
         "",
         "req/s, errors, p50 and p99 are those of the last minute",
+        "all clients: 0 requests, 0 failed, 0 got 4xx",
     ]
     assert "\x1b" not in output
 

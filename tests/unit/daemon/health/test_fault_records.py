@@ -6,6 +6,7 @@ from balancer.admin.status import NO_FAULTS
 from balancer.daemon.health.fault_records import FRESH, LONGEST_LASTS, STABLE_AFTER, FaultRecords
 from balancer.resilience.known_backend import Happening, What
 from balancer.resilience.latency_outliers import NO_TIMES, AnswerTimes
+from balancer.resilience.streak import NO_STREAK, one_failure
 
 
 def happen(records: FaultRecords, *whats: What, expected: bool = False) -> None:
@@ -21,10 +22,12 @@ def answer(records: FaultRecords, seconds: range, each: float) -> None:
 
 def test_a_success_resets_the_count_of_consecutive_failures() -> None:
     records = FaultRecords()
-    for succeeded in (0, 0, 4, 0):
-        records.failed(0, "connect_failed", succeeded)
+    for time in (1.0, 2.0, 4.0, 5.0):
+        records.results(0).add(3.0, one_failure("connect_failed", time), 0.0)
     assert records.faults(0, 0.0).failures_in_a_row == 2
-    answer(records, range(1), 0.01)
+    happen(records, What.RETURNED)
+    assert records.faults(0, 0.0).failing_since == "1970-01-01T00:00:04.000Z"
+    records.results(0).add(6.0, NO_STREAK, 0.0)
     assert (records.faults(0, 0.0).failures_in_a_row, records.faults(0, 0.0).last_failure) == (0, "connect_failed")
     records.keep(lambda slot: False)
     assert records.faults(0, 0.0) == NO_FAULTS

@@ -71,7 +71,7 @@ class Bench:
         self.passing = True
         self.ours = False
         self.schedule = HealthSchedule(
-            result=lambda *result: self.results.append(result),
+            result=lambda *result: self.results.append(result[:4]),
             rng=Random(1),
             now=loop.time,
             probe=self.probe,
@@ -157,7 +157,7 @@ def test_a_result_is_reported_before_the_next_delay_is_computed() -> None:
         log: list[str] = []
         bench = Bench(loop)
         bench.passing = False
-        bench.schedule._result = lambda slot, passed, evidence, _: log.append(f"result {slot} {passed} {evidence}")
+        bench.schedule._result = lambda slot, passed, evidence, *_: log.append(f"result {slot} {passed} {evidence}")
         bench.schedule.configure({3: check_of(3, Tracker(log=log))})
         await for_seconds(bench, (7.0, nothing))
         assert log == ["result 3 False evidence 3", "next_delay"] * 2
@@ -420,7 +420,7 @@ def test_random_configurations_keep_the_rules_of_the_schedule() -> None:
         tracker = Tracker(2.0)
         configured: dict[int, Check] = {}
 
-        def told(slot: int, passed: bool, evidence: str, unanswered: bool) -> None:
+        def told(slot: int, passed: bool, evidence: str, unanswered: bool, seconds: float) -> None:
             assert slot in configured
             bench.results.append((slot, passed, evidence, unanswered))
 
