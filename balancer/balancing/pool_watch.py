@@ -109,7 +109,8 @@ class PoolWatch:
         if self._after is None or (silence is None and not waiting):
             return
         begun = in_flight + backend.counters.ended()
-        answered, waited = backend.connections.answered, backend.counters.first_byte
+        # A backend that refuses or closes connections is not silent. Its failures are judged at once.
+        answered, waited = backend.connections.answered + backend.counters.rejected, backend.counters.first_byte
         if silence is None:
             silence = self._silences[backend] = Silence(begun - waiting, answered, waited)
         after = max(self._after, self._headroom.usual)  # slow applications are often silent for a while

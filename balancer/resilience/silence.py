@@ -27,7 +27,8 @@ class Silence:
     """One backend as one worker sees it. All methods cost O(1).
 
     - `silent`: the backend should get only trials.
-    - `waiting`: the number of requests since the last response, or 0 if none of them waits any more.
+    - `waiting`: the number of requests since the last response, or 0 if none of them waits any more. It includes
+      requests that have timed out, and those whose clients have given up.
     - `seconds`: the time for which requests have waited without a response.
     """
 
@@ -50,9 +51,10 @@ class Silence:
     def look(self, begun: int, answered: int, waited: float, *, in_flight: int, elapsed: float, after: float) -> None:
         """Judge the backend. `in_flight` is the number of requests without a response head.
 
-        Three arguments are totals: `begun` counts requests, `answered` counts response heads, and `waited` is the sum
-        of the waiting times in seconds. `elapsed` has the seconds since the last check. The caller caps `elapsed` at
-        the usual interval, so that a blocked worker does not blame the backend. `after` is the limit in seconds.
+        Three arguments are totals: `begun` counts requests, `answered` counts response heads and resets, and
+        `waited` is the sum of the waiting times in seconds. `elapsed` has the seconds since the last check. The caller
+        caps it at the usual interval, so that a blocked worker does not blame the backend. `after` is the limit in
+        seconds.
         """
         new, responses, response_time = begun - self._begun, answered - self._answered, waited - self._waited
         self._begun, self._answered, self._waited = begun, answered, waited
@@ -69,7 +71,7 @@ class Silence:
             # good enough, because the time between checks is much shorter than `after`.
             self._restart(max(min(new - responses, in_flight), 0))
         elif in_flight or self.silent:
-            if self.waiting:
+            if self.waiting and (in_flight or new):
                 self.seconds += elapsed
             self.waiting += new
             self.silent = self.waiting >= WAITING_MIN and self.seconds >= limit

@@ -239,8 +239,8 @@ BACKEND_EJECTED = _event(
 )
 BACKEND_HANGS = _event(
     "backend.hangs",
-    "Several requests of a worker wait at the backend, and it has answered none for at least 5 s. Each worker logs "
-    "this at most every 10 s for a backend.",
+    "The backend has answered none of several requests of a worker for at least 5 s. `waiting` of them still wait. "
+    "Each worker logs this at most every 10 s for a backend.",
     *("pool", "backend", "address", "waiting", "silent_ms"),
 )
 BACKEND_RESTS = _event(
@@ -251,7 +251,7 @@ BACKEND_RESTS = _event(
 )
 BACKEND_SILENT = _event(
     "backend.fell_silent",
-    "Several requests of a worker wait at the backend, and it answers none of them. Until it answers, the "
+    "The backend answers none of several requests of a worker. `waiting` of them still wait. Until it answers, the "
     "worker only sends it single requests as a trial.",
     "pool",
     "backend",

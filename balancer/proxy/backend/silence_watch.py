@@ -2,18 +2,19 @@
 
 import asyncio
 import math
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
 from balancer.clock import monotonic
-from balancer.resilience.silence import Silence
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
 
 if TYPE_CHECKING:
+    from balancer.proxy.backend.attempt import Attempt
     from balancer.proxy.backend.pool_plan import PoolPlan
     from balancer.proxy.plans.snapshot import Snapshot
 
@@ -22,6 +23,8 @@ log = get_logger()
 LOG_EVERY = 10.0  # seconds between two equal events about the same backend
 NAMES_LOGGED = 10
 HANGS_AFTER = 5.0  # seconds of silence after which a backend is reported as a problem; shorter pauses are common
+SLOW_UPLOAD = 1.0  # an upload of this many seconds may be the reason for a silence
+UPLOADS_EVERY = 1.0  # seconds between two searches for uploads, which cost O(clients)
 
 
 @dataclass(slots=True)
@@ -35,8 +38,13 @@ class _Pool:
 
 
 class SilenceWatch:
-    def __init__(self, registry: Registry) -> None:
+    """`attempts(slots)` returns the running attempts of clients at these backends."""
+
+    def __init__(self, registry: Registry, attempts: "Callable[[set[int]], Iterable[Attempt]]" = lambda _: ()) -> None:
         self._registry = registry
+        self._attempts = attempts
+        self._searched_at = -math.inf
+        self._suspects: dict[int, tuple[_Pool, BackendState]] = {}  # by slot: the backends that may hang
         self._pools: list[_Pool] = []
         self._next = 0
         self._longest = EVERY  # the longest time between two looks at the same pool
@@ -71,7 +79,26 @@ class SilenceWatch:
             looked += len(pool.plan.state.backends)
             if looked >= BACKENDS_PER_LOOK:
                 break
+        if self._suspects and now >= self._searched_at + UPLOADS_EVERY:
+            self._log_hangs(now)
         return looked
+
+    def _log_hangs(self, now: float) -> None:
+        """Log the suspects at which requests wait. While a client still sends its request, the backend waits."""
+        suspects, self._suspects, self._searched_at = self._suspects, {}, now
+        by_slot: dict[int, list[Attempt]] = {slot: [] for slot in suspects}
+        for attempt in self._attempts(set(suspects)):
+            if attempt.backend is not None and not attempt.exchange.status:
+                by_slot[attempt.backend.slot].append(attempt)
+        for slot, (pool, backend) in suspects.items():
+            silence, attempts = pool.watch.silent.get(backend), by_slot[slot]
+            asked = [each.started if each.will_resume() else each.asked for each in attempts]
+            waiting = _waiting(pool, backend) - asked.count(math.inf)
+            seconds = 0.0 if silence is None else silence.seconds
+            if any(each.asked - each.started >= SLOW_UPLOAD for each in attempts):
+                seconds = min(seconds, now - min(asked))
+            if waiting > 0 and seconds >= HANGS_AFTER:
+                _log_hang(pool, backend, waiting, seconds, now)
 
     def _look_at(self, pool: _Pool, now: float) -> None:
         elapsed = min(now - pool.looked_at, self._longest)
@@ -81,10 +108,12 @@ class SilenceWatch:
         for backend, silence in pool.watch.silent.items():
             if backend.silent and backend not in pool.held:
                 self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1
-                _log_silent(pool, backend, silence, now)
-            # A backend without requests in flight may have recovered.
-            if silence.seconds >= HANGS_AFTER and pool.plan.state.loads.own[backend.slot]:
-                _log_hang(pool, backend, silence, now)
+                if _is_due(pool, events.BACKEND_SILENT, backend, now):
+                    _log_silent(pool, backend, _waiting(pool, backend), silence.seconds, now)
+            # A backend without waiting requests may have recovered.
+            is_due = _is_due(pool, events.BACKEND_HANGS, backend, now)
+            if silence.seconds >= HANGS_AFTER and is_due and _waiting(pool, backend):
+                self._suspects[backend.slot] = pool, backend
         if pool.plan.state.overloaded and now >= pool.suspension_logged_at + LOG_EVERY:
             _log_suspension(pool, now)
         if changed:
@@ -100,32 +129,34 @@ def _log_suspension(pool: _Pool, now: float) -> None:
         log.warning(events.PROTECTIONS_SUSPENDED, pool=pool.plan.name, backends=", ".join(names[:NAMES_LOGGED]))
 
 
+def _waiting(pool: _Pool, backend: BackendState) -> int:
+    """Return the number of attempts in flight that have no response head."""
+    return pool.plan.state.loads.own[backend.slot] - backend.answering
+
+
 def _is_due(pool: _Pool, event: str, backend: BackendState, now: float) -> bool:
-    if now < pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY:
-        return False
-    pool.logged_at[event, backend] = now
-    return True
+    return now >= pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY
 
 
-def _log_silent(pool: _Pool, backend: BackendState, silence: Silence, now: float) -> None:
-    if _is_due(pool, events.BACKEND_SILENT, backend, now):
-        log.warning(
-            events.BACKEND_SILENT,
-            pool=backend.pool,
-            backend=backend.name,
-            address=str(backend.address),
-            waiting=silence.waiting,
-            silent_ms=round(silence.seconds * 1000),
-        )
+def _log_silent(pool: _Pool, backend: BackendState, waiting: int, seconds: float, now: float) -> None:
+    pool.logged_at[events.BACKEND_SILENT, backend] = now
+    log.warning(
+        events.BACKEND_SILENT,
+        pool=backend.pool,
+        backend=backend.name,
+        address=str(backend.address),
+        waiting=waiting,
+        silent_ms=round(seconds * 1000),
+    )
 
 
-def _log_hang(pool: _Pool, backend: BackendState, silence: Silence, now: float) -> None:
-    if _is_due(pool, events.BACKEND_HANGS, backend, now):
-        log.warning(
-            events.BACKEND_HANGS,
-            pool=backend.pool,
-            backend=backend.name,
-            address=str(backend.address),
-            waiting=silence.waiting,
-            silent_ms=round(silence.seconds * 1000),
-        )
+def _log_hang(pool: _Pool, backend: BackendState, waiting: int, seconds: float, now: float) -> None:
+    pool.logged_at[events.BACKEND_HANGS, backend] = now
+    log.warning(
+        events.BACKEND_HANGS,
+        pool=backend.pool,
+        backend=backend.name,
+        address=str(backend.address),
+        waiting=waiting,
+        silent_ms=round(seconds * 1000),
+    )

@@ -1,5 +1,6 @@
 """Silent backends get only trials, until they answer. This never affects more than half of a pool."""
 
+import math
 from collections.abc import Sequence
 from functools import partial
 from types import SimpleNamespace
@@ -13,7 +14,7 @@ from balancer.balancing.pool import PoolState
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY
 from balancer.balancing.round_robin import RoundRobin
 from balancer.config.model import OutlierDetection, Pool
-from balancer.proxy.backend.silence_watch import LOG_EVERY, SilenceWatch
+from balancer.proxy.backend.silence_watch import HANGS_AFTER, LOG_EVERY, SilenceWatch
 from balancer.resilience.headroom import Headroom
 from balancer.resilience.silence import WAITING_MIN
 from balancer.resilience.standing import TRIAL_PATIENCE
@@ -46,12 +47,13 @@ class World:
         self.ended = [0] * count
         for backend in self.backends:
             ended = partial(self.ended.__getitem__, backend.slot)
-            backend.counters = SimpleNamespace(ended=ended, first_byte=0.0, timed=int, codes=[0])
+            backend.counters = SimpleNamespace(ended=ended, first_byte=0.0, rejected=0, timed=int, codes=[0])
             backend.connections = SimpleNamespace(answered=0)
         self.loads = make_loads(count)
         self.state = PoolState("p", RoundRobin(0.0), self.backends, self.loads)
         self.registry = Registry()
-        self.watch = SilenceWatch(self.registry)
+        self.attempts: list[Any] = []
+        self.watch = SilenceWatch(self.registry, lambda _: self.attempts)
         self.queue = Line()
         self.now = 100.0
         self.use(detection)
@@ -250,7 +252,7 @@ def test_silent_backends_are_found_among_many_that_are_checked_in_batches() -> N
     for number in range(4):
         members = backends[number * (count // 4) : (number + 1) * (count // 4)]
         for backend in members:
-            backend.counters = SimpleNamespace(ended=lambda: 0, first_byte=0.0, timed=int, codes=[0])
+            backend.counters = SimpleNamespace(ended=lambda: 0, first_byte=0.0, rejected=0, timed=int, codes=[0])
             backend.connections = SimpleNamespace(answered=0)
         state = PoolState(f"p{number}", RoundRobin(0.0), members, loads)
         pools[f"p{number}"] = SimpleNamespace(state=state, queue=None)
@@ -291,3 +293,32 @@ def test_suspended_protections_are_logged_rarely_and_only_if_a_backend_has_one(m
         world.look(1.5 * LOG_EVERY)
     assert [each["backends"] for each in logs if each["event"] == events.PROTECTIONS_SUSPENDED] == ["b", "b"]
     assert world.picked() == {"a", "b", "c"}
+
+
+def hangs(logs: Sequence[Any]) -> list[int]:
+    return [each["waiting"] for each in logs if each["event"] == events.BACKEND_HANGS]
+
+
+@pytest.mark.parametrize(("rejects", "waiting"), [(True, []), (False, [1])], ids=["resets", "clients give up"])
+def test_requests_that_have_ended_do_not_count_as_waiting(rejects: bool, waiting: list[int]) -> None:
+    world = World(2)
+    with capture_logs() as logs:
+        for _ in range(round(HANGS_AFTER * 15)):
+            world.wait_at([0], 1)
+            world.look(0.1)
+            world.end_at(0)
+            world.backends[0].counters.rejected += rejects
+    assert hangs(logs) == waiting
+    assert world.backends[0].silent is not rejects
+
+
+@pytest.mark.parametrize(("reads", "waiting"), [(True, []), (False, [WAITING_MIN])])
+def test_a_backend_does_not_hang_while_it_reads_slow_uploads(reads: bool, waiting: list[int]) -> None:
+    world = World(2)
+    world.wait_at([0])
+    upload = SimpleNamespace(backend=world.backends[0], exchange=SimpleNamespace(status=0), started=world.now)
+    upload.asked, upload.will_resume = math.inf, lambda: not reads
+    world.attempts = [upload] * WAITING_MIN
+    with capture_logs() as logs:
+        world.look(HANGS_AFTER + 2)
+    assert hangs(logs) == waiting
