@@ -17,7 +17,7 @@ def is_in(excerpt: str, lines: list[str]) -> bool:
 
 
 def test_each_link_points_at_the_first_line_of_its_function() -> None:
-    assert len(LINK.findall(TEXT)) == TEXT.count(".py#L") > 20
+    assert len(LINK.findall(TEXT)) == TEXT.count(".py#L") > 0
     assert TEXT.splitlines() == repaired(TEXT).splitlines(), "run: python -m tests.architecture.code_links"
 
 

@@ -1,1 +1,1 @@
-"""Plants known bugs of other systems in the balancer, one at a time. The tests must find each. See CONTRIBUTING.md."""
+"""Plants known bugs of other systems in the balancer, one at a time. The tests must find each."""
