@@ -148,6 +148,8 @@ def completed(part: str) -> str:
         "routes": "routes: [{name: all, respond: {status: 204}}]\n",
         "pools": 'pools: {web: {backends: ["127.0.0.1:9001"]}}\n',
     }
+    if "php: php" in part:
+        rest["pools"] = 'pools: {php: {fastcgi: {}, backends: ["127.0.0.1:9000"]}}\n'
     return part + "".join(text for key, text in rest.items() if not re.search(rf"^{key}:", part, re.MULTILINE))
 
 

@@ -86,6 +86,7 @@ def test_an_application_works_with_the_example_of_the_docs(
     name = use.__name__
     examples = re.findall(r"```yaml\n(.*?)```", DOCS.read_text(), re.DOTALL)
     (example,) = [each for each in examples if f"  - name: {name}\n" in each]
+    example += re.sub(r"routes:\n(?: .*\n)+", "", examples[0])  # the listener and the pool of the first example
     example = example.replace("0.0.0.0:8080", "127.0.0.1:0").replace("unix:/run/php/php-fpm.sock", applications.address)
     with Daemon(example, tmp_path) as daemon:
         site = daemon.listening["web"][0].rstrip("/")

@@ -44,7 +44,7 @@ def test_a_client_that_was_idle_for_long_may_send_only_one_burst(allowance: Allo
     assert client.judge(times(ONE[allowance], allowance.burst + 1), 1e6) is allowance
 
 
-PAGE = (Path(__file__).parents[3] / "docs" / "http2.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/how-to/https.md").read_text(encoding="utf-8")
 
 
 def test_the_documented_memory_limits_for_uploads_match_the_code() -> None:
@@ -57,7 +57,7 @@ def test_the_documented_memory_limits_for_uploads_match_the_code() -> None:
 
 
 def test_the_documented_limits_for_misuse_match_the_code() -> None:
-    rows = re.findall(r"^\| It .* \| ([\d,]+) \| ([\d,]+) \|$", PAGE, re.MULTILINE)
+    rows = re.findall(r"^\| `\w+_flood` \| .* \| ([\d,]+) \| ([\d,]+) \|$", PAGE, re.MULTILINE)
     limits = [(int(burst.replace(",", "")), int(rate.replace(",", ""))) for burst, rate in rows]
     assert limits == [(allowance.burst, allowance.rate) for allowance in ONE]
     assert "each part of a response allows ten more" in PAGE
