@@ -55,6 +55,7 @@ class _Connection(asyncio.Protocol):
         self.idle_since = 0.0
         self.peer: Any = None
         self.status = 0
+        self.retry_after = b""
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
         self._chunks: deque[bytes] = deque()
@@ -106,6 +107,8 @@ class _Connection(asyncio.Protocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._framed = self._framed or name.lower() in (b"content-length", b"transfer-encoding")
+        if name.lower() == b"retry-after":
+            self.retry_after = value
 
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
@@ -137,6 +140,7 @@ class _Connection(asyncio.Protocol):
         """Send a request. Requests are small, so this does not wait for the socket."""
         assert self._transport is not None
         self.status = self._head_size = 0
+        self.retry_after = b""
         self._framed = self._answered = False
         self._transport.write(request)
 
@@ -246,7 +250,7 @@ class Server:
                     size += len(data)
                     if size > BODY_MAX:
                         raise ExchangeError(f"the answer of {self.url} has more than {BODY_MAX} bytes", sent=True)
-            return Response(connection.status, b"".join(chunks))
+            return Response(connection.status, b"".join(chunks), connection.retry_after)
 
     @asynccontextmanager
     async def stream(

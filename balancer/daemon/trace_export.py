@@ -6,6 +6,7 @@ event counts each lost trace.
 
 import asyncio
 import contextlib
+import re
 import socket
 from collections import Counter, deque
 from random import Random
@@ -13,10 +14,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from balancer import __version__
 from balancer.client.http import Server
 from balancer.client.tls import Tls
-from balancer.clock import monotonic
+from balancer.clock import monotonic, wall
 from balancer.config.model import Tracing
+from balancer.files.conditions import date_of
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import MINUTE
 from balancer.telemetry.logs import get_logger
@@ -32,9 +35,12 @@ BATCHES_MAX = 10  # pause after this many batches, so that the supervisor has ti
 TIMEOUT = 10.0  # seconds for one batch
 PAUSE = 1.0  # seconds between two checks of the queue; workers report at the same interval
 PAUSE_MAX = 30.0  # each failure doubles the pause, up to this number of seconds
+RETRY_AFTER_MAX = 600.0  # seconds; a wrong Retry-After must not end the export for days
 LAST_TIMEOUT = 2.0  # at a stop, the daemon waits this many seconds for the collector
 _RETRYABLE = (429, 502, 503, 504)  # the only statuses after which OTLP allows another attempt
 _MESSAGE_MAX = 200  # an event shows at most this many characters of the collector's message
+_HTML = re.compile(rb"(\xef\xbb\xbf)?\s*<")
+_WRONG_ADDRESS = "`tracing.collector` must be the OTLP/HTTP address, without a login page in front of it"
 
 # The reasons why traces are lost.
 WORKER_LIMIT, QUEUE_FULL, REFUSED, STOPPED = "worker_limit", "queue_full", "refused", "stopped"
@@ -57,13 +63,16 @@ class _Collector:
         self.settings = settings
         url = urlsplit(settings.collector)
         self.server = Server(f"{url.scheme}://{url.netloc}", Tls(ca=settings.ca))
+        self.rests_until = 0.0  # the end of the pause that the collector has asked for
         self._path = url.path
+        self._headers = tuple(settings.headers.items())
+        if "user-agent" not in map(str.lower, settings.headers):
+            self._headers += (("user-agent", f"balancer/{__version__}"),)
 
     async def send(self, batch: list[RequestRecord]) -> Response:
         """Send one batch to the collector. Raises HttpClientError."""
         body = export_request(batch, self.settings.service_name, socket.gethostname())
-        headers = tuple(self.settings.headers.items())
-        return await self.server.exchange(self._path, body, timeout=TIMEOUT, headers=headers)
+        return await self.server.exchange(self._path, body, timeout=TIMEOUT, headers=self._headers)
 
 
 class TraceExport:
@@ -77,7 +86,7 @@ class TraceExport:
         self._sending = asyncio.Lock()
         self._failing = False
         self._lost = Counter[str]()  # the number of traces lost since the last log event, by reason
-        self._next_event = 0.0
+        self._next_event = self._next_warning = 0.0
 
     def configure(self, settings: Tracing | None) -> None:
         """Use these settings from now on. Queued traces go to the new collector."""
@@ -128,7 +137,7 @@ class TraceExport:
             for _ in range(most):
                 if self._collector is None:  # a reload has switched tracing off
                     self._queue.clear()
-                if self._collector is None or not self._queue:
+                if self._collector is None or not self._queue or monotonic() < self._collector.rests_until:
                     break
                 batch = [self._queue.popleft() for _ in range(min(BATCH_MAX, len(self._queue)))]
                 done = False
@@ -149,18 +158,32 @@ class TraceExport:
             self._note(collector, str(error))
             return False
         answer = _read(response.body)
+        rejected = answer.partial_success or _Rejected()
         if not 200 <= response.status < 300:
             self._note(collector, f"the collector answers {response.status} {answer.message[:_MESSAGE_MAX]}".rstrip())
             if response.status in _RETRYABLE:
+                collector.rests_until = monotonic() + min(_seconds_asked(response.retry_after), RETRY_AFTER_MAX)
                 return False
             self._lost[REFUSED] += len(batch)
-        elif (rejected := answer.partial_success) is not None and rejected.rejected_spans > 0:
+        elif _HTML.match(response.body):
+            self._note(collector, f"the answer is a web page; {_WRONG_ADDRESS}")
+            self._lost[REFUSED] += len(batch)
+        elif rejected.rejected_spans > 0:
             self._note(collector, f"the collector rejects spans: {rejected.error_message[:_MESSAGE_MAX]}")
             # Each rejected span affects at most one trace.
             self._lost[REFUSED] += min(rejected.rejected_spans, len(batch))
         else:
             self._note(collector, "")
+            if rejected.error_message:
+                self._warn(collector, rejected.error_message[:_MESSAGE_MAX])
         return True
+
+    def _warn(self, collector: _Collector, message: str) -> None:
+        """Log a warning that came with an accepted batch. A collector may repeat it for each batch."""
+        now = monotonic()
+        if now >= self._next_warning:
+            log.warning(events.TRACE_COLLECTOR_WARNS, collector=collector.settings.collector, message=message)
+            self._next_warning = now + MINUTE
 
     def _note(self, collector: _Collector, error: str) -> None:
         """Log when the export begins to fail, and when it works again."""
@@ -183,4 +206,13 @@ def _read(body: bytes) -> _Answer:
     try:
         return msgspec.json.decode(body, type=_Answer, strict=False)  # 64-bit numbers arrive as strings
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return _Answer()  # a proxy in front of the collector may send HTML; then only the status counts
+        return _Answer()  # some collectors answer with plain text or with nothing
+
+
+def _seconds_asked(retry_after: bytes) -> float:
+    """Return the pause that a value of Retry-After asks for, or 0."""
+    value = retry_after.strip()
+    if value.isdigit():
+        return float(value)
+    end = date_of([value])
+    return 0.0 if end is None else max(end - wall(), 0.0)

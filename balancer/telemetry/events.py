@@ -362,6 +362,11 @@ TRACE_EXPORT_FAILED = _event(
     "tracing.export_failed", "The collector does not accept traces. Traffic is not affected.", "collector", "error"
 )
 TRACE_EXPORT_RECOVERED = _event("tracing.export_recovered", "The collector accepts traces again.", "collector")
+TRACE_COLLECTOR_WARNS = _event(
+    "tracing.collector_warns",
+    "The collector has accepted traces, but sent a warning. This is logged at most once a minute.",
+    *("collector", "message"),
+)
 TRACES_LOST = _event(
     "tracing.traces_lost",
     "The traces of `count` requests did not reach the collector. Each `reason` is logged at most once a minute.",

@@ -20,10 +20,11 @@ class HttpClientError(BalancerError):
 
 @dataclass(slots=True)
 class Response:
-    """A whole answer without its header fields."""
+    """A whole answer without its header fields, apart from the value of Retry-After."""
 
     status: int = 0
     body: bytes = b""
+    retry_after: bytes = b""
 
 
 def reason_of(error: OSError) -> str:

@@ -60,6 +60,25 @@ def export(collector: Origin, answers: list[bytes], count: int, untraced: int = 
 def test_traces_are_sent_in_batches(collector: Origin, logged: Logged) -> None:
     assert export(collector, [ok(b"{}"), ok(b"")], BATCH_MAX + 1) == [BATCH_MAX, 1]
     assert logged == []
+    assert collector.requests[0].field("user-agent").startswith("balancer/")
+
+
+def test_a_warning_of_the_collector_is_logged_once(collector: Origin, logged: Logged) -> None:
+    export(collector, [ok(b'{"partialSuccess": {"errorMessage": "old schema"}}')] * 2, BATCH_MAX + 1)
+    assert [(event, fields["message"]) for event, fields in logged] == [("collector_warns", "old schema")]
+
+
+@pytest.mark.parametrize("value", ["600", "Fri, 31 Dec 2100 23:59:59 GMT"])
+def test_nothing_is_sent_until_the_time_in_retry_after(collector: Origin, logged: Logged, value: str) -> None:
+    assert export(collector, [ok(b"", f"Retry-After: {value}", status="429 Busy")], 3) == [3]
+    assert logged[-1] == ("traces_lost", {"reason": "stopped", "count": 3})
+
+
+def test_the_export_goes_on_after_the_time_in_retry_after(
+    collector: Origin, logged: Logged, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(trace_export, "RETRY_AFTER_MAX", 0.02)
+    assert export(collector, [ok(b"", "Retry-After: 99999", status="503 Busy"), ok(b"{}")], 3) == [3, 3]
 
 
 def test_a_batch_is_sent_again_until_the_collector_is_back(collector: Origin, logged: Logged) -> None:
@@ -71,6 +90,7 @@ def test_a_batch_is_sent_again_until_the_collector_is_back(collector: Origin, lo
     ("answer", "lost"),
     [
         (ok(b'{"message": "too old"}', status="400 Bad"), 3),
+        (ok(b"\n<!DOCTYPE html><title>Log in</title>", "Content-Type: text/html"), 3),
         (ok(b'{"partialSuccess": {"rejectedSpans": "2", "errorMessage": "too old"}}'), 2),
     ],
 )
@@ -78,7 +98,7 @@ def test_refused_traces_are_counted_and_not_repeated(
     collector: Origin, logged: Logged, answer: bytes, lost: int
 ) -> None:
     assert export(collector, [answer], 3) == [3]
-    assert "too old" in logged[0][1]["error"]
+    assert ("web page" if b"html" in answer else "too old") in logged[0][1]["error"]
     assert logged[1:] == [("traces_lost", {"reason": "refused", "count": lost})]
 
 

@@ -50,6 +50,7 @@ def test_client_errors_do_not_mark_the_server_span_as_an_error() -> None:
         (500, "ok"): ("500", "500"),
         (200, "upstream_truncated"): ("upstream_truncated", "upstream_truncated"),
         (0, "client_gone"): (None, None),
+        (0, "overtaken"): (None, None),
         (101, "tunnel_idle"): (None, None),
     }
     for (status, reason), expected in errors.items():
