@@ -7,9 +7,9 @@ Error messages explain the mistake in the request and reveal nothing about the d
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import unquote
 
 import msgspec
 
@@ -29,12 +29,12 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current_in_turns
+from balancer.admin.scrape import Scrapes
 from balancer.admin.status import CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.compiled_parts import COMPILED_PARTS
-from balancer.telemetry.exposition import CONTENT_TYPE, render
 from balancer.transport.host_check import HostCheck
 from balancer.transport.http_server import Request, Response, error_response
 
@@ -110,7 +110,7 @@ class AdminApi:
         self._changes = changes
         requests = ChangeRequests(changes)
         self._addresses: Paths = {
-            "/metrics": reading(self._metrics),
+            "/metrics": reading(Scrapes(view.aggregate).answer),
             "/livez": reading(self._livez),
             "/readyz": reading(self._readyz),
             "/api/v1/pools": reading(self._pools),
@@ -163,17 +163,6 @@ class AdminApi:
             return error_response(503, "out_of_reach", str(error))
         except UncertainChangeError as error:
             return error_response(504, "outcome_unknown", str(error))
-
-    async def _metrics(self, request: Request) -> Response:
-        query = dict(parse_qsl(request.query, keep_blank_values=True))
-        durations = query.get("durations")
-        if durations not in (None, "all"):
-            return error_response(400, "bad_query", "durations can be all")
-        aggregate = await self._view.aggregate()
-        pool = None if "pool" not in query else normal_name(query["pool"])
-        if pool is not None and pool not in aggregate.pools():
-            return error_response(404, "unknown_pool", "no pool of this name has any metrics")
-        return Response(200, _in_turns(aggregate, pool, durations == "all"), CONTENT_TYPE)
 
     async def _livez(self, request: Request) -> Response:
         return Response(200, b"live\n")
@@ -254,10 +243,3 @@ def _pattern_of(path: str) -> tuple[str, tuple[str, ...]]:
         return pattern, tuple(normal_name(unquote(name, errors="strict")) for name in encoded)
     except UnicodeDecodeError:  # no pool and no backend can have such a name
         return path, ()
-
-
-async def _in_turns(aggregate: Aggregate, pool: str | None, all_durations: bool) -> AsyncIterator[bytes]:
-    """Yield the text with the metrics in pieces. Between two pieces, the event loop can do other work."""
-    for piece in render(aggregate, pool, all_durations=all_durations):
-        yield piece
-        await asyncio.sleep(0)

@@ -13,9 +13,8 @@ from balancer.admin import problem_kinds
 from balancer.admin.causes import FULL, cause_of
 from balancer.admin.problem_kinds import Problem
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.exposition import CODES
 from balancer.telemetry.last_minute import LastMinute
-from balancer.telemetry.metrics import ERROR_RESPONSE, QUEUED, REQUEST_ERRORS, RETRIES
+from balancer.telemetry.metrics import CODES, ERROR_RESPONSE, QUEUED, REQUEST_ERRORS, RETRIES
 
 REQUESTS_MIN = 10  # with fewer requests, a few random errors would look like a problem
 UNANSWERED_MIN = 3  # this lower minimum applies if most requests fail without an answer from the application

@@ -14,7 +14,7 @@ from balancer.config import model
 from balancer.config.checks.role_advice import pools_of_tcp
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.exposition import CODES
+from balancer.telemetry.metrics import CODES
 
 UP = "up"
 UNCHECKED = "unchecked"  # the backend is in use, but no health check and no request has ended there yet

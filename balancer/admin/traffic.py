@@ -18,9 +18,8 @@ from balancer.admin.latency import Latency, latency_of
 from balancer.admin.status import Lately, failures_of
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.exposition import CODES
 from balancer.telemetry.last_minute import LastMinute
-from balancer.telemetry.metrics import BACKEND_DURATION, BACKEND_REQUESTS, REQUEST_DURATION, REQUESTS
+from balancer.telemetry.metrics import BACKEND_DURATION, BACKEND_REQUESTS, CODES, REQUEST_DURATION, REQUESTS
 
 Part = Literal["listener", "route", "pool", "backend"]
 PARTS: tuple[Part, ...] = get_args(Part)

@@ -48,7 +48,7 @@ from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.http2 import session as http2
 from balancer.telemetry import metrics, standard_streams
-from balancer.telemetry.aggregate import SUPERVISOR, Aggregate, read_process
+from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
 
@@ -275,7 +275,6 @@ class AdminView:
         await self._set_backends()
         self.cache.set_metrics()
         self._count_lost_events()
-        read_process(counted)
         return counted
 
     async def last_minute(self) -> Lately:

@@ -73,6 +73,7 @@ from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events, logs
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.compiled_parts import COMPILED_PARTS
+from balancer.telemetry.exemplars import add_exemplars
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import BOUNDS, FAMILIES
 from balancer.telemetry.recent_events import RECENT
@@ -595,6 +596,7 @@ class Supervisor:
         if report.recorded is not None:
             self._requests.kept.add(report.recorded.requests, report.recorded.skipped)
             self._traces.add(report.recorded)
+            add_exemplars(self._counted, report.recorded.requests)
 
     def counted(self, slot: int, samples: list[Sample]) -> None:
         """Add the metrics that a worker has reported, and pass the report on to a successor."""

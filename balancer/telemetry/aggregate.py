@@ -5,29 +5,34 @@ their last report (`telemetry.registry`). So if a worker is killed and replaced,
 begins at zero. As in the registries, the configuration limits the number of series.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator
-from functools import cache
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
-from balancer.telemetry.metrics import BOUNDS, FAMILIES, Kind
+from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Kind
 from balancer.telemetry.registry import CELL_COUNTS, EARLIER_BOUNDS, SLICE, Known, Sample, in_buckets
 
-if TYPE_CHECKING:
-    from prometheus_client import ProcessCollector
-
 SUPERVISOR = -1  # the worker number for gauges that the supervisor sets itself
+
+
+class Exemplar(NamedTuple):
+    """A value in a histogram, with the Unix time at which it was measured and the trace of its request."""
+
+    time: float
+    seconds: float
+    trace_id: str
 
 
 class Series:
     """One series. `values` has its totals. A gauge has no totals, but a value for each worker in `by_worker`."""
 
-    __slots__ = ("by_worker", "label_text", "labels", "values")
+    __slots__ = ("by_worker", "exemplars", "labels", "values")
 
     def __init__(self, labels: tuple[str, ...], values: list[float]) -> None:
         self.labels = labels
         self.values = values
         self.by_worker: dict[int, float] = {}
-        self.label_text = ""  # set when the series is rendered for the first time
+        self.exemplars: dict[int, Exemplar] | None = None  # the latest for each bucket that /metrics shows
 
     def current(self) -> list[float]:
         """Return the values that /metrics shows: the totals, or for a gauge the sum over all workers."""
@@ -63,6 +68,16 @@ class Aggregate:
                 for index, change in enumerate(changes):
                     if change > 0:
                         cells[index] += change
+
+    def keep_exemplar(self, family: str, labels: tuple[str, ...], exemplar: Exemplar) -> None:
+        """Keep `exemplar` if its histogram exists, and if its bucket has no later one."""
+        series = self._series[family].get(self._pool_of(family, labels), {}).get(labels)
+        if series is None:
+            return
+        kept = series.exemplars = series.exemplars or {}
+        bucket = bisect_left(SHOWN_BOUNDS, exemplar.seconds)
+        if bucket not in kept or kept[bucket].time <= exemplar.time:
+            kept[bucket] = exemplar
 
     def worker_gone(self, worker: int) -> None:
         """Remove the gauges of a worker that ended. The totals that it has reported stay. O(gauges)."""
@@ -160,21 +175,3 @@ class Aggregate:
                 raise ValueError(f"{family} takes the labels {expected.labels}, not {labels}")
             found = by_labels[labels] = Series(labels, [0.0] * CELL_COUNTS[expected.kind])
         return found
-
-
-@cache
-def _process_collector() -> "ProcessCollector":
-    """Create the collector of process metrics. This happens only at the first request for metrics, because the library
-    also imports an HTTP server and client, which would slow down the start.
-    """
-    from prometheus_client import ProcessCollector
-
-    return ProcessCollector(registry=None)
-
-
-def read_process(aggregate: Aggregate) -> None:
-    """Set the process_* families to the present state of this process. This takes about 100 us."""
-    for metric in _process_collector().collect():
-        for sample in metric.samples:
-            if sample.name in FAMILIES:
-                aggregate.set(sample.name, (), float(sample.value))

@@ -18,6 +18,8 @@ BOUNDS: Final[tuple[float, ...]] = (
 # of users may need it.
 SHOWN_BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0)
 
+CODES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx")  # the values of the label `code`
+
 ERROR_RESPONSE: Final = "error_response"
 """In the metric REQUEST_ERRORS, this is the reason for a backend's 5xx response.
 

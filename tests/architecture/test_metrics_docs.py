@@ -63,7 +63,7 @@ def test_names_follow_the_rules_of_prometheus() -> None:
 
 
 def test_every_metric_family_is_counted_somewhere() -> None:
-    """The metrics of a process are read by their names, in `aggregate.read_process`."""
+    """The metrics of a process are read by their names, in `exposition.read_process`."""
     families = [name for name, value in vars(metrics).items() if isinstance(value, str) and value in FAMILIES]
     folders = ("proxy", "daemon", "cluster")
     code = "\n".join(

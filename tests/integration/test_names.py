@@ -30,7 +30,7 @@ def test_names_with_accents_are_equal_in_each_unicode_form(tmp_path: Path) -> No
         assert '"route":"订单","pool":"Café","backend":"сервер"' in log.read_text(encoding="utf-8")
         for pool in (quote(CAFE), quote(TYPED_OTHERWISE)):
             status, metrics = get(daemon.admin_address, f"/metrics?pool={pool}")
-            assert (status, 'pool="Café",backend="сервер"' in metrics.decode()) == (200, True)
+            assert (status, 'backend="сервер",pool="Café"' in metrics.decode()) == (200, True)
         drained = subprocess.run(
             [sys.executable, "-m", "balancer", "drain", TYPED_OTHERWISE, "сервер", "--admin", daemon.admin],
             capture_output=True,

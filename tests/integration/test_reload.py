@@ -98,7 +98,7 @@ def served(daemon: Daemon) -> set[str]:
     """The backends to which requests were sent, by the metrics."""
     _, text = get(daemon.admin_address, "/metrics")
     lines = [line for line in text.decode().splitlines() if line.startswith("balancer_backend_requests_total{")]
-    return {line.partition('backend="')[2].partition('"')[0] for line in lines if not line.endswith(" 0")}
+    return {line.partition('backend="')[2].partition('"')[0] for line in lines if float(line.split()[-1])}
 
 
 def named(daemon: Daemon, label: str) -> set[str]:

@@ -250,8 +250,8 @@ def assert_counts_agree(daemon: Daemon, listener: str, run: Wrk) -> None:
     """
     assert not run.complaints
     assert run.completed > 0
-    good = metric(daemon, rf'balancer_requests_total{{listener="{listener}",[^}}]*code="2xx"}}')
-    every = metric(daemon, rf'balancer_requests_total{{listener="{listener}",[^}}]*}}')
+    good = metric(daemon, rf'balancer_requests_total{{code="2xx",listener="{listener}",[^}}]*}}')
+    every = metric(daemon, rf'balancer_requests_total{{[^}}]*listener="{listener}",[^}}]*}}')
     assert run.completed <= good <= every <= run.completed + WRK_CONNECTIONS
 
 
@@ -378,7 +378,7 @@ def test_reloads_under_load_interrupt_no_request_and_leave_nothing_behind(
 def assert_nothing_is_left(daemon: Daemon, workers: dict[int, int], descriptors: list[int]) -> None:
     """Check that without clients, the daemon has the same processes and no more descriptors than at the beginning."""
     assert daemon.workers() == workers
-    assert metric(daemon, r'balancer_requests_total{[^}]*code="5xx"}') == 0
+    assert metric(daemon, r'balancer_requests_total{code="5xx",[^}]*}') == 0
     assert metric(daemon, r'balancer_terminations_total{[^}]*ended_by="(?:upstream|internal)"[^}]*}') == 0
     assert wait_until(lambda: in_flight(daemon) == 0, PATIENCE)
     assert wait_until(lambda: metric(daemon, "balancer_downstream_connections") == 0, PATIENCE)

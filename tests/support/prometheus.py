@@ -36,6 +36,7 @@ class Prometheus:
             f"--config.file={folder}/prometheus.yaml",
             f"--storage.tsdb.path={folder}/series",
             f"--web.listen-address=127.0.0.1:{self.port}",
+            "--enable-feature=exemplar-storage",
         ]
         log = folder / "prometheus.log"
         with log.open("wb") as out:

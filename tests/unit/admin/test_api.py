@@ -1,4 +1,5 @@
 import asyncio
+import gzip
 import json
 from collections.abc import AsyncIterator
 
@@ -105,6 +106,31 @@ def test_metrics_are_returned_in_the_prometheus_text_format() -> None:
     families = {family.name: family for family in text_string_to_metric_families(body.decode())}
     assert families["balancer_config_generation"].samples[0].value == 7
     assert len(families["balancer_backend_weight"].samples) == 2
+
+
+@pytest.mark.parametrize(
+    ("accept", "is_open"),
+    [
+        ("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1", True),
+        ("Application/OpenMetrics-Text; version=0.0.1", True),
+        ("application/openmetrics-text;q=0.2, text/plain;q=0.9", False),
+        ("application/openmetrics-text;q=0", False),
+        ("application/openmetrics-text;q=nan", False),
+        ("*/*", False),
+    ],
+)
+def test_the_client_chooses_the_format_the_names_and_the_compression_of_metrics(accept: str, is_open: bool) -> None:
+    async def scrape() -> tuple[Response, bytes]:
+        headers = {"host": "localhost", "accept": accept, "accept-encoding": "br, gzip;q=0.5"}
+        request = Request("GET", "/metrics?name%5B%5D=balancer_config_generation&name[]=other", "1.1", headers)
+        response = await AdminApi(View(), Tokens(), frozenset(), Supervisor())(request)
+        assert not isinstance(response.body, bytes | tuple)
+        return response, b"".join([piece async for piece in response.body])
+
+    response, body = asyncio.run(scrape())
+    assert response.content_type.startswith("application/openmetrics-text" if is_open else "text/plain")
+    assert ("content-encoding", "gzip") in response.headers
+    assert gzip.decompress(body).splitlines()[2:] == [b"balancer_config_generation 7.0", *[b"# EOF"] * is_open]
 
 
 def test_metrics_can_be_limited_to_one_pool() -> None:

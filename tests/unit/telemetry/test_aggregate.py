@@ -4,7 +4,8 @@ from hypothesis import strategies as st
 
 from balancer.config.model import Backend, Config, Pool
 from balancer.telemetry import metrics
-from balancer.telemetry.aggregate import Aggregate, read_process
+from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry.exposition import read_process
 from balancer.telemetry.registry import Known, Registry, Sample
 
 

@@ -1,21 +1,28 @@
-"""The tests read the metrics text with the parser of prometheus_client, which is independent of our code."""
+"""The pieces that prometheus-client writes are read back with its parsers."""
 
-import math
+import re
+from datetime import timedelta
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
+from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.exposition import CODES, DURATIONS_MAX, number, render
-from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Kind
+from balancer.telemetry.exemplars import add_exemplars
+from balancer.telemetry.exposition import DURATIONS_MAX, OPENMETRICS, SAMPLES_PER_PIECE, TEXT, Selection, pieces
+from balancer.telemetry.metrics import BOUNDS, CODES, FAMILIES, SHOWN_BOUNDS, Kind
 from balancer.telemetry.registry import CELL_COUNTS, Sample
+from balancer.telemetry.request_record import QUEUE, Trace, Wait
+from tests.support.request_records import TRACE, attempt, record
 
 
 def text_of(aggregate: Aggregate, pool: str | None = None, *, all_durations: bool = False) -> str:
-    return b"".join(render(aggregate, pool, all_durations=all_durations)).decode()
+    return b"".join(pieces(aggregate, Selection(pool, all_durations))).decode()
 
 
 def read(text: str) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
@@ -80,15 +87,6 @@ def test_any_label_value_is_read_back_as_it_was(value: str) -> None:
     }
 
 
-@given(st.floats(allow_nan=False) | st.integers(0, 2**62).map(float))
-def test_numbers_keep_their_value(value: float) -> None:
-    assert float(number(value)) == value
-
-
-def test_infinity_and_nan_are_spelled_as_the_prometheus_format_requires() -> None:
-    assert [number(value) for value in (math.nan, math.inf, -math.inf, 3.0, 3)] == ["NaN", "+Inf", "-Inf", "3", "3"]
-
-
 def test_metrics_can_be_limited_to_one_pool() -> None:
     aggregate = Aggregate()
     for pool in ("web", "api"):
@@ -114,15 +112,16 @@ def test_durations_of_large_pools_are_shown_only_when_asked_for(backends: int, s
     assert pools(text_of(aggregate, all_durations=True)) == {"web", "small"}
 
 
-def test_each_family_has_one_heading_and_the_text_is_rendered_in_small_pieces() -> None:
+@pytest.mark.parametrize("content_type", [TEXT, OPENMETRICS])
+def test_each_family_has_one_heading_and_the_text_is_rendered_in_small_pieces(content_type: str) -> None:
     aggregate = Aggregate()
-    for number_ in range(3000):
+    for number_ in range(300):
         aggregate.add(0, [Sample(metrics.BACKEND_REQUESTS, (f"pool{number_ % 2}", str(number_)), [1.0] * 6)])
-    pieces = list(render(aggregate))
-    assert max(piece.count(b"\n") for piece in pieces) <= 1020
-    text = b"".join(pieces).decode()
-    assert text.count("# TYPE balancer_backend_requests_total ") == 1
-    assert len(read(text)) == 18_000
+    parts = list(pieces(aggregate, Selection(), content_type))
+    assert max(piece.count(b"\n") for piece in parts) <= SAMPLES_PER_PIECE + 20
+    text = b"".join(parts).decode()
+    assert (text.count("# HELP "), text.count("# TYPE "), text.count("# EOF")) == (1, 1, content_type == OPENMETRICS)
+    assert len(read(text)) == 1800
 
 
 def test_many_routes_without_requests_need_little_text() -> None:
@@ -144,10 +143,57 @@ def test_series_may_come_and_go_between_two_pieces() -> None:
     aggregate = Aggregate()
     for number_ in range(2000):
         aggregate.add(0, [Sample(metrics.UPSTREAM_CONNECTIONS, ("web", str(number_), "idle"), [1.0])])
-    pieces = render(aggregate)
-    first = next(pieces)
+    parts = pieces(aggregate, Selection())
+    first = next(filter(None, parts))
     aggregate.worker_gone(0)
     aggregate.set(metrics.BACKEND_WEIGHT, ("new", "a"), 1)
-    rest = b"".join(pieces)
-    assert first.count(b'state="idle"') == 1000
-    assert b'balancer_backend_weight{pool="new"' in rest
+    rest = b"".join(parts)
+    assert first.count(b'state="idle"') == SAMPLES_PER_PIECE
+    assert b'balancer_backend_weight{backend="a",pool="new"}' in rest
+
+
+def open_samples(aggregate: Aggregate) -> list[Any]:
+    """The parser of OpenMetrics is strict: it refuses clashing names, split families and a missing end."""
+    text = b"".join(pieces(aggregate, Selection(), OPENMETRICS)).decode()
+    families = openmetrics.text_string_to_metric_families(text)  # type: ignore[no-untyped-call]
+    return [sample for family in families for sample in family.samples]
+
+
+def test_both_formats_have_the_same_series() -> None:
+    aggregate = of_every_family()
+    found = {(each.name, frozenset(each.labels.items())): each.value for each in open_samples(aggregate)}
+    assert found == read(text_of(aggregate))
+    assert {re.sub("_(bucket|sum|count)$", "", name) for name, _ in found} == set(FAMILIES)
+    assert {"0.0005", "1.0", "10.0", "+Inf"} < {dict(labels).get("le") for _, labels in found}
+
+
+@pytest.mark.parametrize(
+    ("names", "found"),
+    [
+        ({"balancer_requests_total", "balancer_panic", "unknown"}, {"balancer_requests_total", "balancer_panic"}),
+        ({"balancer_queue_wait_seconds_count"}, {"balancer_queue_wait_seconds_count"}),
+        ({"balancer_queue_wait_seconds"}, {f"balancer_queue_wait_seconds_{end}" for end in ("bucket", "sum", "count")}),
+        ({"unknown"}, set()),
+    ],
+)
+def test_metrics_can_be_chosen_by_name(names: set[str], found: set[str]) -> None:
+    text = b"".join(pieces(of_every_family(), Selection(names=frozenset(names)))).decode()
+    assert {name for name, _ in read(text)} == found
+
+
+def test_each_bucket_has_the_latest_trace_whose_time_it_counts() -> None:
+    aggregate = of_every_family()
+    at_backend = attempt(pool="a pool", backend="a backend", at_ms=20.0, duration_ms=60_000.0)
+    overtaken = attempt(pool="a pool", backend="a backend", duration_ms=3.0, status=0, reason="overtaken")
+    waits = (Wait(QUEUE, 0.0, 20.0),)
+    stream = record(route="a route", pool="a pool", status=200, duration_ms=60_020.0, head_ms=90.0, trace=TRACE)
+    stream = replace(stream, attempts=(overtaken, at_backend), waits=waits)
+    earlier = replace(stream, time=stream.time - timedelta(seconds=1), trace=Trace("e" * 32, "1" * 16))
+    add_exemplars(aggregate, [earlier, stream, earlier, record(route="a route"), record(route="gone", trace=TRACE)])
+    found = [(each.name, each.labels["le"], *each.exemplar[:2]) for each in open_samples(aggregate) if each.exemplar]
+    assert found == [
+        ("balancer_request_duration_seconds_bucket", "0.1", {"trace_id": TRACE.trace_id}, 0.09),
+        ("balancer_backend_duration_seconds_bucket", "0.1", {"trace_id": TRACE.trace_id}, 0.07),
+        ("balancer_queue_wait_seconds_bucket", "0.025", {"trace_id": TRACE.trace_id}, 0.02),
+    ]
+    assert "trace_id" not in text_of(aggregate)

@@ -1,0 +1,73 @@
+"""What a scrape of /metrics costs the supervisor, in milliseconds of CPU time.
+
+    python -m loadtest.micro.scrape [--backends N] [--pools N]
+
+The supervisor does nothing else during a turn of its event loop, so the longest turn matters most. The times include
+garbage collections. They leave out the reports of the workers. CPU time does not contain the time of other programs.
+"""
+
+import argparse
+import time
+from collections.abc import Iterator
+from statistics import median
+
+from balancer.admin.scrape import compressed
+from balancer.daemon.process_setup import settle_memory
+from balancer.telemetry import exposition, metrics
+from balancer.telemetry.aggregate import Aggregate, Exemplar
+from balancer.telemetry.exposition import OPENMETRICS, TEXT, Selection
+from balancer.telemetry.metrics import FAMILIES, SHOWN_BOUNDS
+from balancer.telemetry.registry import CELL_COUNTS, Sample
+
+RUNS = 5
+_FURTHER_LABELS = {"state": ("active", "idle"), "result": ("ok", "failed")}
+
+
+def busy_balancer(backends: int, pools: int) -> Aggregate:
+    """Return metrics in which each backend has every series, and an exemplar in each bucket."""
+    aggregate = Aggregate()
+    for number in range(backends):
+        backend = f"pool-{number % pools}", f"10.0.{number // 250}.{number % 250}:8080"
+        for name, family in FAMILIES.items():
+            if family.labels[:2] == ("pool", "backend"):
+                further = [(value,) for label in family.labels[2:] for value in _FURTHER_LABELS[label]] or [()]
+                values = [12345.0] * CELL_COUNTS[family.kind]
+                aggregate.add(0, [Sample(name, (*backend, *more), values) for more in further])
+        for bound in SHOWN_BOUNDS:
+            aggregate.keep_exemplar(metrics.BACKEND_DURATION, backend, Exemplar(time.time(), bound, "a" * 32))
+    return aggregate
+
+
+def measure(pieces: Iterator[bytes]) -> tuple[float, float, int]:
+    """Return the milliseconds of all turns and of the longest one, and the bytes."""
+    turns, size, began = [], 0, time.process_time()
+    for piece in pieces:
+        size += len(piece)
+        turns.append((time.process_time() - began) * 1000)
+        began = time.process_time()
+    return sum(turns), max(turns), size
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--backends", type=int, default=2000)
+    parser.add_argument("--pools", type=int, default=1)
+    options = parser.parse_args()
+    settle_memory()
+    exposition.import_library()
+    aggregate = busy_balancer(options.backends, options.pools)
+    print(f"{'scrape':40}{'total':>8}{'longest turn':>14}{'KiB':>8}")
+    for title, selection, content_type, gzip in (
+        ("text", Selection(), TEXT, False),
+        ("text, durations=all", Selection(all_durations=True), TEXT, False),
+        ("OpenMetrics, gzip", Selection(), OPENMETRICS, True),
+        ("OpenMetrics, gzip, durations=all", Selection(all_durations=True), OPENMETRICS, True),
+        ("text, name[]=balancer_backend_up", Selection(names=frozenset({metrics.BACKEND_UP})), TEXT, False),
+    ):
+        scrapes = [exposition.pieces(aggregate, selection, content_type) for _ in range(RUNS)]
+        totals, longest, sizes = zip(*(measure(compressed(each) if gzip else each) for each in scrapes), strict=True)
+        print(f"{title:40}{median(totals):8.0f}{max(longest):14.1f}{sizes[0] / 1024:8.0f}")
+
+
+if __name__ == "__main__":
+    main()
