@@ -500,7 +500,8 @@ MEMBER_SUSPECT = _event(
 
 CLUSTER_CUT_OFF = _event(
     "cluster.was_cut_off",
-    "A part of the balancer cannot reach the cluster. It continues with the last known state and tries again.",
+    "A part of the balancer has not reached the cluster for 3 s. It continues with the last known state and tries "
+    "again.",
     "part",
     "error",
 )

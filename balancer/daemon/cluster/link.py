@@ -35,6 +35,14 @@ START_WITHIN = 30.0
 starting as well, for example after a power failure of all machines.
 """
 
+PATIENCE = 3.0
+"""A part is cut off only if it has not reached the cluster again this many seconds after a failure.
+
+If the balancer itself was slow or paused, its leases and timeouts run out although the cluster works. The next attempt
+then succeeds at once, or after an election.
+"""
+_PATIENCE_STEPS = 12  # the patience passes in steps, so that a further pause of this process counts as only one step
+
 READ_AGAIN = 1.0
 """If keys were left out and there is room for them now, all keys are read again after this many seconds."""
 
@@ -102,14 +110,25 @@ class ClusterLink:
         """Run `life(reached)` again and again, until cancelled. The pauses grow until a run reaches the cluster.
 
         `life` must call `reached` when the cluster has answered, also after an interruption. `part` is the name of this
-        part of the balancer in the log. The log reports when this part has lost the cluster, and when it is connected
-        again. The attempts in between are not logged.
+        part of the balancer in the log. The log reports when this part has lost the cluster for PATIENCE, and when it
+        is connected again. The attempts in between are not logged.
         """
         pause = RETRY_FIRST
         cut_off, starts_until = False, self._starts_until
+        reporting: asyncio.Task[None] | None = None
+
+        async def report() -> None:
+            nonlocal cut_off
+            for _ in range(_PATIENCE_STEPS):
+                await asyncio.sleep(PATIENCE / _PATIENCE_STEPS)
+            cut_off = True
+            log.warning(events.CLUSTER_CUT_OFF, part=part, error=self.failures.get(part, ""))
 
         def reached() -> None:
-            nonlocal pause, cut_off, starts_until
+            nonlocal pause, cut_off, starts_until, reporting
+            if reporting is not None:
+                reporting.cancel()
+                reporting = None
             pause, starts_until = RETRY_FIRST, 0.0
             self.failures.pop(part, None)
             if cut_off:
@@ -127,12 +146,13 @@ class ClusterLink:
                 except CoordinationError as error:
                     self.failures[part] = str(error)
                     starts = isinstance(error, NotReachedError) and asyncio.get_running_loop().time() < starts_until
-                    if not cut_off and not starts:
-                        cut_off = True
-                        log.warning(events.CLUSTER_CUT_OFF, part=part, error=str(error))
+                    if reporting is None and not starts:
+                        reporting = asyncio.create_task(report())
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, RETRY_MAX)
         finally:
+            if reporting is not None:
+                reporting.cancel()
             self._lives -= 1
             if not self._lives:
                 self._over.set()

@@ -7,6 +7,7 @@ Invariant: `problems` never waits for the cluster.
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from itertools import count
 
 import msgspec
 
@@ -30,6 +31,7 @@ ENDED_WITHIN = 60.0  # seconds; a member that keeps failing is started again wit
 # A problem is shown only when it has lasted this many seconds. A normal election is shorter than ELECTION, and a normal
 # restart is shorter than RESTART.
 ELECTION, RESTART = 3.0, 10.0
+_NO_ANSWER = "it has not answered yet"
 
 # Problems, each with its delay: the seconds that it must last before it is shown.
 _Found = Iterator[tuple[Problem, float]]
@@ -44,7 +46,7 @@ class Membership:
         self._link = link
         self._nodes = nodes
         self._servers: Sequence[ServerStatus] = ()  # the last answers of an etcd
-        # When each kind of problem was first found: as event loop time, and as text.
+        # When each kind of problem was first found: as the time of the look, and as text.
         self._began: dict[str, tuple[float, str]] = {}
         self._problems: list[Problem] = []
 
@@ -70,8 +72,9 @@ class Membership:
         async with asyncio.TaskGroup() as tasks:
             if self._link.member is None:
                 tasks.create_task(self._ask_etcd())
-            while True:
-                self._look(asyncio.get_running_loop().time())
+            # The looks are the clock. So time in which this process was paused does not make a problem last.
+            for looks in count():
+                self._look(looks * LOOK_EVERY)
                 await asyncio.sleep(LOOK_EVERY)
 
     def left(self) -> None:
@@ -105,7 +108,8 @@ class Membership:
             remedy = "Give each balancer its own `name` in `coordination`, or stop the other process."
             yield problem_kinds.CUT_OFF.problem(text, remedy=remedy), 0.0
         else:
-            failure = self._link.failures.get(PART, "it has not answered yet")
+            pending = "its lease has ended, and it asks for a new one" if self._nodes.has_joined else _NO_ANSWER
+            failure = self._link.failures.get(PART, pending)
             yield problem_kinds.CUT_OFF.problem(f"this balancer cannot use the cluster: {failure}"), RESTART
 
     def _of_embedded(self, member: MemberConnections) -> _Found:

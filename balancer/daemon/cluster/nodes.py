@@ -67,6 +67,7 @@ class Nodes:
         self.name = link.name
         # Whether another process uses our name. Set only after the key of a crashed daemon would have expired.
         self.name_is_taken = False
+        self.has_joined = False  # whether this balancer has ever had its key
         self._link = link
         self._key = f"{PREFIX}{link.name}"
         self._balancers = KeyMirror(PREFIX, "nodes", str, _value_of, changed=self._report, most=NODES_MAX)
@@ -112,7 +113,7 @@ class Nodes:
             async with lease.while_held():
                 while True:
                     await self._enter(lease, reached)
-                    self._lease = lease
+                    self._lease, self.has_joined = lease, True
                     await self._until_deleted()
                     self._lease = None
         except LeaseLostError:

@@ -6,11 +6,19 @@ from itertools import pairwise
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.client.errors import NotReachedError, RefusedError
+from balancer.client.errors import LeaseLostError, NotReachedError, RefusedError
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.responses import Event, EventType, RangeResponse
 from balancer.config.model import Coordination, Etcd
-from balancer.daemon.cluster.link import CLOSE_WITHIN, RETRY_FIRST, RETRY_MAX, START_WITHIN, ClusterLink, Reached
+from balancer.daemon.cluster.link import (
+    CLOSE_WITHIN,
+    PATIENCE,
+    RETRY_FIRST,
+    RETRY_MAX,
+    START_WITHIN,
+    ClusterLink,
+    Reached,
+)
 from balancer.telemetry import events
 from tests.unit.daemon.cluster.virtual_store import Store, run, until
 
@@ -33,6 +41,7 @@ def test_work_is_repeated_after_cluster_errors_with_growing_pauses() -> None:
         with capture_logs() as logged:
             task = asyncio.create_task(link.keep("part", life))
             await until(lambda: len(tries) == 12, 60)
+            await asyncio.sleep(PATIENCE)
             task.cancel()
         pauses = [later - earlier for earlier, later in pairwise(tries)]
         assert pauses[:3] == pytest.approx([RETRY_FIRST, RETRY_FIRST * 2, RETRY_FIRST * 4])
@@ -48,7 +57,7 @@ def test_work_is_repeated_after_cluster_errors_with_growing_pauses() -> None:
     [
         (NotReachedError("the members wait for each other"), START_WITHIN / 2, []),
         (NotReachedError("the address is wrong"), START_WITHIN + 10, [events.CLUSTER_CUT_OFF, events.CLUSTER_REACHED]),
-        (RefusedError(Code.UNAUTHENTICATED, "wrong"), 1.0, [events.CLUSTER_CUT_OFF, events.CLUSTER_REACHED]),
+        (RefusedError(Code.UNAUTHENTICATED, "wrong"), 5.0, [events.CLUSTER_CUT_OFF, events.CLUSTER_REACHED]),
     ],
 )
 def test_a_cluster_that_is_still_starting_is_not_reported(
@@ -70,9 +79,28 @@ def test_a_cluster_that_is_still_starting_is_not_reported(
         with capture_logs() as logged:
             task = asyncio.create_task(link.keep("part", life))
             await until(lambda: served, 60)
-            await asyncio.sleep(1)
+            await asyncio.sleep(PATIENCE + 1)
             task.cancel()
         assert [entry["event"] for entry in logged] == [*logged_first, events.CLUSTER_CUT_OFF]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("error", [LeaseLostError("not renewed in time"), NotReachedError("no answer in time")])
+def test_a_failure_is_not_reported_if_the_cluster_answers_the_next_attempt(error: CoordinationError) -> None:
+    """A pause of the balancer itself looks like this."""
+
+    async def scenario(store: Store) -> None:
+        async def life(reached: Reached) -> None:
+            reached()
+            await asyncio.sleep(5)
+            raise error
+
+        with capture_logs() as logged:
+            task = asyncio.create_task(store.link("n1").keep("part", life))
+            await asyncio.sleep(60)
+            task.cancel()
+        assert logged == []
 
     run(scenario)
 
