@@ -81,9 +81,10 @@ class ChangeRequests:
             entry = spec.entry()
         except ValueError as error:
             raise BadRequestError(400, "bad_body", str(error)) from None
-        await self._changes.add(pool, spec)
+        notes = await self._changes.add(pool, spec)
         location = f"/api/v1/pools/{quote(pool, safe='')}/backends/{quote(entry.name, safe='')}"
-        return _json(201, {"pool": pool, "backend": entry.name}, (("location", location),))
+        content = {"pool": pool, "backend": entry.name} | ({"notes": notes} if notes else {})
+        return _json(201, content, (("location", location),))
 
     async def delete_backend(self, request: Request, pool: str, name: str) -> Response:
         _no_body(request, "the path names the backend")

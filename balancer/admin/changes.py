@@ -120,8 +120,10 @@ class SupervisorChanges(Protocol):
     async def end_tunnels(self, pool: str, name: str) -> None:
         """End this balancer's tunnels to a backend. Raises UnknownBackendError."""
 
-    async def add(self, pool: str, spec: NewBackend) -> None:
-        """Add a backend. `spec.entry()` has already checked its values. Raises UnknownBackendError."""
+    async def add(self, pool: str, spec: NewBackend) -> list[str]:
+        """Add a backend, and return notes for the operator. `spec.entry()` has already checked its values. Raises
+        UnknownBackendError.
+        """
 
     async def delete(self, pool: str, name: str) -> None:
         """Remove a backend that was added through the API. Backends of the configuration file cannot be removed.

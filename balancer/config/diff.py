@@ -168,12 +168,12 @@ def _settings(old: msgspec.Struct, new: msgspec.Struct, left_out: Sequence[str])
 
 def _becomes(path: str, was: object, now: object) -> str:
     if isinstance(was, msgspec.Struct) and now is None:
-        return "goes"
+        return "removed"
     if was is None and isinstance(now, msgspec.Struct):
-        return "comes"
+        return "added"
     before, after = _value(was, path), _value(now, path)
     if _LONG in (before, after):
-        return "comes" if before == _NOTHING else "goes" if after == _NOTHING else "changes"
+        return "added" if before == _NOTHING else "removed" if after == _NOTHING else "changed"
     return f"{before} becomes {after}"
 
 
@@ -307,16 +307,17 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     sides = _Sides(old.backends, new.backends, names)
     moved = [now.name for was, now in sides.both if was.name == now.name and address_of(was) != address_of(now)]
     renamed = [f"{now.name}: renamed from {was.name}" for was, now in sides.both if was.name != now.name]
+    fresh = {*sides.added, *moved}
     if old.name != new.name:
         yield f"renamed from {old.name}"
     if sides.added:
         count = len(sides.added)
-        listed = f" ({', '.join(sides.added)})" if count <= NAMES_MAX else ""
-        yield f"+{count} {'backend' if count == 1 else 'backends'}{listed}"
+        remarks = _remarks(", ".join(sides.added) if count <= NAMES_MAX else "", slow_start_of(new, sides.added, fresh))
+        yield f"+{count} {'backend' if count == 1 else 'backends'}{remarks}"
     if sides.removed:
         yield f"{_named(sides.removed, 'backends')} {'drains' if len(sides.removed) == 1 else 'drain'}"
     if moved:
-        yield f"another address for {_named(moved, 'backends')}"
+        yield f"another address for {_named(moved, 'backends')}{_remarks(slow_start_of(new, moved, fresh))}"
     changed = renamed + [
         f"{now.name}: {text}"
         for was, now in sides.both
@@ -327,6 +328,21 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     if len(changed) > NAMES_MAX:
         yield f"and {len(changed) - NAMES_MAX:,} more changes of backends"
     yield from _settings(old, new, ("name", "backends"))
+
+
+def slow_start_of(pool: model.Pool, names: Collection[str], fresh: Collection[str]) -> str:
+    """Return "slow start, 30s" if the new backends `names` get less than their share at first, or "".
+
+    `fresh` has all backends that start now. Shares are relative, so a slow start needs a backend that is not fresh.
+    """
+    chosen = set(names)
+    starting = {one.backup for one in pool.backends if one.weight and one.name in chosen}
+    staying = {one.backup for one in pool.backends if one.weight and one.name not in fresh}
+    return f"slow start, {_value(pool.slow_start)}" if pool.slow_start is not None and starting & staying else ""
+
+
+def _remarks(*texts: str) -> str:
+    return f" ({'; '.join(filter(None, texts))})" if any(texts) else ""
 
 
 def _named(names: Sequence[str], kind: str) -> str:

@@ -11,12 +11,14 @@ from collections.abc import Awaitable, Callable
 from balancer.admin.changes import LiveWeight, NewBackend, RefusedChangeError, ReloadResult, UnknownBackendError
 from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
+from balancer.config.diff import slow_start_of
 from balancer.config.schema.scalars import shown
 from balancer.daemon.applied_live_changes import AppliedLiveChanges, Edit
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.live_changes import Layers
 from balancer.daemon.reload import Reloader
+from balancer.resilience.known_backend import State
 
 STILL_FAILING = 5.0
 """If the next report about a failing backend is this many seconds late, the status no longer shows it as failing.
@@ -24,6 +26,13 @@ STILL_FAILING = 5.0
 Outlier detection can keep a failing backend in use, for example in mode `observe`. Outlier detection then repeats its
 report at regular intervals.
 """
+
+_WITHOUT_WORK = {
+    State.CHECKING: "until it has passed its health check",
+    State.UNHEALTHY: "while its health check fails",
+    State.EJECTED: "while it is ejected",
+    State.HALF_OPEN: "until a trial request has succeeded",
+}
 
 ON_ITS_OWN = (
     "this balancer belongs to no cluster: its file has no `coordination`. Without --cluster the command changes this "
@@ -75,23 +84,43 @@ class Operator:
         self._refuse_during_upgrade()
         if keep_sessions:
             self._refuse_without_sessions(pool)
+        expects_work = not drained and weight != 0
         if everywhere:
             await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
-            return self._notes(pool, name, weight, drained)
+            return self._notes(pool, name, weight, drained) + (self._less_work(pool, name) if expects_work else [])
         async with self._one_at_a_time:
             self._live.entry(pool, name)
             self._refuse_overruled(pool, name, weight, drained)
             self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
-        return []
+            return self._less_work(pool, name) if expects_work else []
+
+    def _less_work(self, pool: str, name: str) -> list[str]:
+        """Describe why a backend gets less than its weight promises."""
+        try:
+            addresses = self._standings.facts(pool, name)
+        except UnknownBackendError:
+            return []  # a setting for the whole cluster can outlive its backend
+        notes = []
+        for each in addresses:
+            if not each.eligible and each.state in _WITHOUT_WORK:
+                notes.append(f"it gets no work {_WITHOUT_WORK[each.state]}")
+            elif each.eligible and each.share < 1.0:
+                notes.append(f"it gets only {each.share:.0%} of its share now (slow start, or slow answers)")
+        return list(dict.fromkeys(notes))
 
     async def end_tunnels(self, pool: str, name: str) -> None:
         self._end_tunnels(frozenset(facts.slot for facts in self._standings.facts(pool, name)))
 
-    async def add(self, pool: str, spec: NewBackend) -> None:
+    async def add(self, pool: str, spec: NewBackend) -> list[str]:
         self._refuse_during_upgrade()
         entry = spec.entry()
         async with self._one_at_a_time:
             await self._reapply(lambda live, file: live.with_backend(file, pool, entry))
+            settings = next(one for one in self._reloader.generation.config.pools if one.name == pool)
+        notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
+        if slow := slow_start_of(settings, [entry.name], [entry.name]):
+            notes.append(f"it gets less than its share at first ({slow})")
+        return notes
 
     async def delete(self, pool: str, name: str) -> None:
         self._refuse_during_upgrade()

@@ -97,7 +97,7 @@ def test_a_reload_applies_new_tls_settings_and_files_of_a_check(ports: dict[str,
         changed = file.content()
         changed["pools"]["db"] |= pool(ports, "plain", "api", tls={**of_checks(), "ca": "checks.pem"})
         file.write(changed)
-        assert "health_check.tls changes" in by_request(scene.daemon).text
+        assert "health_check.tls changed" in by_request(scene.daemon).text
         assert eventually(lambda: scene.ask("web", "/db").status == 200)
         shutil.copy(authority().cert_path, ca)
         assert by_request(scene.daemon).ok

@@ -80,7 +80,7 @@ def test_changes_and_mistakes_of_the_file_show_no_values(daemon: Daemon) -> None
     assert "SECRET-3" in ask(daemon, FULL, "/api/v1/reload", "POST")[1]
     assert [target for target in OPEN if "SECRET" in ask(daemon, READ, target)[1]] == []
     assert "balancer.yaml:" in ask(daemon, READ, "/api/v1/status")[1]
-    assert "health_check.path changes" in ask(daemon, READ, "/api/v1/events")[1]
+    assert "health_check.path changed" in ask(daemon, READ, "/api/v1/events")[1]
 
 
 def test_it_needs_another_token_beside_it(tmp_path: Path) -> None:

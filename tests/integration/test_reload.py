@@ -144,7 +144,8 @@ def test_the_metrics_of_a_backend_disappear_when_a_reload_removes_it(shared: Sha
     for _ in range(20):
         assert get(daemon.address("web"), "/")[0] == 200
     assert served(daemon) == {a, b}
-    assert reloaded(daemon, configuration(ports=origins[1:])) == [f"pool origins: +1 backend ({c}), {a} drains"]
+    said = f"pool origins: +1 backend ({c}; slow start, 30s), {a} drains"
+    assert reloaded(daemon, configuration(ports=origins[1:])) == [said]
     for _ in range(20):
         assert get(daemon.address("web"), "/")[0] == 200
     assert wait_until(lambda: served(daemon) == {b, c}, PATIENCE), "the series of what is gone are gone"
@@ -353,7 +354,7 @@ def test_a_listener_that_gets_tls_keeps_its_address(shared: SharedDaemon) -> Non
     daemon = shared.begin(configuration(listeners=plain))
     with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE) as client:
         assert asked(client).endswith(HELLO)
-        assert reloaded(daemon, configuration(listeners=tls)) == ["listener web: speaks TLS, http2 comes"]
+        assert reloaded(daemon, configuration(listeners=tls)) == ["listener web: speaks TLS, http2 added"]
         answer = asked(client)
         assert answer.endswith(HELLO)
         assert b"\r\nconnection: close\r\n" in answer.lower()

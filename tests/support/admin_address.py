@@ -123,8 +123,9 @@ class Supervisor:
     async def end_tunnels(self, pool: str, name: str) -> None:
         self.ended.append((pool, name))
 
-    async def add(self, pool: str, spec: NewBackend) -> None:
+    async def add(self, pool: str, spec: NewBackend) -> list[str]:
         self.live = self.live.with_backend(self.file, pool, spec.entry())
+        return []
 
     async def delete(self, pool: str, name: str) -> None:
         self.live = self.live.without_backend(self.file, pool, name)

@@ -52,13 +52,13 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         "a backend comes, another goes",
         BASE,
         with_pool(backends=backends("b", "10.0.0.7:80")),
-        ["pool api: +1 backend (10.0.0.7:80), a drains"],
+        ["pool api: +1 backend (10.0.0.7:80; slow start, 30s), a drains"],
     ),
     (
         "settings of hosts come",
         BASE,
         with_listener(hosts={"a.example": model.RouteHeaders()}),
-        ["listener web: hosts comes"],
+        ["listener web: hosts added"],
     ),
     (
         "the same folder has another file for missing paths",
@@ -71,7 +71,7 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         "many come",
         BASE,
         with_pool(backends=backends("a", "b", *map(str, range(20)))),
-        ["pool api: +20 backends"],
+        ["pool api: +20 backends (slow start, 30s)"],
     ),
     (
         "many go",
@@ -89,7 +89,7 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         "an address",
         BASE,
         with_pool(backends=(*backends("a"), model.Backend(name="b", host="b", port=81))),
-        ["pool api: another address for b"],
+        ["pool api: another address for b (slow start, 30s)"],
     ),
     (
         "settings of a pool",
@@ -101,7 +101,7 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         "health checks begin",
         BASE,
         with_pool(health_check=model.HealthCheck()),
-        ["pool api: health_check comes"],
+        ["pool api: health_check added"],
     ),
     (
         "pools come and go",
@@ -238,7 +238,7 @@ def test_entry_point_changes_are_listed_unless_they_only_follow_a_listener_chang
     one, two = with_points("a", a="a"), with_points("a", "b", a="a", b="b")
     assert difference(one, two).changes == ("listener b: new",)
     assert difference(two, one).changes == ("listener b: removed",)
-    changed = ("containers.entry_points: changes",)
+    changed = ("containers.entry_points: changed",)
     assert difference(two, with_points("a", "b", a="a")).changes == changed
     assert difference(two, with_points("a", "b", web="a", b="b")).changes == changed
 

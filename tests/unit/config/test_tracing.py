@@ -57,5 +57,5 @@ def test_mistakes_are_explained_without_secrets(tracing: str, words: str) -> Non
 def test_a_reload_changes_tracing_and_does_not_print_its_headers() -> None:
     old, new = config("http://a"), config("{collector: 'http://a', sample: 5%, headers: {X-Key: hidden}}")
     changed = difference(old, new)
-    assert (changed.changes, changed.needs_restart) == (("tracing.sample: 1% becomes 5%", "tracing.headers: comes"), ())
+    assert (changed.changes, changed.needs_restart) == (("tracing.sample: 1% becomes 5%", "tracing.headers: added"), ())
     assert difference(config("off"), old).needs_restart == ()

@@ -163,6 +163,12 @@ def test_a_local_weight_applies_again_when_the_shared_weight_ends(balancer: Bala
     assert balancer.in_use("b") == 1
 
 
+def test_an_undrain_mentions_a_slow_start_that_still_lasts(balancer: Balancer) -> None:
+    balancer.put_to_use(file_of(model.Pool(name="api", backends=file_with(a=3, b=1, c=1).pools[0].backends)))
+    assert balancer.change("c", drained=True) == []
+    assert balancer.change("c", drained=False) == ["it gets only 10% of its share now (slow start, or slow answers)"]
+
+
 def test_a_local_drain_continues_when_the_shared_drain_ends(balancer: Balancer) -> None:
     balancer.change(drained=True)
     balancer.everywhere.say("a", drained=True)

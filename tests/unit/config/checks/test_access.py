@@ -88,4 +88,4 @@ def test_the_description_of_a_change_contains_no_hashes() -> None:
 
     old = loaded(f"basic_auth: {{users: ['ann:{HASH}']}}").config
     new = loaded(f"basic_auth: {{users: ['ann:{HASH[:-1]}a']}}").config
-    assert difference(old, new).changes == ("route a: basic_auth.users changes",)
+    assert difference(old, new).changes == ("route a: basic_auth.users changed",)
