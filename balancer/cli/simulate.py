@@ -112,7 +112,8 @@ def command(
     **changes: Any,
 ) -> None:
     """Send the requests of FILE through the balancing code on a virtual clock, and compare the response times. FILE is
-    an access log or a described load. It may be packed with gzip, and - means stdin. No request is really sent.
+    a described load, or an access log of the balancer, nginx, HAProxy, Caddy or Traefik. It may be packed with gzip,
+    and - means stdin. No request is really sent.
 
     \b
     balancer simulate access.log --config balancer.yaml
@@ -132,7 +133,7 @@ def command(
     if pool is None and settings is not None and len(settings.pools) == 1:
         pool = settings.pools[0].name
     try:
-        traffic = read_input(file, pool)
+        traffic = read_input(file, pool, () if settings is None else settings.pools)
         comparison = Comparison(traffic, _configured(settings, pool, traffic), deadline)
         workers = workers or (1 if settings is None else max(settings.workers, 1))
         rows = comparison.rows(strategies, WhatIf(**changes), workers=workers, seed=seed)
@@ -159,17 +160,14 @@ def _settings(path: str) -> model.Config:
 
 
 def _configured(settings: model.Config | None, name: str | None, traffic: "Load | Log") -> model.Pool | None:
-    """Return the pool `name`.
-
-    Without a name, return the pool that the log names. Without a configuration, return None.
-    """
+    """Return the pool of the log, or for a described load the pool `name`. Without a configuration, return None."""
     logged: str | None = getattr(traffic, "pool", None)
     if settings is None:
         if name is not None and logged is None:
             raise click.UsageError("a described load has no pools; add --config FILE, or remove --pool")
         return None
     pools = {pool.name: pool for pool in settings.pools}
-    name = name or logged
+    name = logged or name
     if name is None or name not in pools:
         problem = "choose a pool with --pool" if name is None else f"there is no pool {scalars.shown(name)}"
         raise click.ClickException(f"{problem}; the configuration has {listed(list(pools)) or 'no pools'}")

@@ -2,6 +2,7 @@
 
 The input:
 - `input_file` opens a file. `described_load` reads a `load` by its `load_schema`, and `access_log` reads a log.
+  `proxy_logs` reads the logs of nginx, HAProxy, Caddy and Traefik.
 - `described_scenario` and `logged_scenario` convert both into a `scenario`: requests, and servers with `slots`.
   `capacity` estimates from a log how many requests a backend works on at once.
 

@@ -1,4 +1,4 @@
-"""The reader of access logs in the formats `json` and `logfmt`. It returns the requests of one pool.
+"""The reader of the balancer's own access logs in the formats `json` and `logfmt`. It returns one pool's requests.
 
 Other lines are counted and skipped, because a log often shares its file with events, or ends in the middle of a line.
 """
@@ -62,11 +62,14 @@ _decode = msgspec.json.Decoder(Line, strict=False).decode
 
 
 class Log(msgspec.Struct, frozen=True):
-    """`lines` are sorted by the arrival of their requests, and not empty. `notes` describe what was left out."""
+    """`lines` are sorted by the arrival of their requests, and not empty. `notes` describe what was left out.
+    `shows_capacity` means that the lines show which requests a backend had at the same time.
+    """
 
     pool: str
     lines: list[Line]
     notes: list[str]
+    shows_capacity: bool = True
 
 
 def read_log(texts: Iterable[str], pool: str | None) -> Log:
@@ -82,7 +85,7 @@ def read_log(texts: Iterable[str], pool: str | None) -> Log:
             unreadable += 1
             first_problem = first_problem or f"line {number}: {error}"
             continue
-        if line is None or not _needed_backend(line):
+        if line is None or not needed_backend(line):
             continue
         if len(lines) >= REQUESTS_MAX:
             notes.append(f"only the first {REQUESTS_MAX:,} requests were read, up to line {number - 1:,}")
@@ -93,14 +96,20 @@ def read_log(texts: Iterable[str], pool: str | None) -> Log:
             lines.append(line)
     if not pools and unreadable:
         raise LogError(f"no line is a request to a pool ({first_problem}); {_FORMATS}")
-    _check_pool(pools, pool)
+    if not lines or (pool is None and len(pools) > 1):
+        raise pool_error(pools, pool)
     if unreadable:
         notes.append(f"skipped lines that are no requests: {unreadable:,} ({first_problem})")
-    lines.sort(key=lambda line: line.arrived)
+    return Log(lines[0].pool, in_order(lines), notes)
+
+
+def in_order(requests: Iterable[Line]) -> list[Line]:
+    """Sort the requests by their arrival. Raises LogError if they cover too long a time."""
+    lines = sorted(requests, key=lambda line: line.arrived)
     if lines[-1].arrived - lines[0].arrived > SPAN_MAX:
         first, last = lines[0].time.date(), lines[-1].time.date()
         raise LogError(f"the requests reach from {first} to {last}; pass a part of at most 7 days, such as a busy hour")
-    return Log(lines[0].pool, lines, notes)
+    return lines
 
 
 def _parsed(text: str) -> Line | None:
@@ -115,7 +124,7 @@ def _parsed(text: str) -> Line | None:
     return msgspec.convert(known, Line, strict=False)
 
 
-def _needed_backend(line: Line) -> bool:
+def needed_backend(line: Line) -> bool:
     """Whether the line is a request that a backend had to answer. Tunnels are left out, because the client decides how
     long they last. Refused and broken requests are left out, because they say nothing about backends.
     """
@@ -127,11 +136,11 @@ def _needed_backend(line: Line) -> bool:
     return outcome.source is not Source.DOWNSTREAM or outcome.phase is not Phase.REQUEST_BODY
 
 
-def _check_pool(pools: Counter[str], pool: str | None) -> None:
+def pool_error(pools: Counter[str], pool: str | None) -> LogError:
+    """Return the error for a log that lacks `pool`, or that has several pools if `pool` is None."""
     found = ", ".join(f"{shown(name)} ({count:,})" for name, count in pools.most_common(POOLS_SHOWN))
     if not pools:
-        raise LogError("the log has no HTTP request to a pool; TCP connections and WebSockets are not simulated")
-    if pool is None and len(pools) > 1:
-        raise LogError(f"the log has requests to several pools; choose one with --pool: {found}")
-    if pool is not None and pool not in pools:
-        raise LogError(f"the log has no request to the pool {shown(pool)}; it has requests to {found}")
+        return LogError("the log has no HTTP request to a pool; TCP connections and WebSockets are not simulated")
+    if pool is None:
+        return LogError(f"the log has requests to several pools; choose one with --pool: {found}")
+    return LogError(f"the log has no request to the pool {shown(pool)}; it has requests to {found}")

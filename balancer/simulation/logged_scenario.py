@@ -77,7 +77,7 @@ class Replay:
                 attempts[backend].append((Span(arrived + total - transfer - head, head, line.route), outcome, status))
         if not 1 <= len(attempts) <= BACKENDS_MAX:
             raise LogError(f"{len(attempts):,} backends got requests; a simulation needs 1 to {BACKENDS_MAX:,}")
-        self.backends = {name: _backend(attempts[name]) for name in sorted(attempts)}
+        self.backends = {name: _backend(attempts[name], log.shows_capacity) for name in sorted(attempts)}
         self._elsewhere = _joined(backend.answers for backend in self.backends.values())
         self.notes = [*log.notes, *_notes(log.lines, waited)]
 
@@ -151,12 +151,12 @@ def _times(line: Line, *, may_wait: bool) -> tuple[float, float]:
     return head, 0.0 if line.backend_ms is None and (has_waited or line.attempts > 1) else attempt - head
 
 
-def _backend(attempts: list[tuple[Span, Outcome, int]]) -> LoggedBackend:
+def _backend(attempts: list[tuple[Span, Outcome, int]], shows_capacity: bool) -> LoggedBackend:
     attempts.sort(key=itemgetter(0))
     spans = [span for span, _, _ in attempts]
     counts = capacity.in_flight(spans)
     # Leave out errors, because a backend often answers them without using one of its slots.
-    limit = capacity.estimate([span for span, _, status in attempts if 0 < status < 500])
+    limit = capacity.estimate([span for span, _, status in attempts if 0 < status < 500]) if shows_capacity else None
     is_queue = limit is not None and not limit.is_shared
     by_route = defaultdict(list)
     for (span, outcome, status), seconds in zip(attempts, capacity.alone(spans, counts, limit), strict=True):
@@ -182,7 +182,7 @@ def _notes(lines: Sequence[Line], waited: int) -> Iterable[str]:
     repeated = sum(line.attempts > 1 for line in lines)
     if repeated > NOTED * len(lines):
         yield (
-            f"{repeated:,} requests had several attempts. The log shows only the last one, so the simulated backends "
+            f"{repeated:,} requests had several attempts. Only the last one is used, so the simulated backends "
             "fail or pause less often than the real ones"
         )
     if waited > NOTED * len(lines):

@@ -121,7 +121,7 @@ REFUSALS = {
     "empty": (1, "the file is empty"),
     "cut.gz": (1, "the packed file is damaged or incomplete"),
     "balancer.yaml": (1, "this is a configuration; pass it with --config"),
-    "combined.log": (1, "A log needs the format json or logfmt"),
+    "combined.log": (1, "a log of nginx, but it has no durations ($request_time)"),
     "few-fields.log": (1, "line 1: Object missing required field `pool`"),
     "wrong.yaml": (1, "wrong.yaml:1:11: duration: `5` has no unit"),
     "huge.yaml": (1, "more than 2,000,000 requests would arrive"),
