@@ -12,6 +12,7 @@ import click
 from rich.console import Console
 
 from loadtest import report
+from loadtest.benchmarks.command import benchmarks
 from loadtest.builds import balancer_option
 from loadtest.gates import GATES, needed, rule
 from loadtest.instructions.command import instructions
@@ -120,6 +121,7 @@ def main(
         sys.exit(1)
 
 
+main.add_command(benchmarks)
 main.add_command(instructions)
 
 if __name__ == "__main__":

@@ -35,6 +35,7 @@ import click
 import yaml
 
 from balancer.client import Coordination
+from loadtest.builds import CHECKOUT
 from loadtest.processes import environment
 from loadtest.rounds import in_turn
 
@@ -43,7 +44,7 @@ CONTENDERS = 8
 PATIENCE = 60.0
 GATE_PUTS, GATE_FAIL_OVER, GATE_HAND_OVERS = 0.4, 0.8, 1.0
 PUT = '{"key":"Zm9v","value":"YmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFyYmFy"}'
-_GET = '{"key":"Zm9v"}'
+GET = '{"key":"Zm9v"}'
 _NAMES = ("n1", "n2", "n3")
 
 
@@ -149,7 +150,7 @@ class Trio:
             leader.process.wait()
             leader.start()
         until = time.monotonic() + PATIENCE
-        while ask(leader.port, "/v3/kv/range", json.loads(_GET)) is None and time.monotonic() < until:
+        while ask(leader.port, "/v3/kv/range", json.loads(GET)) is None and time.monotonic() < until:
             time.sleep(0.05)
         return took
 
@@ -170,7 +171,9 @@ class Trio:
         return min(done) - began
 
 
-def ours(folder: Path, *, engine: str | None = None, package: Path | None = None) -> Trio:
+def ours(
+    folder: Path, *, engine: str | None = None, package: Path | None = None, command: Sequence[str] = CHECKOUT
+) -> Trio:
     """Three balancers, each with a member. Without `engine`, their files do not have this key."""
     peers, clients = free_ports(3), free_ports(3)
     made = []
@@ -198,7 +201,7 @@ def ours(folder: Path, *, engine: str | None = None, package: Path | None = None
                 }
             )
         )
-        argv = [sys.executable, "-m", "balancer", "run", str(home / "balancer.yaml")]
+        argv = [*command, "run", str(home / "balancer.yaml")]
         made.append(Member(argv, client, home, victim=member_of, package=package))
     return Trio("balancer", made, restarts=False)
 
@@ -265,7 +268,7 @@ def full_load(trio: Trio, seconds: float) -> int:
     with ThreadPoolExecutor(2) as loads:
         running = [
             loads.submit(load, port, path, body, 64, seconds)
-            for path, body in (("/v3/kv/put", PUT), ("/v3/kv/range", _GET))
+            for path, body in (("/v3/kv/put", PUT), ("/v3/kv/range", GET))
         ]
         while not all(each.done() for each in running):
             for member in trio.members:
@@ -304,7 +307,7 @@ def main(rounds: int, seconds: float, trials: int, steady: float, gates: bool) -
         for trio in trios:
             trio.start()
         click.echo(f"{'':32s} {'balancer':>10s} {'etcd':>10s} {'ratio':>8s}")
-        for path, body, kind in (("/v3/kv/put", PUT, "puts"), ("/v3/kv/range", _GET, "reads")):
+        for path, body, kind in (("/v3/kv/put", PUT, "puts"), ("/v3/kv/range", GET, "reads")):
             for connections in CONNECTIONS:
                 rates: dict[str, list[float]] = {trio.name: [] for trio in trios}
                 last: dict[str, str] = {}

@@ -16,6 +16,7 @@ from statistics import median, quantiles
 
 import click
 
+from loadtest.builds import CHECKOUT
 from loadtest.coordination import CONNECTIONS, PUT, Trio, load, ours
 from loadtest.instructions.source_copies import copy_source
 from loadtest.processes import RunError
@@ -46,7 +47,7 @@ def package_of(version: str, folder: Path) -> Path:
     return folder / "source"
 
 
-def start(stack: ExitStack, earlier: str | None) -> list[Trio]:
+def start(stack: ExitStack, earlier: str | None, command: Sequence[str] = CHECKOUT) -> list[Trio]:
     """Start the clusters. `stack` ends them and removes their data."""
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="engines-")))
     kinds: list[tuple[str, str | None, Path | None]] = [("raft", "raft", None), ("paxos", "paxos", None)]
@@ -55,7 +56,7 @@ def start(stack: ExitStack, earlier: str | None) -> list[Trio]:
     trios = []
     for name, engine, package in kinds:
         (folder / name).mkdir()
-        trio = ours(folder / name, engine=engine, package=package)
+        trio = ours(folder / name, engine=engine, package=package, command=command)
         trio.name = name
         stack.callback(trio.stop)
         trio.start()

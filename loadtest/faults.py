@@ -1,4 +1,4 @@
-"""`python -m loadtest.faults`: the fault suite before our balancer, nginx and HAProxy, as a table kept in docs/."""
+"""`python -m loadtest.faults`: the fault suite before our balancer, nginx and HAProxy, with its gates."""
 
 import shutil
 import signal
@@ -6,7 +6,7 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from math import inf
 from pathlib import Path
 from statistics import fmean, median
@@ -16,26 +16,24 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from loadtest import report
 from loadtest.builds import CHECKOUT, command_words
-from loadtest.capacity import page as capacity_page
 from loadtest.capacity import side_by_side, verdicts
 from loadtest.capacity.conditions import CONDITIONS, Condition
 from loadtest.capacity.proxies import EARLIER, Proxy
+from loadtest.capacity.table import table as capacity_table
 from loadtest.processes import RunError
 from loadtest.statistics import ROUNDS_TO_WIN, verdict
 from tests.integration.faults.load import Size
 from tests.integration.faults.proxies import OURS, PEERS, MissingProxyError
-from tests.integration.faults.run import BACKENDS, DEFAULT, ROUND, run_row
+from tests.integration.faults.run import DEFAULT, ROUND, run_row
 from tests.integration.faults.scenarios import SCENARIOS, Scenario
 from tests.integration.faults.summaries import Summary, summarise
 
-PAGE = Path(__file__).resolve().parent.parent / "docs/benchmarks.md"
 NAMES = (OURS, *PEERS)
 WINS_DUE = 4  # rows better than both peers; and none worse than either
 ROWS = (*(one.name for one in SCENARIOS), *(one.name for one in CONDITIONS))
 _QUICK_ROUNDS = 1
-_AT_ONCE = 24  # runs with a limited capacity; together they need less than one core
+AT_ONCE = 24  # runs with a limited capacity; together they need less than one core
 ALIKE_SECONDS, ALIKE_SHARE = 0.003, 0.05
 Results = dict[str, dict[str, list[Summary]]]
 """scenario -> proxy -> its rounds; none where the fault makes no sense for the proxy."""
@@ -139,100 +137,6 @@ def console_table(scenarios: Sequence[Scenario], proxies: Sequence[str], results
     return table
 
 
-_INTRODUCTION = """\
-# Faults
-
-This page compares what clients notice behind the balancer, nginx and HAProxy when backends or workers fail. \
-`python -m loadtest.faults` measures it and writes the page, so do not edit it.
-
-The first 13 faults have a steady load, and their backends can serve any number of requests at once. \
-`python -m loadtest.faults --part capacity` measures backends with a limited capacity, and writes the end of this page.
-
-## Comparison
-
-**won** means that the balancer has a better result than nginx or HAProxy in this fault, and **lost** means a worse \
-result. The word in parentheses names the figure that decided.
-
-| Fault | compared with nginx | compared with HAProxy |
-|---|---|---|
-{comparison}
-
-The figures are compared in this order, and the first difference decides:
-1. the number of failed requests (`failed`)
-2. the number of repeated POST requests (`duplicates`)
-3. the latency that 99 % of the correct responses do not exceed (`p99`)
-
-A difference counts only if the 95 % intervals of at least {enough} rounds do not overlap. The p99 must also differ by \
-more than 3 ms and 5 %.
-
-In `all_half_500`, the attempts above the limit decide first (`attempts beyond`). Otherwise a proxy could win by \
-overloading the backends with retries.
-
-## How it is measured
-
-Clients send {gets:,} GET and {posts:,} POST requests within {seconds:g} s, at a steady rate and on open connections. \
-They never repeat a request. Number of rounds for each fault: {rounds}. In each round, every proxy is measured once.
-
-There are {backends} backends. Each one needs 5 ms for a response and records every request.
-
-Each proxy has two workers or threads, and may try a request three times. The timeouts are 1 s to connect and 1 s \
-until the first byte. Backends are checked every second. The configurations are `faults_*` in `loadtest/peers/`.
-
-The machine and the versions:
-- {time}, {cpu}, {cores} cores, Linux {kernel}
-- Python {python}, commit {commit:.12}
-- {nginx}
-- {haproxy}
-
-## Results
-
-Each fault has a table with these columns. The numbers of requests are sums over all rounds:
-
-| Column | Meaning |
-|---|---|
-| failed GET, failed POST | requests for which the client did not get the complete and correct response |
-| failures | what the client got instead |
-| repeated POST | POST requests that backends processed more than once |
-| attempts | requests that reached a backend, for each request of a client |
-| p50, p99, max | latencies of correct responses (median of the rounds) |
-| limit exceeded | whether the proxy exceeded the limit of the fault, and in how many rounds |
-
-The column "failures" contains a status, or one of these words:
-- `unanswered`, `reset`: the connection ended before the response.
-- `truncated`: the connection ended within the response.
-- `late`: the response did not arrive in time.
-- `refused`: the proxy accepted no connection.
-- `wrong`: the response was not the expected one.
-
-"""
-
-
-def _section(scenario: Scenario, rows: dict[str, list[Summary]], proxies: Sequence[str]) -> str:
-    """Return the part of the page for one fault."""
-    found = {proxy: figures(rows[proxy]) for proxy in proxies if rows.get(proxy)}
-    names = list(next(iter(found.values()), {}))
-    lines = [f"### {scenario.name}", f"{scenario.what[0].upper()}{scenario.what[1:]}.", ""]
-    lines += [f"Limit: {scenario.must}.", "", f"| proxy | {' | '.join(names)} |", f"|---|{'---|' * len(names)}"]
-    lines += [f"| {proxy} | {' | '.join(texts.values())} |" for proxy, texts in found.items()]
-    if "error after" in names:
-        lines += ["", "- error after: the time to an error response while all backends were down (p99)"]
-        lines += ["- 200 after: the time from the return of the backends to the first correct response"]
-    lines += [f"\nThis fault is not possible with {proxy}." for proxy in proxies if proxy not in found]
-    return "\n".join(lines) + "\n"
-
-
-def page(proxies: Sequence[str], results: Results, size: Size, rounds: int) -> str:
-    """Return the first part of docs/benchmarks.md."""
-    scenarios = [one for one in SCENARIOS if one.name in results]
-    comparison = [
-        f"| [{one.name}](#{one.name}) | {' | '.join(map(str, judgements(one, results[one.name]).values()))} |"
-        for one in scenarios
-    ]
-    facts = {"rounds": rounds, "backends": BACKENDS, "enough": ROUNDS_TO_WIN, **asdict(size), **report.machine()}
-    sections = [_section(one, results[one.name], proxies) for one in scenarios]
-    return _INTRODUCTION.format(comparison="\n".join(comparison), **facts) + "\n".join(sections)
-
-
 def run_all(
     scenarios: Sequence[Scenario], proxies: Sequence[str], size: Size, rounds: int, console: Console
 ) -> Results:
@@ -267,23 +171,22 @@ def _stop(signum: int, _frame: FrameType | None) -> None:
 
 def _steady_part(
     scenarios: Sequence[Scenario], proxies: Sequence[str], rounds: int | None, quick: bool, console: Console
-) -> tuple[str, list[str]]:
-    """Measure the rows under a steady load. Return their part of the page, and the unmet gates."""
+) -> list[str]:
+    """Measure the rows under a steady load. Return the unmet gates."""
     size, rounds = (DEFAULT if quick else ROUND), rounds or ROUNDS_TO_WIN
     results = run_all(scenarios, proxies, size, rounds, console)
     console.print(console_table(scenarios, proxies, results))
-    return page(proxies, results, size, rounds), gate(results)
+    return gate(results)
 
 
 def _capacity_part(
     conditions: Sequence[Condition], proxies: Sequence[Proxy], rounds: int | None, at_once: int
-) -> tuple[str, list[str]]:
-    """Measure the rows with a limited capacity. Return their part of the page, and the unmet gates."""
+) -> list[str]:
+    """Measure the rows with a limited capacity. Return the unmet gates."""
     rounds = rounds or verdicts.ROUNDS
     results = side_by_side.run_all(conditions, proxies, rounds, at_once, click.echo)
-    click.echo(capacity_page.table(results, proxies))
-    unmet = [text for one in conditions for text in verdicts.unmet(one, results[one.name])]
-    return capacity_page.part(results, proxies, rounds), unmet
+    click.echo(capacity_table(results, proxies))
+    return [text for one in conditions for text in verdicts.unmet(one, results[one.name])]
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
@@ -300,18 +203,12 @@ def _capacity_part(
     help=f"Rounds per row and proxy (default: steady {ROUNDS_TO_WIN}, capacity {verdicts.ROUNDS}).",
 )
 @click.option("--earlier", metavar="COMMAND", help="Capacity: one more column for this build, e.g. VENV/bin/balancer.")
-@click.option("--at-once", type=click.IntRange(1, 64), default=_AT_ONCE, help=f"Capacity: runs at once ({_AT_ONCE}).")
+@click.option("--at-once", type=click.IntRange(1, 64), default=AT_ONCE, help=f"Capacity: runs at once ({AT_ONCE}).")
 @click.option("--quick", is_flag=True, help="One round, and less steady load: shows that it runs, decides nothing.")
 @click.option("--gates", is_flag=True, help="Exit 1 when a bound is broken, a row lost, or too few are won.")
-@click.option(
-    "--page",
-    "target",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="Where the page goes (default docs/benchmarks.md, and only after all rows and proxies of a part in full).",
-)
 def main(
     *, part: str | None, row: str | None, proxy: str | None, rounds: int | None, earlier: str | None, at_once: int,
-    quick: bool, gates: bool, target: Path | None,
+    quick: bool, gates: bool,
 ) -> None:  # fmt: skip
     """What clients see while backends fail, before our balancer, nginx and HAProxy."""
     console = Console(width=None if sys.stdout.isatty() else 200)
@@ -321,26 +218,19 @@ def main(
     conditions = [one for one in CONDITIONS if one.name in rows and part != "steady"]
     if not scenarios and not conditions:
         raise click.BadParameter(f"the part {part} has none of these rows")
-    if target is None and not (quick or row or proxy or rounds):
-        target = PAGE
     rounds = rounds or (_QUICK_ROUNDS if quick else None)
-    first, last, unmet = None, None, list[str]()
+    unmet: list[str] = []
     signal.signal(signal.SIGTERM, _stop)
     try:
         if scenarios:
-            first, unmet = _steady_part(scenarios, [name for name in names if name in NAMES], rounds, quick, console)
+            unmet += _steady_part(scenarios, [name for name in names if name in NAMES], rounds, quick, console)
         if conditions:
             proxies = [Proxy(name, commands.get(name, ())) for name in names]
-            last, more = _capacity_part(conditions, proxies, rounds, at_once)
-            unmet += more
+            unmet += _capacity_part(conditions, proxies, rounds, at_once)
     except (MissingProxyError, RunError) as why:
         raise click.ClickException(str(why)) from why
     except KeyboardInterrupt:
         raise click.Abort from None
-    if target is not None:
-        before = target.read_text(encoding="utf-8") if target.is_file() else ""
-        target.write_text(capacity_page.merged(before, first=first, last=last), encoding="utf-8")
-        console.print(f"{target}", soft_wrap=True)
     if gates and unmet:
         console.print("\n".join(["UNMET", *unmet]), soft_wrap=True)
         sys.exit(1)

@@ -11,15 +11,15 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
+from loadtest.builds import CHECKOUT
 from loadtest.processes import (
     RunError,
     cpu_seconds,
-    environment,
     free_port,
     on_core,
     running,
@@ -87,7 +87,7 @@ def make_site(folder: Path) -> None:
 
 
 @contextmanager
-def server(name: str, folder: Path) -> Iterator[tuple[int, int]]:
+def server(name: str, folder: Path, command: Sequence[str]) -> Iterator[tuple[int, int]]:
     """Start nginx or the balancer. Yields its process id and port."""
     port = free_port()
     if name == "nginx":
@@ -95,9 +95,8 @@ def server(name: str, folder: Path) -> Iterator[tuple[int, int]]:
         argv = ["nginx", "-c", str(folder / "nginx.conf"), "-e", str(folder / "nginx.log")]
     else:
         (folder / "balancer.yaml").write_text(BALANCER.format(folder=folder, port=port, admin=free_port()))
-        argv = [sys.executable, "-m", "balancer", "run", str(folder / "balancer.yaml")]
-    environ = {**environment(), "PYTHONPATH": str(Path(__file__).resolve().parent.parent)}
-    with running(argv, core=SERVER_CORE, folder=folder, stdout=folder / "out", env=environ) as process:
+        argv = [*command, "run", str(folder / "balancer.yaml")]
+    with running(argv, core=SERVER_CORE, folder=folder, stdout=folder / "out") as process:
         wait_listening(port, process, folder, 60.0)
         yield process.pid, port
 
@@ -117,6 +116,24 @@ def measure(pid: int, port: int, path: str, folder: Path, seconds: float) -> flo
     return spent / int(completed[1]) * 1e6
 
 
+def measured(
+    command: Sequence[str], workloads: Sequence[str], rounds: int, seconds: int
+) -> dict[str, tuple[list[float], list[float]]]:
+    """Return the CPU times of the balancer and of nginx in each workload, one for each round."""
+    results: dict[str, tuple[list[float], list[float]]] = {workload: ([], []) for workload in workloads}
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        folder.chmod(0o755)
+        make_site(folder)
+        with server("nginx", folder, command) as nginx, server("balancer", folder, command) as balancer:
+            for number in range(rounds):
+                for workload in workloads:
+                    for which in (0, 1) if number % 2 else (1, 0):
+                        cost = measure(*(balancer, nginx)[which], WORKLOADS[workload], folder, seconds)
+                        results[workload][which].append(cost)
+    return results
+
+
 def main() -> int:
     """Print one row per workload; 1 when the gate is missed."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
@@ -124,18 +141,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=2)
     parser.add_argument("--gate", action="store_true")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        folder.chmod(0o755)
-        make_site(folder)
-        with server("nginx", folder) as nginx, server("balancer", folder) as balancer:
-            results: dict[str, tuple[list[float], list[float]]] = {workload: ([], []) for workload in WORKLOADS}
-            for number in range(options.rounds):
-                order = (0, 1) if number % 2 else (1, 0)
-                for workload, path in WORKLOADS.items():
-                    for which in order:
-                        cost = measure(*(balancer, nginx)[which], path, folder, options.seconds)
-                        results[workload][which].append(cost)
+    results = measured(CHECKOUT, list(WORKLOADS), options.rounds, options.seconds)
     print(f"CPU time per request in microseconds, {options.rounds} rounds of {options.seconds} s")
     print(f"{'file':20}{'balancer':>10}{'nginx':>10}   ratio [95 % interval]")
     for workload, (ours, theirs) in results.items():

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from balancer.config.model import StrategyName
 from balancer.simulation.described_scenario import pool_of, scenario_of
 from balancer.simulation.engine import simulate
-from loadtest.templates import HERE
 from loadtest.uneven.program import PATIENCE
 from loadtest.uneven.results import Rounds, read_results
 from loadtest.uneven.runs import WARM_UP_SECONDS
@@ -32,9 +31,9 @@ STRATEGIES: tuple[StrategyName, ...] = ("round_robin", "weighted", "least_connec
 FIGURES = {"p50": 0.5, "p99": 0.99}
 
 
-def simulated(workload: str, strategy: StrategyName) -> dict[str, list[float]]:
-    """Return each of FIGURES in milliseconds, once for each seed."""
-    load = load_of(workload, None)
+def simulated(workload: str, strategy: StrategyName, seconds: float | None = None) -> dict[str, list[float]]:
+    """Return each of FIGURES in milliseconds, once for each seed. `seconds` is as for `load_of`."""
+    load = load_of(workload, seconds)
     load = replace(load, deadline=load.deadline or PATIENCE)
     scenario, pool = scenario_of(load, warm_up=WARM_UP_SECONDS), replace(pool_of(load), strategy=strategy)
     results = [simulate(scenario, pool, seed=seed) for seed in SEEDS]
@@ -65,7 +64,7 @@ def main() -> int:
     """Print a table in Markdown, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.predictions", description=__doc__)
     parser.add_argument("workloads", nargs="*", metavar="WORKLOAD", help=f"default: {' '.join(USUAL)}")
-    parser.add_argument("--json", type=Path, default=HERE / "results" / "uneven-quiet.json", help="the measurement")
+    parser.add_argument("--json", type=Path, required=True, help="the results of python -m loadtest.uneven")
     options = parser.parse_args()
     if unknown := set(options.workloads) - WORKLOADS.keys():
         parser.error(f"there is no workload {min(unknown)}; the workloads are {', '.join(WORKLOADS)}")

@@ -35,7 +35,7 @@ from loadtest.statistics import mean, ratio
 LIMIT = 1.05  # 2 / 1.05 = 1.9
 STRATEGIES = ("round_robin", "least_connections")
 TOGETHER, APART = "two workers", "two daemons"
-_ROUNDS, _RATE = 15, 8000
+_ROUNDS, RATE = 15, 8000
 _SECONDS, _WARM_UP_SECONDS = 2, 1
 
 
@@ -130,7 +130,7 @@ def table_of(results: dict[str, Costs]) -> Table:
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--rounds", default=_ROUNDS, type=click.IntRange(min=1), help=f"Default {_ROUNDS}.")
-@click.option("--rate", default=_RATE, type=click.IntRange(1, 50_000), help=f"Requests per second (default {_RATE}).")
+@click.option("--rate", default=RATE, type=click.IntRange(1, 50_000), help=f"Requests per second (default {RATE}).")
 @click.option("--gate", is_flag=True, help=f"Exit 1 if a request costs more than {LIMIT} times as much.")
 @click.option("--json", "target", type=click.Path(path_type=Path, dir_okay=False), help="Also write all results here.")
 @balancer_option

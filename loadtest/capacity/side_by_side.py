@@ -17,7 +17,7 @@ from loadtest.capacity.run import Run, measure
 from loadtest.processes import RunError, prefer
 
 Results = dict[str, dict[str, list[Run]]]
-"""row -> proxy -> one run for each round."""
+"""row -> proxy -> one run for each round, in the order of the rounds."""
 REPEATS = 2  # of a disturbed run; on a machine that stays busy, more would not help
 _FORK = multiprocessing.get_context("fork")  # a new interpreter for each run would cost more CPU time than its load
 
@@ -43,7 +43,7 @@ def run_all(
         for proxy in proxies
         if proxy.can_run(condition)
     )
-    results: Results = {condition.name: {} for condition in conditions}
+    ended: list[tuple[Job, Run]] = []
     active: dict[Connection, tuple[Job, BaseProcess]] = {}
     starting: Connection | None = None
     try:
@@ -68,12 +68,15 @@ def run_all(
                 if run.disturbed and job.repeats_left:
                     waiting.appendleft(replace(job, repeats_left=job.repeats_left - 1))
                 else:
-                    results[job.condition.name].setdefault(job.proxy.name, []).append(run)
+                    ended.append((job, run))
     finally:
         for _, process in active.values():
             process.terminate()
         for _, process in active.values():
             process.join()
+    results: Results = {condition.name: {} for condition in conditions}
+    for job, run in sorted(ended, key=lambda each: each[0].seed):
+        results[job.condition.name].setdefault(job.proxy.name, []).append(run)
     return results
 
 

@@ -2,7 +2,7 @@
 
 python -m loadtest.uneven [WORKLOAD...] [--contestant NAME,...] [--rounds 3]
 
-docs/benchmarks.md describes the method.
+loadtest/README.md describes the method.
 """
 
 import os
@@ -24,7 +24,6 @@ from loadtest.uneven import tables
 from loadtest.uneven.configurations import Commands
 from loadtest.uneven.contestants import CONTESTANTS, PEERS
 from loadtest.uneven.gates import rulings
-from loadtest.uneven.page import publish
 from loadtest.uneven.program import compile_load_program
 from loadtest.uneven.results import Results, read_results, write_results
 from loadtest.uneven.runs import Run, is_disturbed, measure_all, shuffled_runs
@@ -96,7 +95,6 @@ def _measure(runs: Sequence[Run], commands: Commands, rate_max: int, target: Pat
 @click.option("--json", "target", type=_FILE, help="Store the results here, and not in loadtest/results/.")
 @click.option("--resume", "resumes", is_flag=True, help="Measure only the runs that the file of --json lacks.")
 @click.option("--stored", type=_FILE, help="Measure nothing, and show the results in this file.")
-@click.option("--publish", "publishes", is_flag=True, help="Write the results into docs/benchmarks.md.")
 @click.option("--gates", "enforces", is_flag=True, help="Exit with status 1 if a gate is missed.")
 @click.option("--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="The program of nginx.")
 @click.option("--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="That of HAProxy.")
@@ -111,7 +109,6 @@ def main(
     target: Path | None,
     resumes: bool,
     stored: Path | None,
-    publishes: bool,
     enforces: bool,
     balancer: tuple[str, ...],
     **programs: str,
@@ -134,8 +131,6 @@ def main(
         raise click.ClickException(f"{stored or target} has no results of this command: {why}") from why
     ruled = list(rulings(results))
     click.echo("\n\n".join((tables.host_lines(results), tables.workload_tables(results), tables.gate_table(ruled))))
-    if publishes:
-        publish(results)
     if enforces and not (ruled and all(ruling.met and ruling.certain for ruling in ruled)):
         raise SystemExit(1)
 

@@ -1,6 +1,7 @@
 """The gates: what `adaptive` should achieve, and whether a measurement meets it.
 
-A ratio compares only runs of the same round, which had the same requests.
+A ratio compares only runs of the same round, which had the same requests. The limits of w2, w3 and w4 against the best
+peer ask for less time than the work alone takes (`Ruling.floor`), so no proxy meets them, and a release need not.
 """
 
 from collections.abc import Iterator

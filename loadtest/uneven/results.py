@@ -1,4 +1,4 @@
-"""The results of a measurement, as they are stored. Tables, gates and the picture are calculated from them alone."""
+"""The results of a measurement, as they are stored. Tables and gates are calculated from them alone."""
 
 from dataclasses import dataclass, field
 from pathlib import Path

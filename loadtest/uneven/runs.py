@@ -4,8 +4,10 @@ Several runs are in progress at the same time, up to a total rate of requests. T
 a contestant has other neighbours in each round.
 """
 
+import math
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack
@@ -66,8 +68,13 @@ def shuffled_runs(loads: Mapping[str, Load], contestants: Mapping[str, Sequence[
     return runs
 
 
-def measure_all(runs: Sequence[Run], program: Path, commands: Commands, rate_max: int) -> Iterator[tuple[Run, Figures]]:
-    """Yield each run when it has ended. A disturbed run is yielded too, and then repeated. Raises RunError."""
+def measure_all(
+    runs: Sequence[Run], program: Path, commands: Commands, rate_max: int, repeat_until: float = math.inf
+) -> Iterator[tuple[Run, Figures]]:
+    """Yield each run when it has ended. A disturbed run is yielded too, and then repeated. Raises RunError.
+
+    No repetition begins after the monotonic time `repeat_until`.
+    """
     waiting = list(runs)
     active: dict[Future[Figures], Run] = {}
     with ThreadPoolExecutor(_AT_ONCE_MAX) as threads:
@@ -75,7 +82,8 @@ def measure_all(runs: Sequence[Run], program: Path, commands: Commands, rate_max
             room = rate_max - sum(run.rate for run in active.values())
             if not active or (waiting and waiting[0].rate <= room and len(active) < _AT_ONCE_MAX):
                 run = waiting.pop(0)
-                active[threads.submit(measure, run, program, commands)] = run
+                if run.tries == 1 or time.monotonic() < repeat_until:
+                    active[threads.submit(measure, run, program, commands)] = run
                 continue
             for ended in wait(active, return_when=FIRST_COMPLETED).done:
                 run = active.pop(ended)

@@ -1,4 +1,4 @@
-"""The results as Markdown, for the terminal and for the page."""
+"""The results as Markdown, for the terminal."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -56,6 +56,7 @@ BANNED_WORDS = (
 )
 RESERVED = "cluster"  # for consensus
 RESERVED_FOR = (
+    "loadtest/benchmarks/",
     *("balancer/cluster/", "balancer/client/", "balancer/cli/cluster", "balancer/daemon/cluster/"),
     *("balancer/config/model/", "balancer/telemetry/metrics.py", "balancer/telemetry/events.py"),
     *("tests/unit/cluster/", "tests/unit/client/", "tests/unit/daemon/cluster/"),

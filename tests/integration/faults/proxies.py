@@ -8,8 +8,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from loadtest.builds import CHECKOUT
 from loadtest.origin import nginx_user
 from loadtest.processes import environment, tree
 from loadtest.templates import fill
@@ -39,20 +41,23 @@ class RunningProxy:
 
 
 @contextmanager
-def running_proxy(name: str, ports: Sequence[int], strategy: str, folder: Path) -> Iterator[RunningProxy]:
+def running_proxy(
+    name: str, ports: Sequence[int], strategy: str, folder: Path, balancer: Sequence[str] = CHECKOUT
+) -> Iterator[RunningProxy]:
     """Start a proxy before the backends on `ports`. Its files are in `folder`. It is stopped by its process id."""
     if name == NOBODY:
         yield RunningProxy(("127.0.0.1", ports[0]), list)
         return
-    with {OURS: _balancer, "nginx": _nginx, "haproxy": _haproxy}[name](ports, strategy, folder) as proxy:
+    starters = {OURS: partial(_balancer, balancer), "nginx": _nginx, "haproxy": _haproxy}
+    with starters[name](ports, strategy, folder) as proxy:
         yield proxy
 
 
 @contextmanager
-def _balancer(ports: Sequence[int], strategy: str, folder: Path) -> Iterator[RunningProxy]:
+def _balancer(program: Sequence[str], ports: Sequence[int], strategy: str, folder: Path) -> Iterator[RunningProxy]:
     backends = ", ".join(f'"127.0.0.1:{port}"' for port in ports)
     filled = fill("peers/faults_balancer.yaml", folder / "filled.yaml", {"STRATEGY": strategy, "BACKENDS": backends})
-    with Daemon(filled.read_text(encoding="utf-8"), folder) as daemon:
+    with Daemon(filled.read_text(encoding="utf-8"), folder, program=program) as daemon:
         yield RunningProxy(daemon.address("web"), lambda: list(daemon.workers().values()))
 
 

@@ -2,10 +2,12 @@
 
 import asyncio
 import gc
+from collections.abc import Sequence
 from pathlib import Path
 
 import uvloop
 
+from loadtest.builds import CHECKOUT
 from tests.integration.faults.bounds import nothing_twice
 from tests.integration.faults.load import Load, Size
 from tests.integration.faults.proxies import RunningProxy, running_proxy
@@ -20,12 +22,14 @@ ROUND = Size(gets=4_000, posts=1_000, seconds=5.0)  # of a comparison: five roun
 _WARM_UP_ANSWERS, _WARM_UP_SECONDS = 24, 20.0
 
 
-def run_row(scenario: Scenario, proxy: str, size: Size, folder: Path, seed: int = 3) -> Row | None:
+def run_row(
+    scenario: Scenario, proxy: str, size: Size, folder: Path, seed: int = 3, *, balancer: Sequence[str] = CHECKOUT
+) -> Row | None:
     """Start new backends and a new proxy, and run the load with the fault. None if the proxy cannot have the fault."""
     folder.mkdir(parents=True, exist_ok=True)
     row = Row(scenario.name, proxy, size)
     with running_faulty_origins(BACKENDS, folder) as origins:
-        with running_proxy(proxy, [origin.port for origin in origins], scenario.strategy, folder) as running:
+        with running_proxy(proxy, [origin.port for origin in origins], scenario.strategy, folder, balancer) as running:
             if scenario.workers_die and not running.workers():
                 return None
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

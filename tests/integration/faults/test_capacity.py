@@ -1,4 +1,4 @@
-"""Tests of the rows with a limited capacity: their counts, their gates and their part of the page."""
+"""Tests of the rows with a limited capacity: their counts, their gates and their table."""
 
 import sys
 from dataclasses import replace
@@ -6,11 +6,12 @@ from dataclasses import replace
 import pytest
 
 from loadtest.builds import CHECKOUT
-from loadtest.capacity import page, side_by_side
+from loadtest.capacity import side_by_side
 from loadtest.capacity.backend import SLOW_PAGE
 from loadtest.capacity.conditions import CONDITIONS, Condition
 from loadtest.capacity.proxies import Proxy
 from loadtest.capacity.run import RandomLoad, Run, count
+from loadtest.capacity.table import table
 from loadtest.capacity.troubles import BAD_PAGE
 from loadtest.capacity.verdicts import unmet
 from loadtest.processes import RunError
@@ -54,16 +55,8 @@ def test_a_disturbed_run_is_marked_and_fails_the_gate() -> None:
     seen = row(balancer=0, nginx=(1, 2), haproxy=90)
     seen["nginx"].append(Run(9, 1000, lag=1.0))
     assert unmet(BY_NAME["bad_record"], seen) == ["bad_record: a run of nginx was disturbed"]
-    text = page.part({"bad_record": seen}, [Proxy(name) for name in seen], rounds=3)
+    text = table({"bad_record": seen}, [Proxy(name) for name in seen])
     assert "| bad_record | failed requests of 1,000 | 0 | 2 (1 to 9), disturbed | 90 | tie | won |" in text
-
-
-def test_a_new_part_of_the_page_keeps_the_other_part() -> None:
-    old, new = f"{page.HEADING}old\n", f"{page.HEADING}new\n"
-    assert page.merged("first\n", last=old) == f"first\n\n{old}"
-    assert page.merged(f"first\n\n{old}", last=new) == f"first\n\n{new}"
-    assert page.merged(f"first\n\n{old}", first="other\n") == f"other\n\n{old}"
-    assert page.merged("first\n", first="other\n") == "other\n"
 
 
 def finished(name: str, kind: str, seconds: float) -> tuple[Condition, RandomLoad]:

@@ -1,4 +1,4 @@
-"""How the results of requests are turned into figures, pass/fail gates and the report page."""
+"""How the results of requests are turned into figures and pass/fail gates."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -10,8 +10,6 @@ from balancer.simulation.described_load import parse_load
 from loadtest.uneven.__main__ import main
 from loadtest.uneven.figures import Figures, figures_of
 from loadtest.uneven.gates import rulings
-from loadtest.uneven.page import PAGE, PICTURE, PUBLISHED, with_results
-from loadtest.uneven.picture import picture
 from loadtest.uneven.program import Arrival, Ending
 from loadtest.uneven.results import Results, read_results, write_results
 from loadtest.uneven.runs import is_disturbed
@@ -94,12 +92,6 @@ def test_a_wrong_option_gets_advice(arguments: list[str], message: str) -> None:
     done = CliRunner().invoke(main, arguments)
     assert done.exit_code != 0
     assert message in done.output
-
-
-def test_the_page_and_its_picture_show_the_stored_results() -> None:
-    page, stored = PAGE.read_text(encoding="utf-8"), read_results(PUBLISHED)
-    assert with_results(page, stored) == page
-    assert picture(stored) == PICTURE.read_text(encoding="utf-8")
 
 
 @pytest.mark.ci

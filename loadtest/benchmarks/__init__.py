@@ -1,0 +1,1 @@
+"""`python -m loadtest benchmarks`: measures all published figures, and writes docs/benchmarks.md from them."""

@@ -1,0 +1,74 @@
+"""Compares the balancer with the best peer in one row of results."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import fmean
+
+from loadtest.benchmarks.records import Row
+from loadtest.statistics import Estimate, mean, ratio
+
+BETTER, EQUAL, WORSE, UNDECIDED = "better", "equal", "worse", "undecided"
+ROUNDS_MIN = 3
+RATIO_MARGIN = 0.03  # two processes of one program differ by so much
+
+
+@dataclass(frozen=True, slots=True)
+class Measure:
+    """The meaning of a row. With a `margin`, differences decide if they exceed it. Without one, ratios decide."""
+
+    title: str
+    unit: str
+    margin: float | None = None
+    more_is_better: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """`ours` and `peers` name contestants of `row`. Only values of the same round are compared."""
+
+    measure: Measure
+    row: Row
+    ours: str
+    peers: Sequence[str]
+
+    @property
+    def best_peer(self) -> str:
+        """The peer with the best mean."""
+        return (max if self.measure.more_is_better else min)(self.peers, key=self.mean)
+
+    def mean(self, contestant: str) -> float:
+        """The mean of the rounds."""
+        return fmean(self.row[contestant])
+
+    def ratio(self) -> Estimate:
+        """The balancer divided by the best peer."""
+        return ratio(self.row[self.ours], self.row[self.best_peer])
+
+    def verdict(self) -> str:
+        """EQUAL unless the 95 % interval excludes a tie, and the difference exceeds the margin."""
+        ours, theirs, margin = self.row[self.ours], self.row[self.best_peer], self.measure.margin
+        if len(ours) < ROUNDS_MIN:
+            return UNDECIDED
+        if margin is None:
+            found, tie, margin = self.ratio(), 1.0, RATIO_MARGIN
+        else:
+            found, tie = mean([one - other for one, other in zip(ours, theirs, strict=True)]), 0.0
+        if found.low <= tie <= found.high or abs(found.value - tie) <= margin:
+            return EQUAL
+        return BETTER if (found.value > tie) == self.measure.more_is_better else WORSE
+
+
+def tally(comparisons: Sequence[Comparison]) -> str:
+    """For example "better in 4, equal in 8 and worse in 1"."""
+    counts = Counter(one.verdict() for one in comparisons)
+    shown = [BETTER, EQUAL, WORSE, *([UNDECIDED] if counts[UNDECIDED] else [])]
+    *first, last = (f"{verdict} in {counts[verdict]}" for verdict in shown)
+    return f"{', '.join(first)} and {last}"
+
+
+def number(value: float) -> str:
+    """Three significant digits, but at most two decimals, and all digits before the point."""
+    decimals = 0 if abs(value) >= 100 else 1 if abs(value) >= 10 else 2
+    text = f"{value:,.{decimals}f}"
+    return text.rstrip("0").rstrip(".") if decimals else text

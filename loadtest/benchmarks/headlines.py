@@ -1,0 +1,52 @@
+"""The statements at the top of the page and in the README. Each number in them is a number of a table."""
+
+from collections.abc import Mapping
+
+from loadtest.benchmarks import rows
+from loadtest.benchmarks.comparisons import Measure, number, tally
+from loadtest.benchmarks.records import Record
+from loadtest.benchmarks.rows import compared
+
+_SMALL = {"get64": "as much with keep-alive", "tls": "with TLS", "connect": "on a new connection"}
+_LARGE = {"get1m": "the CPU time of the better peer with default buffers", "get1m buffers": "with tuned buffers"}
+_CLUSTER = {"puts 1": "as fast with one connection", "puts 64": "with 64 connections"}
+
+
+def _listed(texts: list[str]) -> str:
+    return f"{', '.join(texts[:-1])} and {texts[-1]}" if len(texts) > 1 else "".join(texts) or "(not measured)"
+
+
+def _ratios(record: Record, measures: Mapping[str, Measure], cases: Mapping[str, str]) -> str:
+    found = compared(record, measures)
+    return _listed([f"{found[key].ratio().value:.2f} times {case}" for key, case in cases.items() if key in found])
+
+
+def _example(record: Record, measures: Mapping[str, Measure], key: str, case: str) -> str:
+    one = compared(record, measures).get(key)
+    if one is None:
+        return ""
+    ours, best = number(one.mean(one.ours)), number(one.mean(one.best_peer))
+    return f" If {case}, {ours} % of the requests fail, compared with {best} % behind the best peer."
+
+
+def statements(records: Mapping[str, Record]) -> dict[str, str]:
+    """One line for each subject."""
+    cpu, cluster = records["cpu"], records["cluster"]
+    faults = [*compared(records["faults"], rows.FAULTS).values()]
+    faults += compared(records["capacity"], rows.CAPACITY).values()
+    uneven = [*compared(records["uneven"], rows.UNEVEN).values()]
+    fail_over = compared(cluster, rows.CLUSTER)["fail-over"]
+    hangs = _example(records["capacity"], rows.CAPACITY, "one_hangs", "one of three backends hangs")
+    slow = _example(records["uneven"], rows.UNEVEN, "w1 failed", "a backend turns slow")
+    return {
+        "faults": f"**Failing backends.** Of {len(faults)} faults, compared with the better of nginx and HAProxy, the "
+        f"balancer is {tally(faults)}.{hangs}",
+        "uneven": f"**Slow backends.** Of {len(uneven)} workloads, compared with the best of nginx, HAProxy and Envoy, "
+        f"the balancer is {tally(uneven)}.{slow}",
+        "small": "**CPU time.** Compared with the better of nginx and HAProxy, a small request costs "
+        f"{_ratios(cpu, rows.CPU, _SMALL)}.",
+        "large": f"**Large bodies.** A response of 1 MiB costs {_ratios(cpu, rows.CPU, _LARGE)}.",
+        "cluster": f"**The cluster.** Compared with etcd, it writes {_ratios(cluster, rows.CLUSTER, _CLUSTER)}"
+        f". After the leader is killed, writes resume in {number(fail_over.mean('raft'))} ms, and with etcd in "
+        f"{number(fail_over.mean('etcd'))} ms.",
+    }

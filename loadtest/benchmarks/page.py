@@ -1,0 +1,192 @@
+"""The published files: the page from `page.template`, its plots, and the headlines in the README.
+
+Invariant: they depend only on the stored records, so no sentence can disagree with a table.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from statistics import fmean
+from string import Template
+
+from loadtest.benchmarks import rows
+from loadtest.benchmarks.comparisons import WORSE, Comparison, number
+from loadtest.benchmarks.headlines import statements
+from loadtest.benchmarks.parts import PARTS
+from loadtest.benchmarks.plots import plot
+from loadtest.benchmarks.records import Record, read_record
+from loadtest.benchmarks.rows import PRODUCTS, compared, product_of
+from loadtest.processes import RunError
+from loadtest.proxies import NAMES
+from loadtest.report import shown
+from loadtest.statistics import Estimate, ratio
+from loadtest.templates import HERE
+from loadtest.workers import APART, TOGETHER
+
+PROJECT = HERE.parent
+RESULTS = HERE / "results"
+PAGE = "docs/benchmarks.md"
+OTHER_LOAD_MAX = 0.25  # cores; an idle machine needs a few hundredths
+DISTURBED_MAX = 0.1  # of the runs
+_MARKS = re.compile(r"(?<=<!-- benchmarks -->\n).*?(?=<!-- /benchmarks -->)", re.DOTALL)
+_PLOTTED = ("get64", "tls", "connect", "http2_tls", "get1m", "get1m buffers")
+
+Records = Mapping[str, Record]
+
+
+def published_files(results: Path) -> dict[str, str]:
+    """Path in the project -> its text. Raises RunError, OSError and msgspec.DecodeError."""
+    records = {name: read_record(results / f"{name}.json") for name in PARTS}
+    cpu = compared(records["cpu"], rows.CPU)
+    return {
+        PAGE: page(records),
+        "docs/images/cpu-time.svg": plot([cpu[key] for key in _PLOTTED if key in cpu]),
+        "docs/images/uneven-backends.svg": plot([*compared(records["uneven"], rows.UNEVEN).values()]),
+        "README.md": with_headlines((PROJECT / "README.md").read_text(encoding="utf-8"), records),
+    }
+
+
+def with_headlines(readme: str, records: Records) -> str:
+    """The README with new lines between its marks. Raises RunError."""
+    if not _MARKS.search(readme):
+        raise RunError("README.md needs the lines <!-- benchmarks --> and <!-- /benchmarks -->")
+    said = statements(records)
+    lines = [said["faults"], said["uneven"], f"{said['small']} {said['large']}", said["cluster"]]
+    return _MARKS.sub(lambda _: f"\n{_bullets(lines)}{_warning(records)}\n\n", readme)
+
+
+def page(records: Records) -> str:
+    """The text of docs/benchmarks.md."""
+    cpu, uneven = records["cpu"], records["uneven"]
+    values = {
+        "in_short": _bullets(statements(records).values()) + _warning(records),
+        "machines": _machines(records),
+        "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
+        "idle": _idle(cpu),
+        "latency": _table("µs", compared(records["latency"], rows.LATENCY), NAMES),
+        "workers": _workers(records["workers"]),
+        "faults": _table("% of requests that fail", compared(records["faults"], rows.FAULTS), NAMES),
+        "attempts": _attempts(records["faults"]),
+        "capacity": _table("Fault", compared(records["capacity"], rows.CAPACITY), NAMES, units=True),
+        "uneven": _table("Workload", compared(uneven, rows.UNEVEN), (*NAMES, "envoy"), units=True),
+        "predictions": _predictions(uneven),
+        "cluster": _cluster(records["cluster"]),
+    }
+    for name, record in records.items():
+        values[f"{name}_run"] = _run(name, record)
+        values |= {f"{name}_{fact}": number(value) for fact, value in record.samples.facts.items()}
+    return Template(Path(__file__).with_name("page.template").read_text(encoding="utf-8")).substitute(values)
+
+
+def doubts(name: str, record: Record) -> list[str]:
+    """Why the figures of a part are unreliable. Empty if they are reliable."""
+    facts = record.samples.facts
+    reasons = {
+        "too few rounds": record.rounds < PARTS[name].rounds,
+        "other load on the machine": record.other_load > OTHER_LOAD_MAX,
+        "many disturbed runs": facts.get("disturbed", 0) > DISTURBED_MAX * facts.get("runs", 0),
+    }
+    return [reason for reason, applies in reasons.items() if applies]
+
+
+def _warning(records: Records) -> str:
+    names = [f"`{name}`" for name, record in records.items() if doubts(name, record)]
+    return f"\n\n**The measurement of these parts is unreliable:** {', '.join(names)}." if names else ""
+
+
+def _run(name: str, record: Record) -> str:
+    """The line that ends a section."""
+    facts = record.samples.facts
+    said = [f"{record.rounds} round{'s' if record.rounds > 1 else ''}"]
+    said += [f"{PRODUCTS[peer]} {version}" for peer, version in record.peers.items()]
+    if facts.get("disturbed"):
+        said.append(f"{facts['disturbed']:.0f} of {facts['runs']:.0f} runs disturbed")
+    reasons = doubts(name, record)
+    warning = f" **Unreliable: {', '.join(reasons)}.**" if reasons else ""
+    return f"`python -m loadtest benchmarks --part {name}`: {', '.join(said)}.{warning}"
+
+
+def _machines(records: Records) -> str:
+    parts: dict[str, list[str]] = {}
+    for name, one in records.items():
+        python = re.sub(r" \(.*?\)", "", one.python)  # the date of its build
+        parts.setdefault(f"{one.time[:10]} on {one.machine}; balancer {one.balancer}; {python}.", []).append(name)
+    if len(parts) == 1:
+        return f"Measured on {next(iter(parts))}"
+    return _bullets(f"{', '.join(names)}: measured on {text}" for text, names in parts.items())
+
+
+def _bullets(lines: Iterable[str]) -> str:
+    return "\n".join(f"- {line}" for line in lines)
+
+
+def _markdown(heads: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+    head, *body = (f"| {' | '.join(line)} |" for line in (heads, *lines))
+    return "\n".join((head, "|---|" + "--:|" * (len(heads) - 1), *body))
+
+
+def _verdict(one: Comparison) -> str:
+    return f"**{WORSE}**" if one.verdict() == WORSE else one.verdict()
+
+
+def _means(one: Comparison, products: Sequence[str]) -> list[str]:
+    means = {product_of(name): number(one.mean(name)) for name in (one.ours, *one.peers)}
+    return [means.get(product, "-") for product in products]
+
+
+def _table(
+    head: str, found: Mapping[str, Comparison], products: Sequence[str], *, ratios: bool = False, units: bool = False
+) -> str:
+    lines = []
+    for one in found.values():
+        title = f"{one.measure.title} ({one.measure.unit})" if units else one.measure.title
+        lines.append([title, *_means(one, products), *([shown(one.ratio(), 2)] if ratios else []), _verdict(one)])
+    return _markdown([head, *(PRODUCTS[one] for one in products), *(["Ratio"] if ratios else []), "Result"], lines)
+
+
+def _idle(record: Record) -> str:
+    lines = [[one.measure.title, *_means(one, NAMES)] for one in compared(record, rows.IDLE).values()]
+    return _markdown(["Bytes per idle connection", *(PRODUCTS[name] for name in NAMES)], lines)
+
+
+def _workers(record: Record) -> str:
+    said = []
+    for strategy, row in record.samples.rows.items():
+        share = ratio(row[APART], row[TOGETHER])
+        said.append(f"{shown(Estimate(2 * share.value, 2 * share.low, 2 * share.high), 2)} with `{strategy}`")
+    return ", and ".join(said)
+
+
+def _attempts(record: Record) -> str:
+    """What the table does not show: the price of retries."""
+    found = record.samples.rows
+    repeated = {
+        name: sum(sum(row.get(name, ())) for key, row in found.items() if key.endswith(" duplicates")) for name in NAMES
+    }
+    text = f"POST requests that backends processed twice: {_by_product(repeated)}."
+    if attempts := found.get("all_half_500 attempts"):
+        means = {name: fmean(attempts[name]) for name in NAMES}
+        text += f" Attempts per request while all backends answer 500 half of the time: {_by_product(means)}."
+    return text
+
+
+def _by_product(values: Mapping[str, float]) -> str:
+    return ", ".join(f"{PRODUCTS[name]} {number(value)}" for name, value in values.items())
+
+
+def _predictions(record: Record) -> str:
+    found, lines = record.samples.rows, []
+    for name in sorted(key.split()[0] for key in found if key.endswith(" p50 simulated")):
+        for strategy in found[f"{name} p50 simulated"]:
+            keys = [f"{name} {figure}{kind}" for figure in ("p50", "p99") for kind in ("", " simulated")]
+            lines.append([f"{name}, `{strategy}`", *(number(fmean(found[key][strategy])) for key in keys)])
+    return _markdown(["ms", "p50 measured", "predicted", "p99 measured", "predicted"], lines)
+
+
+def _cluster(record: Record) -> str:
+    lines = []
+    for one in compared(record, rows.CLUSTER).values():
+        means = [number(one.mean(name)) for name in ("raft", "paxos", "etcd")]
+        paxos = Comparison(one.measure, one.row, "paxos", ["raft"])
+        lines.append([f"{one.measure.title} ({one.measure.unit})", *means, _verdict(one), _verdict(paxos)])
+    return _markdown(["Figure", "Raft", "Paxos", "etcd", "Raft to etcd", "Paxos to Raft"], lines)

@@ -1,0 +1,265 @@
+"""The parts of the benchmarks. Each one runs a measurement of loadtest/ at a size that fits into a few minutes.
+
+A part returns its raw values, round by round, and judges nothing. Each may raise RunError.
+"""
+
+import asyncio
+import multiprocessing
+import tempfile
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TypeVar
+
+import click
+
+from loadtest import cache, coordination, engines, files, latency, predictions, workers
+from loadtest.benchmarks.records import Samples
+from loadtest.capacity import side_by_side
+from loadtest.capacity.conditions import CONDITIONS, Figure
+from loadtest.capacity.proxies import Proxy
+from loadtest.faults import AT_ONCE
+from loadtest.processes import RunError, come_first
+from loadtest.proxies import NAMES, OURS, PEERS, Site
+from loadtest.rounds import Plan, Row, in_turn, measure
+from loadtest.sites import running_site
+from loadtest.uneven import runs as uneven_runs
+from loadtest.uneven.contestants import CONTESTANTS
+from loadtest.uneven.program import compile_load_program
+from loadtest.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
+from loadtest.uneven.workloads import load_of
+from loadtest.workloads import WORKLOADS, Workload
+from tests.integration.faults.load import Size
+from tests.integration.faults.run import run_row
+from tests.integration.faults.scenarios import SCENARIOS
+from tests.integration.faults.summaries import Summary, summarise
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """What a part is asked for. `programs` has the path of each peer of the part."""
+
+    balancer: tuple[str, ...]
+    programs: Mapping[str, str]
+    rounds: int
+    quick: bool
+
+    def some(self, rows: Sequence[T]) -> Sequence[T]:
+        """All rows, or only the first one in a quick run."""
+        return rows[:1] if self.quick else rows
+
+
+_CPU_SECONDS = 1  # many short rounds: what disturbs the machine for seconds is in few of them
+_CPU_WORKLOADS = ("get64", "tls", "connect", "get10k", "get64_log", "http2_tls", "get1m", "put1m")
+_HEADLINES = ("get64", "tls", "connect")  # they get twice the rounds, because the proxies are close in them
+_FILES = ("cached, 10 KB", "not cached, 10 KB", "large, 2 MB")
+
+
+def _cpu(order: Order) -> Samples:
+    samples = Samples(facts={"seconds": _CPU_SECONDS})
+    with running_site(order.balancer) as site:
+        for name in order.some(_CPU_WORKLOADS):
+            workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
+            rows = _valid_rows(workload, order.rounds * (2 if name in _HEADLINES else 1), site)
+            for row in rows:
+                if row.mode != "buffers":
+                    samples.add(name, row.proxy, *row.costs)
+                if workload.peers_also and (row.mode == "buffers" or row.proxy == OURS):
+                    samples.add(f"{name} buffers", row.proxy, *row.costs)
+        for name in order.some(("idle", "http2_idle")):
+            for row in _valid_rows(WORKLOADS[name], min(order.rounds, 2), site):  # memory hardly varies
+                samples.add(name, row.proxy, *row.costs)
+    for name, (ours, theirs) in files.measured(order.balancer, order.some(_FILES), order.rounds, _CPU_SECONDS).items():
+        samples.add(name, OURS, *ours)
+        samples.add(name, "nginx", *theirs)
+    with tempfile.TemporaryDirectory() as folder:
+        costs = cache.measured(Path(folder), order.balancer, order.rounds, _CPU_SECONDS)
+    samples.add("hit", OURS, *costs[cache.HIT])
+    samples.add("hit", "nginx", *costs[cache.NGINX_HIT])
+    return samples
+
+
+def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
+    """Measure a workload. A round with an invalid run is left out for all proxies, so the others stay paired."""
+    click.echo(f"  {workload.name}")
+    rows = measure(workload, Plan(NAMES, rounds, _CPU_SECONDS), site, lambda _text: None)
+    invalid = {}
+    for row in rows:
+        invalid |= {number: f"{row.label}: {run.void}" for number, run in enumerate(row.runs or row.idle) if run.void}
+    for number in sorted(invalid, reverse=True):
+        click.echo(f"  round {number + 1} is left out: {invalid[number]}")
+        for row in rows:
+            del (row.runs or row.idle)[number]
+    if not rows[0].costs:
+        raise RunError(f"{workload.name} has no valid round")
+    return rows
+
+
+_LATENCY_RATE, _LATENCY_SECONDS = 5000, 1.5
+
+
+def _latency(order: Order) -> Samples:
+    come_first()
+    found = latency.measure(order.balancer, [_LATENCY_RATE], order.rounds, _LATENCY_SECONDS)[0][_LATENCY_RATE]
+    samples = Samples(facts={"rate": _LATENCY_RATE, "seconds": _LATENCY_SECONDS})
+    for name in NAMES:
+        for run, direct in zip(found[name], found[latency.DIRECT], strict=True):
+            samples.add("p50", name, run.p50 - direct.p50)
+            samples.add("p99", name, run.p99 - direct.p99)
+    return samples
+
+
+def _workers(order: Order) -> Samples:
+    come_first()
+    samples = Samples(facts={"rate": workers.RATE})
+    for strategy, costs in workers.measure(order.balancer, order.rounds, workers.RATE)[0].items():
+        samples.add(strategy, workers.TOGETHER, *costs.together)
+        samples.add(strategy, workers.APART, *costs.apart)
+    return samples
+
+
+# Runs share the machine, so their latencies are not kept. Their failures depend on timeouts of a second.
+_FAULT_SIZE, _FAULTS_AT_ONCE = Size(gets=1_600, posts=400, seconds=5.0), 5
+
+
+def _faults(order: Order) -> Samples:
+    requests = _FAULT_SIZE.gets + _FAULT_SIZE.posts
+    samples = Samples(facts={"requests": requests, "seconds": _FAULT_SIZE.seconds})
+    jobs = [
+        (scenario.name, proxy, number)
+        for number in range(order.rounds)
+        for scenario in order.some(SCENARIOS)
+        for proxy in in_turn(NAMES, number)
+    ]
+    with ProcessPoolExecutor(_FAULTS_AT_ONCE, multiprocessing.get_context("fork")) as pool:
+        summaries = pool.map(_fault, jobs, [order.balancer] * len(jobs))
+        for (name, proxy, number), summary in zip(jobs, summaries, strict=True):
+            if summary is not None:
+                click.echo(f"  round {number + 1}, {name}, {proxy}: {summary.failed} of {requests} failed")
+                samples.add(name, proxy, 100 * summary.failed / requests)
+                samples.add(f"{name} attempts", proxy, summary.attempts)
+                samples.add(f"{name} duplicates", proxy, summary.duplicates)
+    return samples
+
+
+def _fault(job: tuple[str, str, int], balancer: tuple[str, ...]) -> Summary | None:
+    name, proxy, seed = job
+    scenario = next(one for one in SCENARIOS if one.name == name)
+    with tempfile.TemporaryDirectory(prefix="faults-") as folder:
+        row = run_row(scenario, proxy, _FAULT_SIZE, Path(folder), seed, balancer=balancer)
+    return None if row is None else summarise(scenario, row)
+
+
+def _capacity(order: Order) -> Samples:
+    conditions = order.some(sorted(CONDITIONS, key=lambda one: one.seconds))
+    proxies = [Proxy(OURS, order.balancer), *map(Proxy, PEERS)]
+    results = side_by_side.run_all(conditions, proxies, order.rounds, AT_ONCE, lambda line: click.echo(f"  {line}"))
+    samples = Samples(facts={"runs": 0, "disturbed": 0})
+    for condition in conditions:
+        for proxy, runs in results[condition.name].items():
+            ended = condition.figure is Figure.ENDED
+            samples.add(condition.name, proxy, *(run.count if ended else run.percent for run in runs))
+            samples.facts["runs"] += len(runs)
+            samples.facts["disturbed"] += sum(run.disturbed for run in runs)
+    return samples
+
+
+_BY_COUNT = ("adaptive", "nginx-least-conn", "haproxy-leastconn", "envoy-full-scan")
+_BY_TIME = ("adaptive", "nginx-least-time", "haproxy-leastconn", "envoy-full-scan")
+_BY_AGE = ("adaptive", "nginx-least-time-inflight", "haproxy-leastconn")
+_UNEVEN: dict[str, tuple[float, tuple[str, ...]]] = {
+    "w9-wrong": (8, (*_BY_AGE, "envoy-bias")),
+    "w1": (30, (*_BY_AGE, "envoy-full-scan")),
+    "w2": (20, ("round_robin", "least_connections", *_BY_TIME)),
+    "w3": (30, _BY_TIME),
+    "w4": (10, ("adaptive-hedge", *_BY_AGE, "envoy-hedge")),
+    "w6": (10, _BY_COUNT),
+    "w7": (10, UNEVEN_WORKLOADS["w7"].contestants),
+    "w7-limits": (10, UNEVEN_WORKLOADS["w7-limits"].contestants),
+    "w9": (12, ("round_robin",)),
+    "equal": (3, _BY_COUNT),
+}
+"""Workload -> the seconds of a round, and the contestants. Each peer has the settings that served it best."""
+_SIMULATED = ("w1", "w2", "w9", "w9-wrong")
+_UNEVEN_RATE_MAX = 7000  # requests per second of all runs together
+_UNEVEN_ROUND_SECONDS = 205  # with its repetitions; on a machine that stays busy, more of them would not help
+
+
+def _uneven(order: Order) -> Samples:
+    loads = {name: load_of(name, _UNEVEN[name][0]) for name in order.some(list(_UNEVEN))}
+    planned = uneven_runs.shuffled_runs(loads, {name: _UNEVEN[name][1] for name in loads}, order.rounds)
+    commands = {OURS: order.balancer} | {peer: (path,) for peer, path in order.programs.items()}
+    latest, until = {}, time.monotonic() + order.rounds * _UNEVEN_ROUND_SECONDS
+    with tempfile.TemporaryDirectory(prefix="uneven-") as folder:
+        program = compile_load_program(Path(folder))
+        for run, figures in uneven_runs.measure_all(planned, program, commands, _UNEVEN_RATE_MAX, until):
+            latest[run.round, run.workload, run.contestant] = figures
+            note = ", disturbed" if uneven_runs.is_disturbed(figures) else ""
+            click.echo(f"  round {run.round + 1}, {run.workload}, {run.contestant}: p99 {figures.p99} ms{note}")
+    samples = Samples(facts={"runs": len(latest), "disturbed": sum(map(uneven_runs.is_disturbed, latest.values()))})
+    for (_, name, contestant), figures in sorted(latest.items()):
+        samples.add(f"{name} failed", contestant, 100 - figures.in_time)
+        for figure in ("p50", "p99", "p999"):
+            samples.add(f"{name} {figure}", contestant, getattr(figures, figure))
+    for name in (name for name in _SIMULATED if name in loads):
+        seconds, contestants = _UNEVEN[name]
+        for strategy in (one for one in contestants if CONTESTANTS[one].product == OURS):
+            for figure, times in predictions.simulated(name, strategy, seconds).items():
+                samples.add(f"{name} {figure} simulated", strategy, *times)
+    return samples
+
+
+_CLUSTER_SECONDS = 2
+_CLUSTER_LOADS = {
+    "puts 64": ("/v3/kv/put", coordination.PUT, 64),
+    "puts 1": ("/v3/kv/put", coordination.PUT, 1),
+    "reads 64": ("/v3/kv/range", coordination.GET, 64),
+}
+
+
+def _cluster(order: Order) -> Samples:
+    samples = Samples(facts={"seconds": _CLUSTER_SECONDS})
+    with ExitStack() as stack:
+        trios = engines.start(stack, None, order.balancer)
+        trios.append(coordination.etcd(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-")))))
+        stack.callback(trios[-1].stop)
+        trios[-1].start()
+        coordination.load(trios[-1].leader().port, "/v3/kv/put", coordination.PUT, 16, 1)  # the others had theirs
+        for number in range(order.rounds):
+            for name in order.some(list(_CLUSTER_LOADS)):
+                for trio in in_turn(trios, number):
+                    rate, _, _ = coordination.load(trio.leader().port, *_CLUSTER_LOADS[name], _CLUSTER_SECONDS)
+                    samples.add(name, trio.name, rate)
+            for trio in in_turn(trios, number):
+                rate = asyncio.run(coordination.hand_overs(trio.leader().port, _CLUSTER_SECONDS))
+                samples.add("locks", trio.name, rate)
+        for name, times in engines.measure_fail_overs(trios, order.rounds).items():
+            samples.add("fail-over", name, *(1000 * seconds for seconds in times))
+    return samples
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """`rounds` is the default, and the fewest that the page calls reliable. The seconds are for two quiet cores."""
+
+    measure: Callable[[Order], Samples]
+    peers: tuple[str, ...]
+    rounds: int
+    fixed_seconds: int
+    round_seconds: int
+
+
+PARTS = {
+    "cpu": Part(_cpu, PEERS, 6, 80, 52),
+    "latency": Part(_latency, PEERS, 7, 5, 9),
+    "workers": Part(_workers, (), 5, 5, 18),
+    "faults": Part(_faults, PEERS, 3, 10, 60),
+    "capacity": Part(_capacity, PEERS, 3, 25, 50),
+    "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
+    "cluster": Part(_cluster, ("etcd",), 5, 15, 32),
+}

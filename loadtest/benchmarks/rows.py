@@ -1,0 +1,120 @@
+"""The rows that the page shows, in their order: what each one means, and who is compared in it."""
+
+from collections.abc import Mapping
+
+from loadtest.benchmarks.comparisons import Comparison, Measure
+from loadtest.benchmarks.records import Record
+from loadtest.capacity.conditions import CONDITIONS, Figure
+from loadtest.capacity.verdicts import TOLERANCE
+from loadtest.proxies import OURS
+from loadtest.uneven.contestants import CONTESTANTS
+
+PRODUCTS = {OURS: "balancer", "nginx": "nginx", "haproxy": "HAProxy", "envoy": "Envoy", "etcd": "etcd"}
+_ENGINES = ("raft", "paxos")
+
+CPU = {
+    key: Measure(title, "µs")
+    for key, title in {
+        "get64": "GET, 64 B",
+        "tls": "GET, 64 B, TLS 1.3",
+        "connect": "GET, 64 B, new connection",
+        "get64_log": "GET, 64 B, access log",
+        "http2_tls": "GET, 64 B, HTTP/2 and TLS",
+        "get10k": "GET, 10 KiB",
+        "get1m": "GET, 1 MiB",
+        "get1m buffers": "GET, 1 MiB, peers tuned",
+        "put1m": "PUT, 1 MiB",
+        "put1m buffers": "PUT, 1 MiB, peers tuned",
+        "hit": "Cache hit, 10 KiB",
+        "cached, 10 KB": "File, 10 KiB",
+        "not cached, 10 KB": "One of 20,000 files, 10 KiB",
+        "large, 2 MB": "File, 2 MiB",
+    }.items()
+}
+IDLE = {"idle": Measure("HTTP/1.1", "B"), "http2_idle": Measure("HTTP/2", "B")}
+LATENCY = {figure: Measure(f"Added to {figure}", "µs", margin=10) for figure in ("p50", "p99")}
+
+FAULTS = {
+    key: Measure(title, "%", margin=0.1)
+    for key, title in {
+        "killed": "One backend is killed",
+        "three_killed": "Three backends are killed",
+        "refused": "One refuses connections for 2 s",
+        "silence": "One never answers",
+        "stopped": "One is stopped by SIGSTOP",
+        "black_hole": "One always answers 500",
+        "half_500": "One answers 500 half of the time",
+        "slow": "One is 30 times slower",
+        "all_half_500": "All answer 500 half of the time",
+        "idle_closed": "All close idle connections",
+        "reset": "All cut 2 % of their responses",
+        "all_down": "All go down, and return",
+        "worker_killed": "Workers of the proxy are killed",
+    }.items()
+}
+
+_CAPACITY_TITLES = {
+    "rolling_restart": "A rolling restart",
+    "shared_outage": "After an outage of all backends",
+    "bad_record": "One page fails on all backends",
+    "poison_get": "One GET crashes each backend that gets it",
+    "mixed_pages": "A tenth of the pages are slow",
+    "dead_neighbours": "100 of 200 backends die",
+    "one_hangs": "One of three hangs",
+    "one_drips_head": "One sends its head very slowly",
+    "one_flaps": "One alternates between 503 and 200",
+    "one_drips_body": "One sends its body very slowly",
+    "overload_queue": "Overload, backends queue",
+    "overload_503": "Overload, backends answer 503",
+    "overload_drop": "Overload, backends disconnect",
+    "overload_limits": "Overload, with `max_connections`",
+}
+_CAPACITY_UNITS = {
+    Figure.FAILED: "% failed",
+    Figure.ENDED: "crashes",
+    Figure.DELAYED: "% delayed",
+    Figure.CAPACITY: "% of capacity used",
+}
+CAPACITY = {
+    one.name: Measure(
+        _CAPACITY_TITLES[one.name], _CAPACITY_UNITS[one.figure], TOLERANCE[one.figure], one.figure is Figure.CAPACITY
+    )
+    for one in CONDITIONS
+}
+
+UNEVEN = {
+    "w1 failed": Measure("w1: One of 11 suddenly needs 2 s", "% failed", margin=0.02),
+    "w2 p999": Measure("w2: Two of 16 are 16 times slower", "p99.9, ms"),
+    "w3 p99": Measure("w3: The capacity changes", "p99, ms"),
+    "w4 p999": Measure("w4: Backends pause for 300 ms", "p99.9, ms"),
+    "w6 failed": Measure("w6: One fails a tenth of its requests", "% failed", margin=0.02),
+    "w7 failed": Measure("w7: Threefold overload", "% failed", margin=1),
+    "w7-limits failed": Measure("w7-limits: Overload with limits", "% failed", margin=1),
+    "w9-wrong p99": Measure("w9-wrong: The weights are wrong", "p99, ms"),
+    "equal p99": Measure("equal: Equal backends", "p99, ms"),
+}
+
+CLUSTER = {
+    "puts 1": Measure("Writes, 1 connection", "per s", more_is_better=True),
+    "puts 64": Measure("Writes, 64 connections", "per s", more_is_better=True),
+    "reads 64": Measure("Linearizable reads, 64 connections", "per s", more_is_better=True),
+    "locks": Measure("Handovers of a lock among 8 clients", "per s", more_is_better=True),
+    "fail-over": Measure("From the kill of the leader to the next write", "ms"),
+}
+
+
+def product_of(contestant: str) -> str:
+    """A key of PRODUCTS."""
+    if contestant in CONTESTANTS:
+        return CONTESTANTS[contestant].product
+    return OURS if contestant in _ENGINES else contestant
+
+
+def compared(record: Record, measures: Mapping[str, Measure]) -> dict[str, Comparison]:
+    """The rows of `measures` that the record has. A quick run has only some."""
+    found = {}
+    for key, measure in measures.items():
+        if row := record.samples.rows.get(key):
+            ours = next(name for name in ("adaptive-hedge", "adaptive", "raft", OURS) if name in row)
+            found[key] = Comparison(measure, row, ours, [name for name in row if product_of(name) != OURS])
+    return found

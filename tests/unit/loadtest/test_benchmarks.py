@@ -1,0 +1,114 @@
+"""The page of benchmarks: it shows the stored results, and judges them by their intervals."""
+
+from dataclasses import replace
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+from click.testing import CliRunner
+
+from loadtest.benchmarks import command, rows
+from loadtest.benchmarks.comparisons import Comparison, Measure, number
+from loadtest.benchmarks.page import PAGE, PROJECT, RESULTS, doubts, page, published_files, with_headlines
+from loadtest.benchmarks.parts import PARTS, Order
+from loadtest.benchmarks.records import Record, Samples, read_record
+from loadtest.processes import RunError
+from tests.integration.faults.scenarios import SCENARIOS
+
+TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
+
+
+def reliable(name: str) -> Record:
+    """The stored record, as if it had its usual rounds on a quiet machine."""
+    record, samples = read_record(RESULTS / f"{name}.json"), Samples()
+    for key, row in record.samples.rows.items():
+        for contestant, values in row.items():
+            samples.add(key, contestant, *(values[0] * (1 + turn / 100) for turn in range(PARTS[name].rounds)))
+    samples.facts = record.samples.facts | {"disturbed": 0}
+    return replace(record, rounds=PARTS[name].rounds, other_load=0.0, samples=samples)
+
+
+def test_the_page_the_plots_and_the_readme_show_the_stored_results() -> None:
+    files = published_files(RESULTS)
+    stale = [name for name, text in files.items() if (PROJECT / name).read_text(encoding="utf-8") != text]
+    assert stale == [], "run python -m loadtest benchmarks --stored"
+    assert len(files[PAGE].encode()) <= 16_000
+    assert all(len(ElementTree.fromstring(text)) for name, text in files.items() if name.endswith(".svg"))
+
+
+def test_the_page_has_a_row_for_each_fault() -> None:
+    assert set(rows.FAULTS) == {one.name for one in SCENARIOS}
+
+
+@pytest.mark.parametrize(
+    ("measure", "ours", "best", "verdict"),
+    [
+        (TIME, [10, 20, 30], [20, 41, 59], "better"),  # only pairs of the same round show it
+        (TIME, [20, 41, 59], [10, 20, 30], "worse"),
+        (TIME, [10, 30, 20], [20, 20, 30], "equal"),
+        (TIME, [102, 102, 102], [100, 100, 100], "equal"),
+        (TIME, [10, 10], [20, 20], "undecided"),
+        (RATE, [10, 20, 30], [20, 41, 59], "worse"),
+        (FAILED, [0, 0, 0], [0, 0, 0], "equal"),
+        (FAILED, [0.4, 0.4, 0.4], [0, 0, 0], "equal"),
+        (FAILED, [1, 1.1, 1], [0, 0, 0], "worse"),
+    ],
+)
+def test_a_verdict_needs_a_clear_difference_to_the_best_peer(
+    measure: Measure, ours: list[float], best: list[float], verdict: str
+) -> None:
+    poor = [1.0 if measure.more_is_better else 1000.0] * len(ours)
+    assert (
+        Comparison(measure, {"ours": ours, "poor": poor, "best": best}, "ours", ["poor", "best"]).verdict() == verdict
+    )
+
+
+def test_numbers_have_three_digits() -> None:
+    assert [number(value) for value in (0, 0.034, 1.5, 10, 41.66, 100, 2108.4)] == [
+        *("0", "0.03", "1.5", "10", "41.7", "100", "2,108")
+    ]
+
+
+def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["uneven"].samples.rows.clear()
+    records["uneven"].samples.rows["w1 failed"] = {"adaptive": [4, 4, 4], "haproxy-leastconn": [1, 1, 1]}
+    text, readme = page(records), with_headlines("a\n<!-- benchmarks -->\nold\n<!-- /benchmarks -->\nb", records)
+    assert "| 4 | - | 1 | - | **worse** |" in text
+    for each in (text, readme):
+        assert "better in 0, equal in 0 and worse in 1. If a backend turns slow, 4 % of the requests fail" in each
+        assert "unreliable" not in each.lower()
+    assert "\nold\n" not in readme
+    assert readme.endswith("\n<!-- /benchmarks -->\nb")
+
+
+def test_the_page_marks_unreliable_parts() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["cpu"] = replace(records["cpu"], rounds=2, other_load=0.9)
+    records["uneven"].samples.facts.update(runs=10, disturbed=2)
+    assert doubts("cpu", records["cpu"]) == ["too few rounds", "other load on the machine"]
+    assert "unreliable:** `cpu`, `uneven`." in page(records)
+    assert "2 of 10 runs disturbed. **Unreliable: many disturbed runs.**" in page(records)
+
+
+def test_a_failed_part_loses_no_other_part_and_a_quick_run_publishes_nothing(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def fail(_order: Order) -> Samples:
+        raise RunError("no answer")
+
+    measured = Samples({"round_robin": {"two workers": [10.0], "two daemons": [7.0]}})
+    monkeypatch.setitem(PARTS, "latency", replace(PARTS["latency"], measure=fail, peers=()))
+    monkeypatch.setitem(PARTS, "workers", replace(PARTS["workers"], measure=lambda _order: measured))
+    monkeypatch.setattr(command, "_TOOLS", ())
+    monkeypatch.setattr(command, "_LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(command, "_circumstances", lambda *_: reliable("cpu"))
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    before = published_files(RESULTS)
+    arguments = ["--quick", "--part", "latency", "--part", "workers", "--balancer", "true"]
+    done = CliRunner().invoke(command.benchmarks, arguments)
+    assert done.exit_code == 1
+    assert "repeat with --part latency\n" in done.output
+    assert "1.40 with `round_robin`" in next(tmp_path.glob(f"*/{PAGE}")).read_text(encoding="utf-8")
+    assert published_files(RESULTS) == before
+    assert (PROJECT / PAGE).read_text(encoding="utf-8") == before[PAGE]
