@@ -133,12 +133,12 @@ BODY_TIMEOUT = _row(
 )
 BODY_TOO_LARGE = _row(
     "body_too_large", _D, Phase.REQUEST_BODY, 413,
-    cause="the body of the request exceeds `max_body` (413)",
+    cause="the body of the request exceeds `max_body`",
     remedy="Raise `max_body`.",
 )
 URI_TOO_LONG = _row(
     "uri_too_long", _D, Phase.REQUEST_HEAD, 414,
-    cause="the URL is too long (414)",
+    cause="the URL is too long",
     remedy="Raise `limits.uri_bytes` of the listener if these clients are wanted.",
 )
 EXPECTATION_FAILED = _row(
@@ -148,7 +148,7 @@ EXPECTATION_FAILED = _row(
 )
 HEAD_TOO_LARGE = _row(
     "head_too_large", _D, Phase.REQUEST_HEAD, 431,
-    cause="the head of the request is too large (431)",
+    cause="the head of the request is too large",
     remedy="Raise `limits.head_bytes` or `limits.header_count` of the listener if these clients are wanted.",
 )
 MISDIRECTED = _row(

@@ -1,10 +1,6 @@
-"""The reference of the configuration file, generated from the schema: `python -m balancer.config.reference` prints it.
-
-docs/reference/configuration.md is this output, and a test checks that it is current.
-"""
+"""The reference of the configuration file, generated from the schema. `balancer.reference` writes it to the manual."""
 
 import re
-import sys
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Any, get_args
@@ -21,8 +17,7 @@ from balancer.config.schema.match import Match
 
 _HEAD = """# Configuration
 
-This page lists every key of the configuration file, its default, and the reason for the default. It is generated:
-`python -m balancer.config.reference > docs/reference/configuration.md` writes it.
+This page lists every key of the configuration file, its default, and the reason for the default.
 
 - `balancer check FILE` reports every mistake in a file.
 - `balancer schema` prints a JSON Schema for editors.
@@ -182,7 +177,3 @@ def reference() -> str:
         if described_at[model] == place:
             lines += _section(place, model, described_at)
     return "\n".join(lines) + "\n"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(reference())

@@ -1,4 +1,4 @@
-"""Table of all events that the daemon logs, with their fields and descriptions. docs/how-to/logs.md has the same rows.
+"""Table of all events that the daemon logs, with their fields and descriptions.
 
 An event reports a change of state. Single requests belong in the access log. But three kinds of single failures are
 events, too: refused requests, failed handshakes, and failed attempts. The first two are limited to a few lines per

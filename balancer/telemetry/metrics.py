@@ -1,6 +1,4 @@
-"""Table of all metric families, with their kinds, descriptions and labels. docs/reference/metrics.md has the same
-rows.
-"""
+"""Table of all metric families, with their kinds, descriptions and labels."""
 
 from enum import StrEnum
 from typing import Final

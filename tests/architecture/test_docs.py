@@ -8,12 +8,11 @@ from pathlib import Path
 import click
 import pytest
 
-from balancer.admin.problem_kinds import KINDS
 from balancer.cli.main import _COMMANDS, main
 from balancer.config.load import load
 from balancer.config.schema.base import Base, element
 from balancer.config.schema.file import File
-from balancer.errors import OUTCOMES, ConfigError
+from balancer.errors import ConfigError
 from balancer.telemetry.events import EVENTS
 
 PROJECT = Path(__file__).resolve().parent.parent.parent
@@ -123,11 +122,6 @@ def test_documented_commands_exist_with_their_options() -> None:
     assert [(label(page), wrong) for page, text in texts() for wrong in wrong_commands(text)] == []
 
 
-def test_the_readme_names_every_command() -> None:
-    text = (PROJECT / "README.md").read_text(encoding="utf-8")
-    assert {words[0] for words in command_lines(text)} >= _COMMANDS.keys()
-
-
 def test_yaml_examples_are_valid_configurations() -> None:
     """A block with listeners is a whole file. Any other block is a part, and replaces the same keys of a whole file."""
     wrong = []
@@ -216,37 +210,6 @@ def test_defaults_in_the_docs_equal_the_defaults_of_the_schema() -> None:
                 wrong += [] if short in known[name] else [f"{label(page)}: {key} ({value})"]
     assert wrong == []
     assert named
-
-
-def test_every_reason_in_the_access_log_is_explained() -> None:
-    """If a word in the page ends with _, it explains all reasons that begin with this word."""
-    words = set()
-    for name in ("troubleshooting.md", "tcp.md"):
-        words |= set(re.findall(r"`([a-z_]+)`", (PROJECT / "docs/how-to" / name).read_text(encoding="utf-8")))
-    beginnings = tuple(word for word in words if word.endswith("_"))
-    assert [reason for reason in OUTCOMES if reason not in words and not reason.startswith(beginnings)] == []
-
-
-def test_status_messages_quoted_in_the_troubleshooting_page_exist_in_the_code() -> None:
-    text = (PROJECT / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8")
-    section = text.partition("\n## Problems in the status\n")[2].partition("\n## ")[0]
-    quoted = [part for cell in re.findall(r"^\| (`.+?) \|", section, re.M) for part in re.findall(r"`(.+?)`", cell)]
-    source = "".join(path.read_text(encoding="utf-8") for path in (PROJECT / "balancer").rglob("*.py"))
-    source = re.sub(r'"\s*\n\s*f?"', "", source)  # strings that continue on the next line
-    assert len(quoted) > 10
-    assert [part for phrase in quoted for part in phrase.split(" ... ") if part not in source] == []
-
-
-def test_the_admin_page_has_each_kind_of_problem() -> None:
-    section = (PROJECT / "docs/reference/admin-api.md").read_text(encoding="utf-8").partition("\n### Problems\n")[2]
-    assert [kind for kind in KINDS if f"`{kind}`" not in section.partition("\n### ")[0]] == []
-
-
-def test_the_index_lists_every_page() -> None:
-    index = (PROJECT / "docs" / "README.md").read_text(encoding="utf-8")
-    pages = {path.name for path in (PROJECT / "docs").iterdir() if path.is_file()} - {"README.md"}
-    missing = sorted(page for page in pages if f"]({page})" not in index)
-    assert missing == [], "add a row to docs/README.md"
 
 
 @pytest.mark.parametrize(

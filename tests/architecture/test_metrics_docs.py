@@ -1,4 +1,4 @@
-"""Checks that the table of metric families, docs/reference/metrics.md and the metrics in the code agree."""
+"""Checks that the table of metric families, the manual and the metrics in the code agree."""
 
 import re
 from collections.abc import Callable
@@ -9,36 +9,18 @@ from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Family, K
 from balancer.telemetry.registry import EARLIER_BOUNDS
 
 PROJECT = Path(__file__).resolve().parent.parent.parent
-PAGE = (PROJECT / "docs/reference/metrics.md").read_text(encoding="utf-8")
 SOURCES = sorted((PROJECT / "balancer").rglob("*.py"))
 
 
-def row_of(family: Family) -> str:
-    """The line of a metric family in the page."""
-    kind = "counter" if family.kind is Kind.CODES else family.kind.value
-    labels = [*family.labels, *(["code"] if family.kind is Kind.CODES else [])]
-    return f"| `{family.name}` | {kind} | {', '.join(f'`{label}`' for label in labels) or '-'} | {family.help} |"
-
-
-def test_the_page_has_one_row_for_each_metric_family_and_no_other_rows() -> None:
-    section = PAGE.split("## Families\n")[1].split("\n## ")[0]
-    rows = [line for line in section.splitlines() if line.startswith("| `")]
-    assert rows == [row_of(family) for family in FAMILIES.values()]
-
-
-def test_the_metrics_page_lists_the_bounds_of_the_histogram_buckets() -> None:
-    sentence = re.search(r"Histograms have the buckets ([^\n]*)", PAGE)
-    assert sentence is not None
-    milliseconds, seconds = sentence[1].split(" ms and ")
-    told = [float(number) / 1000 for number in re.findall(r"[\d.]*\d", milliseconds)]
-    told += [float(number) for number in re.findall(r"[\d.]*\d", seconds.split(" s.")[0])]
-    assert tuple(told) == SHOWN_BOUNDS
+def test_the_shown_buckets_are_counted_and_include_the_released_ones() -> None:
     assert set(SHOWN_BOUNDS) < set(BOUNDS)
     assert set(EARLIER_BOUNDS) < set(SHOWN_BOUNDS), "queries and alerts name them"
 
 
-def test_queries_of_the_page_name_families_that_exist() -> None:
-    named = set(re.findall(r"\bbalancer_[a-z0-9_]+", PAGE))
+def test_the_manual_names_only_metrics_that_exist() -> None:
+    pages = (page for folder in ("how-to", "concepts", "tutorial") for page in (PROJECT / "docs" / folder).glob("*.md"))
+    text = "".join(page.read_text(encoding="utf-8") for page in pages)
+    named = set(re.findall(r"[`(]\b(balancer_[a-z0-9_]+_(?:total|seconds|bucket|up))\b", text))
     assert named
     assert {name.removesuffix("_bucket") for name in named} <= set(FAMILIES)
 

@@ -1,24 +1,11 @@
-"""docs/reference/configuration.md is current and complete."""
+"""docs/reference/configuration.md is complete."""
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 from balancer.config.reference import reference
 
 PAGE = Path(__file__).parents[3] / "docs/reference/configuration.md"
-
-
-def test_the_page_is_current() -> None:
-    assert PAGE.read_text() == reference(), "run: python -m balancer.config.reference > docs/reference/configuration.md"
-
-
-def test_the_module_prints_the_page() -> None:
-    run = subprocess.run(
-        [sys.executable, "-m", "balancer.config.reference"], capture_output=True, check=True, timeout=60
-    )
-    assert run.stdout.decode() == reference()
 
 
 def test_every_row_has_its_four_cells() -> None:

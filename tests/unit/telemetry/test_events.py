@@ -1,4 +1,4 @@
-"""The table of events, the log calls in the code and docs/how-to/logs.md have the same events and fields."""
+"""Log calls fit the table of events, and docs/how-to/logs.md lists the fields of the access log."""
 
 import ast
 import json
@@ -101,14 +101,6 @@ def rows_under(heading: str) -> list[tuple[str, ...]]:
     section = PAGE.split(f"## {heading}\n")[1].split("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("|")][2:]
     return [tuple(cell.strip() for cell in row.strip("|").split("|")) for row in rows]
-
-
-def test_the_page_lists_every_event_with_its_fields_and_meaning() -> None:
-    table = [
-        (f"`{event.name}`", ", ".join(f"`{field}`" for field in event.fields) or "-", event.help)
-        for event in EVENTS.values()
-    ]
-    assert sorted(rows_under("Events")) == sorted(table)
 
 
 def test_the_page_lists_the_fields_of_an_access_log_line_in_their_order() -> None:

@@ -1,0 +1,188 @@
+"""Writes the reference pages of the manual from the tables in the code: `python -m balancer.reference`.
+
+A test fails if a page in docs/reference/ differs from what this module writes.
+"""
+
+import inspect
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+
+import click
+
+from balancer.admin.causes import CAUSES
+from balancer.admin.problem_kinds import KINDS
+from balancer.cli.main import main
+from balancer.config.reference import reference as configuration
+from balancer.errors import OUTCOMES, Retryable, Source
+from balancer.telemetry.events import EVENTS
+from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Kind
+
+FOLDER = Path(__file__).resolve().parent.parent / "docs" / "reference"
+MARK = "<!-- Written by `python -m balancer.reference`. Change the code, not this page. -->\n"
+
+_SHARED_BY = 4  # an option that so many commands have is described once
+
+_METRICS = """# Metrics
+
+`GET /metrics` at the admin address returns these metrics. [Monitoring](../how-to/monitoring.md) shows how to use them.
+
+- The values are sums over all workers. When a worker ends, the supervisor keeps its counts, so counters never decrease.
+- The values of labels are names from the configuration or words from a fixed list, never text from traffic. So the
+  number of series depends only on the configuration. The value `-` means "none".
+- The label `code` is the class of a status (`1xx` to `5xx`), or `none` if there was no status.
+- The request counters of routes and backends begin at 0, so `rate` does not miss the first increase. Histograms and
+  other series can appear with their first event, which keeps the text short if there are many routes.
+- The buckets of histograms end at {bounds} seconds.
+"""
+
+_EVENTS = """# Events
+
+The balancer writes these events to standard error ([logs](../how-to/logs.md)). Each has the fields `time`, `level`,
+`event` and `process`. Events of workers also have `worker`, and internal errors have `exception`. The table shows the
+other fields. A field whose value is not known is left out.
+"""
+
+_REASONS = """# Reasons
+
+Each request, attempt and connection ends with one of these reasons. You find it in the field `reason` of the
+[access log](../how-to/logs.md), in `balancer why`, and in the labels of [metrics](metrics.md).
+
+- **Status** is what the client gets if its response has not begun. Otherwise, and with `-`, the connection or stream
+  is closed. The status 499 is only logged.
+- **Retry** says whether another backend can get the request: always, because nothing of it was sent, or only if its
+  method is idempotent.
+
+The metric `balancer_request_errors_total` has one more reason, `{error_response}`: {words}.
+
+Connections that end before their first request have no line in the access log. The events `listener.handshake_failed`
+and `listener.proxy_header_refused` and the metric `balancer_terminations_total` have their reasons.
+"""
+
+_ENDED_BY = {
+    Source.UPSTREAM: "Ended by the backend",
+    Source.INTERNAL: "Ended by the balancer",
+    Source.DOWNSTREAM: "Ended by the client",
+    Source.NONE: "Normal ends",
+}
+
+_PROBLEMS = """# Problems
+
+`balancer status`, `balancer top` and the dashboard list problems in the order of this table: those that make most
+requests fail come first. Numbers of requests and clients refer to the last minute. A drained backend has no problems.
+A problem names a more exact remedy if its cause is known. [Troubleshooting](../how-to/troubleshooting.md) shows how to
+go on.
+"""
+
+
+def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    cells = ([" ".join(cell.split()).replace("|", "\\|") for cell in row] for row in rows)
+    return "".join(f"| {' | '.join(row)} |\n" for row in (headings, ["---"] * len(headings), *cells))
+
+
+def _names(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names) or "-"
+
+
+def metrics() -> str:
+    rows = (
+        (f"`{each.name}`", "counter", _names((*each.labels, "code")), each.help)
+        if each.kind is Kind.CODES
+        else (f"`{each.name}`", each.kind.value, _names(each.labels), each.help)
+        for each in FAMILIES.values()
+    )
+    head = _METRICS.format(bounds=", ".join(f"{bound:g}" for bound in SHOWN_BOUNDS))
+    return f"{head}\n{_table(('Metric', 'Type', 'Labels', 'Meaning'), rows)}"
+
+
+def events() -> str:
+    rows = ((f"`{name}`", _names(each.fields), each.help) for name, each in sorted(EVENTS.items()))
+    return f"{_EVENTS}\n{_table(('Event', 'Fields', 'Meaning'), rows)}"
+
+
+def reasons() -> str:
+    parts = [_REASONS.format(error_response=ERROR_RESPONSE, words=CAUSES[ERROR_RESPONSE].words)]
+    for source, heading in _ENDED_BY.items():
+        rows = (
+            (
+                f"`{each.reason}`",
+                str(each.status or "-"),
+                "-" if each.retryable is Retryable.NEVER else each.retryable.value,
+                f"{each.meaning} {each.remedy}",
+            )
+            for each in OUTCOMES.values()
+            if each.source is source
+        )
+        parts += [f"## {heading}\n", _table(("Reason", "Status", "Retry", "Cause and remedy"), rows)]
+    return "\n".join(parts)
+
+
+def problems() -> str:
+    rows = ((f"`{each.name}`", each.meaning, each.remedy) for each in KINDS.values())
+    return f"{_PROBLEMS}\n{_table(('Kind', 'Problem', 'Remedy'), rows)}"
+
+
+def _contexts(group: click.Context) -> Iterator[click.Context]:
+    """Yield the commands below `group`, each before its own subcommands."""
+    if isinstance(group.command, click.Group):
+        for name in group.command.list_commands(group):
+            command = group.command.get_command(group, name)
+            if command is not None and not command.hidden:
+                context = click.Context(command, parent=group, info_name=name)
+                yield context
+                yield from _contexts(context)
+
+
+def _options(context: click.Context) -> list[tuple[str, str]]:
+    records = (each.get_help_record(context) for each in context.command.params if isinstance(each, click.Option))
+    return [(f"`{record[0]}`", record[1]) for record in records if record is not None]
+
+
+def _description(command: click.Command) -> Iterator[str]:
+    """Yield the paragraphs of a command's help. In click, a paragraph that begins with \\b keeps its lines."""
+    text = "\n\n".join(inspect.cleandoc(part) for part in (command.help, command.epilog) if part)
+    for paragraph in re.split(r"\n\s*\n", text.partition("\f")[0]):
+        lines = paragraph.removeprefix("\b\n")
+        yield f"{paragraph}\n" if lines == paragraph else f"```text\n{lines}\n```\n"
+
+
+def commands() -> str:
+    contexts = list(_contexts(click.Context(main, info_name="balancer")))
+    uses = Counter(option for context in contexts for option in _options(context))
+    shared = [option for option, count in uses.items() if count >= _SHARED_BY]
+    parts = ["# Commands\n", "Each command prints its part of this page with `--help`.\n", "## Shared options\n"]
+    parts.append(_table(("Option", "Meaning"), shared))
+    for context in contexts:
+        usage = " ".join([context.command_path, *context.command.collect_usage_pieces(context)])
+        level = "##" if context.command_path.count(" ") == 1 else "###"
+        parts += [f"{level} {context.command_path}\n", f"```text\n{usage}\n```\n", *_description(context.command)]
+        options = _options(context)
+        if own := [option for option in options if option not in shared]:
+            parts.append(_table(("Option", "Meaning"), own))
+        if names := [option[0] for option in options if option in shared]:
+            parts.append(f"[Shared options](#shared-options): {', '.join(names)}\n")
+    return "\n".join(parts)
+
+
+PAGES: dict[str, Callable[[], str]] = {
+    "commands.md": commands,
+    "configuration.md": configuration,
+    "events.md": events,
+    "metrics.md": metrics,
+    "problems.md": problems,
+    "reasons.md": reasons,
+}
+
+
+def page(name: str) -> str:
+    """Return the text of a page. The mark follows the title, because a site takes the title from the first line."""
+    title, _, rest = PAGES[name]().partition("\n")
+    return f"{title}\n\n{MARK}{rest}"
+
+
+if __name__ == "__main__":
+    if not FOLDER.is_dir():
+        raise SystemExit(f"{FOLDER} does not exist: run this command in a clone of the repository")
+    for name in PAGES:
+        (FOLDER / name).write_text(page(name), encoding="utf-8")
