@@ -7,7 +7,7 @@ Error messages explain the mistake in the request and reveal nothing about the d
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 from urllib.parse import unquote
 
@@ -28,7 +28,6 @@ from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
 from balancer.admin.problem_kinds import Problem
-from balancer.admin.problems import current_in_turns
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
@@ -61,6 +60,9 @@ class SupervisorView(Protocol):
 
     async def problems(self) -> list[Problem]:
         """Return all problems that an operator should look at, except those derived from the state of the pools."""
+
+    async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        """Return one problem for each cause, from the results of `problems` and `pools`."""
 
     async def aggregate(self) -> Aggregate:
         """Fetch the metrics of all workers, and add them to the metrics of the supervisor."""
@@ -187,13 +189,15 @@ class AdminApi:
         return json_response(await self._view.coordination() or {"enabled": False})
 
     async def _make_pools_text(self) -> bytes:
+        statuses, own = await self._view.pools(), await self._view.problems()
         pools = []
-        for place, pool in enumerate(await self._view.pools(), start=1):
+        for place, pool in enumerate(statuses, start=1):
             pools.append(msgspec.Raw(msgspec.json.encode(pool)))
             if place % _POOLS_PER_TURN == 0:
                 await asyncio.sleep(0)
         known = {
-            "remarks": await self._view.problems(),
+            "problems": await self._view.listed_problems(own, statuses),
+            "remarks": own,
             "certificates": self._view.certificates(),
             "pools": pools,
             "last_minute": await self._view.last_minute(),
@@ -208,7 +212,7 @@ class AdminApi:
     async def _make_status_text(self) -> bytes:
         pools = await self._view.pools()
         known = {
-            "problems": await current_in_turns(await self._view.problems(), pools),
+            "problems": await self._view.listed_problems(await self._view.problems(), pools),
             "generation": self._view.generation(),
             "version": __version__,
         }

@@ -4,6 +4,7 @@ The texts are those of `errors.OUTCOMES`. This module adds the failures that are
 """
 
 import re
+from enum import StrEnum
 from typing import NamedTuple
 
 from balancer import errors
@@ -31,6 +32,39 @@ _LOOP = Cause(
 FULL = Cause("the backends are full: they are at their `max_connections`", errors.POOL_FULL.remedy)
 RESTING = CAUSES[errors.POOL_RESTING.reason]
 
+
+class Symptom(StrEnum):
+    """A group of reasons between which one fault can alternate."""
+
+    UNKNOWN = ""
+    UNRESOLVED = "unresolved"
+    UNREACHABLE = "unreachable"
+    TLS = "tls"
+    LATE = "late"
+    BROKEN = "broken"
+    ERROR_STATUS = "error_status"
+    NO_BACKEND = "no_backend"
+    LOGIN = "login"
+    OTHER = "other"
+
+
+_OUTCOMES_OF = {
+    Symptom.UNREACHABLE: (errors.CONNECT_FAILED, errors.CONNECT_TIMEOUT),
+    Symptom.TLS: (errors.TLS_FAILED, errors.TLS_NAME_REFUSED),
+    Symptom.LATE: (
+        *(errors.FIRST_BYTE_TIMEOUT, errors.ATTEMPT_TIMEOUT, errors.BODY_IDLE_TIMEOUT),
+        *(errors.EXCHANGE_TIMEOUT, errors.BACKEND_UNHEALTHY),
+    ),
+    Symptom.BROKEN: (
+        *(errors.STALE_CONNECTION, errors.UPSTREAM_RESET, errors.UPSTREAM_TRUNCATED),
+        *(errors.BAD_RESPONSE, errors.BAD_RESPONSE_BODY),
+    ),
+    Symptom.NO_BACKEND: (errors.POOL_DOWN, errors.POOL_EMPTY, errors.POOL_RESTING),
+    Symptom.LOGIN: (errors.AUTH_FAILED, errors.AUTH_TIMEOUT, errors.AUTH_UNAVAILABLE),
+}
+_SYMPTOMS = {outcome.reason: symptom for symptom, outcomes in _OUTCOMES_OF.items() for outcome in outcomes}
+_SYMPTOMS |= {"": Symptom.UNKNOWN, Symptom.UNRESOLVED: Symptom.UNRESOLVED, ERROR_RESPONSE: Symptom.ERROR_STATUS}
+
 _BY_EVIDENCE = {
     "connection refused": errors.CONNECT_FAILED,
     "no such file": errors.CONNECT_FAILED,
@@ -54,6 +88,10 @@ def cause_of(reason: str) -> Cause:
     return CAUSES.get(reason) or Cause(f"of {reason}", "Look up this reason in docs/reference/reasons.md.")
 
 
+def symptom_of(reason: str) -> Symptom:
+    return Symptom.ERROR_STATUS if reason.startswith(STATUS) else _SYMPTOMS.get(reason, Symptom.OTHER)
+
+
 def reason_in(evidence: str) -> str:
     """Return the reason of the last failure, as named in the evidence text of an ejection.
 
@@ -63,6 +101,6 @@ def reason_in(evidence: str) -> str:
     return found[1] if found else ""
 
 
-def remedy_of_check(evidence: str) -> str:
-    """Return the remedy for a failed health check, or "" if its evidence has no special remedy."""
-    return next((cause.remedy for start, cause in _BY_EVIDENCE.items() if evidence.startswith(start)), "")
+def reason_of_check(evidence: str) -> str:
+    """Return the reason with which a request would fail like this health check, or "" if the evidence names none."""
+    return next((outcome.reason for start, outcome in _BY_EVIDENCE.items() if evidence.startswith(start)), "")

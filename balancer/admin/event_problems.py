@@ -217,7 +217,10 @@ def _of_row(row: _Row, recent: RecentEvents, started: float, now: float, longest
         if text:
             listener, pool, backend = (_name(fields.get(name)) for name in ("listener", "pool", "backend"))
             began = time_text(logged[0].time)
-            yield row.kind.problem(text, remedy=row.remedy, since=began, listener=listener, pool=pool, backend=backend)
+            reason = "" if pool else row.event
+            yield row.kind.problem(
+                text, remedy=row.remedy, since=began, listener=listener, pool=pool, backend=backend, reason=reason
+            )
 
 
 def _is_usual_silence(fields: _Fields, longest: _LongestAnswer) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from balancer import errors
 from balancer.admin import problem_kinds
-from balancer.admin.causes import FULL, cause_of
+from balancer.admin.causes import FULL, Symptom, cause_of, symptom_of
 from balancer.admin.problem_kinds import Problem
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
@@ -93,22 +93,32 @@ class FailingRequests:
 def _failures(pool: str, counts: _Counts) -> list[Problem]:
     """Return the problems of a pool whose requests fail.
 
-    Usually this is one problem for the whole pool. But in two cases, each failing route gets its own problem: if the
-    failures are concentrated on a few routes, or if the pool as a whole has too few errors to report.
+    Answers with 5xx, failed logins and other failures have different causes, so they are judged separately. Usually
+    each is one problem for the whole pool. But each failing route gets its own problem if the failures are
+    concentrated on a few routes, if the pool as a whole has too few errors to report, or if logins fail.
     """
+    groups: dict[Symptom, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
+    for route, reasons in counts.errors.items():
+        for reason, count in reasons.items():
+            symptom = symptom_of(reason)
+            groups[symptom if symptom in (Symptom.ERROR_STATUS, Symptom.LOGIN) else Symptom.OTHER][route][reason] = (
+                count
+            )
     named = None if pool == NO_POOL else pool
-    of_routes = [
-        problem
-        for route, reasons in counts.errors.items()
-        if (problem := _failure(reasons, counts.requests[route], pool=named, route=route)) is not None
-    ]
-    if named is None or not counts.errors:
-        return of_routes
-    of_all = _failure(sum(counts.errors.values(), Counter()), counts.requests.total(), pool=named)
-    some = problem_kinds.SOME_REQUESTS_FAIL.name
-    if of_all is None or (of_all.kind == some and any(each.kind != some for each in of_routes)):
-        return of_routes
-    return [of_all]
+    found = []
+    for symptom, by_route in groups.items():
+        of_routes = [
+            problem
+            for route, reasons in by_route.items()
+            if (problem := _failure(reasons, counts.requests[route], pool=named, route=route)) is not None
+        ]
+        of_all = None
+        if named is not None and symptom is not Symptom.LOGIN:
+            of_all = _failure(sum(by_route.values(), Counter()), counts.requests.total(), pool=named)
+        some = problem_kinds.SOME_REQUESTS_FAIL.name
+        is_local = of_all is not None and of_all.kind == some and any(each.kind != some for each in of_routes)
+        found += of_routes if of_all is None or is_local else [of_all]
+    return found
 
 
 def _failure(reasons: Counter[str], requests: int, *, pool: str | None, route: str | None = None) -> Problem | None:
@@ -128,7 +138,7 @@ def _failure(reasons: Counter[str], requests: int, *, pool: str | None, route: s
         text = f"{text}: backends answered {count:,} of them with an error (5xx)"
     else:
         text = f"{text}, because {cause.words}: {count:,} of them with the reason {reason}"
-    return kind.problem(text, remedy=cause.remedy, pool=pool, route=route)
+    return kind.problem(text, remedy=cause.remedy, pool=pool, route=route, reason=reason)
 
 
 def _delays(pool: str, counts: _Counts) -> Iterator[Problem]:
@@ -148,4 +158,4 @@ def _delays(pool: str, counts: _Counts) -> Iterator[Problem]:
         [(reason, count)] = counts.retries.most_common(1)
         cause, text = cause_of(reason), f"many retries: {retries:,} for {requests:,} requests in the last minute"
         text = f"{text}, because {cause.words}: {count:,} of them with the reason {reason}"
-        yield problem_kinds.MANY_RETRIES.problem(text, remedy=cause.remedy, pool=pool)
+        yield problem_kinds.MANY_RETRIES.problem(text, remedy=cause.remedy, pool=pool, reason=reason)

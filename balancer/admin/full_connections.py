@@ -29,10 +29,10 @@ class FullConnections:
         found = []
         text = self._text(DESCRIPTORS)
         if text:
-            found.append(DESCRIPTORS_SHORT.problem(f"file descriptors are short: {text}"))
+            found.append(DESCRIPTORS_SHORT.problem(f"file descriptors are short: {text}", reason=DESCRIPTORS))
         for limit, name in CONFIGURED.items():
             if self._refused.of(limit) is not None:
-                found.append(CONNECTIONS_FULL.problem(f"{name} is reached: {self._text(limit)}"))
+                found.append(CONNECTIONS_FULL.problem(f"{name} is reached: {self._text(limit)}", reason=limit))
         return found
 
     def _text(self, limit: str) -> str:

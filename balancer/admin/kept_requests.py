@@ -6,17 +6,20 @@ and reason for being kept.
 """
 
 import heapq
+from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from operator import attrgetter
 
 import msgspec
 
 from balancer.errors import OUTCOMES
-from balancer.telemetry.request_record import SLOW, RequestRecord
+from balancer.telemetry.request_record import SLOW, AttemptRecord, RequestRecord
 
 REQUESTS_MAX = 10_000  # enough for hours of occasional failures; a search through all of them stays short
 _AFTER_TRIMMING = REQUESTS_MAX * 9 // 10  # trimming examines all kinds of requests, so make it rare
+_LATEST = 20  # this many requests of one kind usually include all backends that fail in this way
 
 
 class RequestList(msgspec.Struct, frozen=True):
@@ -77,6 +80,17 @@ class KeptRequests:
         reasons = {each.reason for each in shown} | {attempt.reason for each in shown for attempt in each.attempts}
         known = [OUTCOMES[reason] for reason in sorted(reasons) if reason in OUTCOMES]  # another version may have more
         return RequestList(shown, len(found), {each.reason: each.meaning for each in known})
+
+    def counts(self, since: float) -> Iterator[tuple[RequestRecord, int]]:
+        """Yield the newest request of each kind, and about how many of this kind began after the Unix time `since`."""
+        for records in list(self._by_kind.values()):
+            if count := len(records) - bisect_left(records, since, key=lambda each: each.time.timestamp()):
+                yield records[-1], count
+
+    def latest_attempts(self) -> list[AttemptRecord]:
+        """Return the attempts of the newest requests of each kind, the oldest first."""
+        records = [each for kind in self._by_kind.values() for each in islice(reversed(kind), _LATEST)]
+        return [attempt for each in sorted(records, key=attrgetter("time")) for attempt in each.attempts]
 
     def why_unknown(self) -> str:
         """Return a text for a user who has asked for a request that is not kept."""

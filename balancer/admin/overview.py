@@ -93,7 +93,7 @@ class Tables:
     """Makes the rows of one overview. `tallies` has the traffic of the last `seconds`."""
 
     def __init__(self, problems: Sequence[Problem], tallies: Tallies, seconds: float, selection: Selection) -> None:
-        self._problems = problems
+        self._problems = [part for problem in problems for part in problem.parts]
         self._tallies = tallies
         self._seconds = seconds
         self._selection = selection

@@ -47,6 +47,9 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         """Return the problem and its effects. Together they name everything that is affected."""
         return (self, *self.effects)
 
+    def with_details(self, *lines: str) -> "Problem":
+        return msgspec.structs.replace(self, details=(*self.details, *lines))
+
     @property
     def place(self) -> str:
         """Return the names of the affected parts as a text for people."""
@@ -152,6 +155,27 @@ POOL_PANIC = _kind(
     "pool",
     "So few backends are usable that the pool also uses those that fail.",
     "Repair its backends. If they work, correct the health check of the pool.",
+)
+ROLE_CONFLICT = _kind(
+    "role_conflict",
+    "pool",
+    "Several backends pass the health check of a role for a single server: primary, master, leader or writer.",
+    "Stop or demote all of these servers but one, and check whether their data differs. If several servers may have "
+    "this role, give `health_check.role` another name.",
+)
+POOL_REJECTS = _kind(
+    "pool_rejects",
+    "pool",
+    "The backends answered at least 20 requests in the last minute, and 90 % of all, with 400, 421 or 426.",
+    "If the backends expect HTTPS at this port, give the pool `tls`. If they serve only certain names, check the Host "
+    "that they get (`host` of the pool). Their log has the reason.",
+)
+LOGIN_BROKEN = _kind(
+    "login_broken",
+    "requests",
+    "The service of `forward_auth` answered at least 5 requests of a route in the last minute, and 90 % of all, with a "
+    "4xx other than 401, 403, 407 and 429.",
+    "Check `path` of `forward_auth`, and `tls` and `host` of its pool. The log of the login service has the reason.",
 )
 ERROR_RESPONSES = _kind(
     "error_responses",

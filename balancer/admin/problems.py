@@ -1,43 +1,44 @@
 """The current problems of the balancer: what makes requests of clients fail now, or soon will.
 
-`current` returns them. `/api/v1/status` offers the list as data, and `balancer status` prints it.
+`find` returns them, and `effects` folds them into one problem for each cause. `/api/v1/status` offers the list as data,
+and `balancer status` prints it.
 
 To add a problem, add its kind to `problem_kinds`. If the problem follows from the state of a pool, return it from
 `_of_pool` or `_of_backend`. If it follows from an event, add a row to `event_problems`. Otherwise, add a
-`KIND.problem(...)` to the result of `AdminView.problems`.
+`KIND.problem(...)` to the result of `AdminView.problems`. If another problem explains it, add a rule to `effects`.
 """
 
-import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain
 from statistics import median_low
 
 import msgspec
 
-from balancer.admin.causes import STATUS, cause_of, reason_in, remedy_of_check
+from balancer.admin.causes import STATUS, Symptom, cause_of, reason_in, reason_of_check, symptom_of
+from balancer.admin.effects import ATTEMPTS_FAIL, BACKEND_FAILS, Links, fold
 from balancer.admin.problem_kinds import (
     BACKEND_FAILING,
     BACKEND_FLAPPING,
-    BACKEND_HANGS,
     BACKEND_KEPT,
     BACKEND_REJECTS,
     BACKEND_SLOW,
     BY_STATE,
-    ERROR_RESPONSES,
     KINDS,
-    MANY_RETRIES,
     POOL_DOWN,
     POOL_EMPTY,
     POOL_FAILING,
-    POOL_FULL,
     POOL_PANIC,
     POOL_SLOW,
-    REQUESTS_FAIL,
-    SOME_REQUESTS_FAIL,
+    ROLE_CONFLICT,
     STOPPING,
     Kind,
     Problem,
 )
 from balancer.admin.status import MIXED, OUTAGES_WITHIN, PARTLY, UNRESOLVED, UP, BackendStatus, PoolStatus
+from balancer.errors import COMPLETED
+from balancer.telemetry.metrics import ERROR_RESPONSE
+from balancer.telemetry.request_record import AttemptRecord
 
 # In these states, a backend has no share of the requests, although the operator has not drained it.
 OUT = (UNRESOLVED, "unhealthy", "ejected", MIXED)
@@ -56,61 +57,78 @@ SLOW_TAIL = 2.0
 # backend answers this share of its own requests successfully. This needs at least REJECTS_REQUESTS requests.
 REJECTS_SHARE, REJECTS_REQUESTS = 0.9, 20
 MOST = 0.8  # if one backend has more than this share of its pool's errors, the problem names it as the cause
-_POOLS_PER_TURN = 300  # after this many pools (about 2 ms), other tasks can run
+EXCLUSIVE_ROLES = ("primary", "master", "leader", "writer")  # only one server may have such a role
+_PER_TURN = 300  # after this many backends or problems (about 2 ms), other tasks can run
 
 _RANKS = {name: rank for rank, name in enumerate(KINDS)}
-_OF_REQUESTS = {kind.name for kind in (ERROR_RESPONSES, REQUESTS_FAIL, MANY_RETRIES, SOME_REQUESTS_FAIL)}
-_RELATED = {
-    POOL_FULL.name: (POOL_SLOW, BACKEND_SLOW),
-    **{kind.name: (MANY_RETRIES,) for kind in (POOL_FAILING, BACKEND_FLAPPING, BACKEND_KEPT, BACKEND_FAILING)},
-    BY_STATE["ejected"].name: (MANY_RETRIES,),
-}
-"""Maps a kind of problem to related kinds. Related problems of the same pool come later in the list, but should already
-be mentioned with the first problem.
-"""
 
 
 def current(own: Iterable[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
-    """Return the problems of `pools` and the daemon's problems (`own`), sorted in the order of KINDS. O(backends)."""
-    return _with_own([problem for pool in pools for problem in _of_pool(pool)], own, pools)
+    """Return one problem for each cause, without the evidence and the times that only the daemon has. O(backends)."""
+    found: list[Problem] = []
+    folded: list[Problem] = []
+    links = Links({}, {})
+    for _ in chain(find(own, pools, found, links.addresses), fold(found, links, folded)):
+        pass
+    return folded
 
 
-async def current_in_turns(own: Iterable[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
-    """Like `current`, but the event loop can do other work in between."""
-    found = []
-    for place, pool in enumerate(pools, start=1):
-        found += _of_pool(pool)
-        if place % _POOLS_PER_TURN == 0:
-            await asyncio.sleep(0)
-    return _with_own(found, own, pools)
+def find(
+    own: Iterable[Problem],
+    pools: Sequence[PoolStatus],
+    into: list[Problem],
+    addresses: dict[tuple[str | None, str | None], str],
+) -> Iterator[None]:
+    """Add the problems of `pools` and the daemon's problems (`own`) to `into`, in the order of KINDS.
 
-
-def _with_own(found: list[Problem], own: Iterable[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
-    """Add the daemon's problems (`own`) to the problems of the pools (`found`), and sort the result."""
+    `addresses` gets the address of each failing backend. Yields often, so that the event loop can run.
+    """
+    work = 0
+    for pool in pools:
+        found = _of_pool(pool)
+        failing = {each.backend for each in found if each.kind in BACKEND_FAILS}
+        addresses |= {(pool.name, each.name): each.address for each in pool.backends if each.name in failing}
+        into += found
+        work += len(pool.backends) + 1
+        if work >= _PER_TURN:
+            work = 0
+            yield
     by_name = {pool.name: pool for pool in pools}
-    # A backend that refuses all connections answers no requests either. Do not also report it as hanging.
-    explained = {(BACKEND_HANGS.name, each.pool, each.backend) for each in found if each.kind != BACKEND_SLOW.name}
-    found += [_with_backend(each, by_name) for each in own if (each.kind, each.pool, each.backend) not in explained]
-    # Other versions may report unknown kinds.
-    found.sort(key=lambda problem: _RANKS.get(problem.kind, _RANKS[STOPPING.name]))
-    first = {(problem.kind, problem.pool): problem for problem in reversed(found)}
-    for place, problem in enumerate(found):
-        related = (first.get((kind.name, problem.pool)) for kind in _RELATED.get(problem.kind, ()))
-        if details := tuple(f"also: {each.place}: {each.text}" for each in related if each is not None):
-            found[place] = msgspec.structs.replace(problem, details=problem.details + details)
-    return found
+    for problem in own:
+        of = by_name.get(problem.pool or "") if problem.kind in ATTEMPTS_FAIL else None
+        into.append(problem if of is None else _with_backend(problem, of, addresses))
+        work += 1 if of is None else len(of.backends)
+        if work >= _PER_TURN:
+            work = 0
+            yield
+    into.sort(key=lambda problem: _RANKS.get(problem.kind, _RANKS[STOPPING.name]))  # other versions have other kinds
 
 
-def _with_backend(problem: Problem, pools: Mapping[str, PoolStatus]) -> Problem:
-    """Add the name of a backend to a problem about failed requests, if that backend has most of the pool's errors."""
-    pool = pools.get(problem.pool or "")
-    if problem.kind not in _OF_REQUESTS or problem.route is not None or pool is None:
+def _with_backend(problem: Problem, pool: PoolStatus, failing: Collection[tuple[str | None, str | None]]) -> Problem:
+    """Add the name of a backend to a problem about failed requests, if that backend has most of these errors.
+
+    Backends that have a problem of their own count together.
+    """
+    symptom = symptom_of(problem.reason)
+    if symptom is Symptom.LOGIN:
         return problem
-    backends = pool.backends
-    worst = max(backends, key=lambda backend: backend.last_minute.errors, default=None)
-    if worst is None or worst.last_minute.errors <= MOST * sum(backend.last_minute.errors for backend in backends):
-        return problem
-    return msgspec.structs.replace(problem, backend=worst.name)
+    erring = [each for each in pool.backends if each.last_minute.errors]
+    known = [each for each in erring if each.faults.last_failure and symptom is not Symptom.UNKNOWN]
+    alike = [each for each in known if each.faults.last_failure.startswith(STATUS) == (symptom is Symptom.ERROR_STATUS)]
+    erring = alike or [each for each in erring if not known or not each.faults.last_failure]
+    erring.sort(key=lambda each: -each.last_minute.errors)
+    total = sum(each.last_minute.errors for each in erring)
+    for suspects in ([each for each in erring if (pool.name, each.name) in failing], erring[:1]):
+        if sum(each.last_minute.errors for each in suspects) > MOST * total:
+            return msgspec.structs.replace(problem, backend=suspects[0].name).with_details(*_blind_check(suspects[0]))
+    return problem
+
+
+def error_of(attempt: AttemptRecord) -> tuple[str, str]:
+    """Return the exact error of an attempt, or "", and the `reason` of the problems for which it is evidence."""
+    if attempt.status >= 500 and (attempt.reason == COMPLETED.reason or not attempt.detail):
+        return f"status {attempt.status}", ERROR_RESPONSE
+    return attempt.detail, attempt.reason
 
 
 # ---- problems that follow from the state of a pool
@@ -124,7 +142,7 @@ def _of_pool(pool: PoolStatus) -> list[Problem]:
         return [POOL_EMPTY.problem(f"{why}, so clients get 503", pool=pool.name)] if pool.needed else []
     failing = {backend.name: problem for backend in wanted if (problem := _of_backend(pool, backend)) is not None}
     working = [backend for backend in wanted if backend.name not in failing]
-    found = [*failing.values(), *_rejecting(pool, working), *_slow(pool, working)]
+    found = [*failing.values(), *_rejecting(pool, working), *_slow(pool, working), *_role_conflict(pool, working)]
     causes = [failing[each.name] for each in wanted if each.name in failing and (each.state != UP or _fails(each))]
     is_last_resort = pool.panic and all(backend.state in OUT for backend in wanted)  # these backends still serve
     if all(backend.state in OUT for backend in wanted) and not is_last_resort:
@@ -144,11 +162,15 @@ def _with_cause(kind: Kind, text: str, pool: PoolStatus, causes: Sequence[Proble
     if not causes:
         checks = tuple(f"{each.name}: {each.evidence}" for each in pool.backends[:3] if each.evidence)
         return kind.problem(text, details=checks, pool=pool.name)
-    first = causes[0]
+    [(symptom, alike)] = Counter(symptom_of(each.reason) for each in causes).most_common(1)
+    first = next(each for each in causes if symptom_of(each.reason) is symptom)
     is_vague = first.remedy.startswith("Look into the log")  # other remedies name what to correct
-    remedy = f"{first.remedy} {kind.remedy}" if kind is POOL_FAILING and len(causes) > 1 and is_vague else first.remedy
+    remedy = f"{first.remedy} {kind.remedy}" if kind is POOL_FAILING and alike > 1 and is_vague else first.remedy
     text = f"{text}; {'for example, ' if len(causes) > 1 else ''}{first.backend} is {first.text}"
-    return kind.problem(text, remedy=remedy, since=first.since, pool=pool.name)
+    since = max((each.since for each in causes if each.since), default=None)  # the pool fails with its last backend
+    # Monitoring tools that watch single backends must find one of them here, unless the whole pool is reported as out.
+    backend = first.backend if len(causes) == 1 or kind is POOL_PANIC else None
+    return kind.problem(text, remedy=remedy, since=since, pool=pool.name, backend=backend, reason=first.reason)
 
 
 def _of_backend(pool: PoolStatus, backend: BackendStatus) -> Problem | None:
@@ -156,38 +178,71 @@ def _of_backend(pool: PoolStatus, backend: BackendStatus) -> Problem | None:
     faults, state = backend.faults, backend.state
     if pool.role and state == "unhealthy":
         return None  # the backend works, but has another role
-    evidence, since = backend.evidence, backend.since
+    evidence, since = backend.evidence, min(filter(None, (backend.since, faults.failing_since)), default=None)
     reason = faults.last_failure or reason_in(evidence)  # after an upgrade, only the evidence text is still known
-    cause = cause_of(reason) if reason else None
+    if state == "unhealthy":
+        reason = reason_of_check(evidence) or (reason if reason in evidence else "")
+    cause = cause_of(reason) if reason and state not in (UNRESOLVED, PARTLY, MIXED) else None
+    because = f", because {cause.words}" if cause else ""
     if faults.outages >= FLAPS:
         text = f"flapping: it went down {faults.outages} times in {OUTAGES_WITHIN / 60:g} minutes, and is {state} now"
-        text = f"{text}; the last reason: {faults.last_outage}"
-        return BACKEND_FLAPPING.problem(text, pool=pool.name, backend=backend.name)
-    if state == "unhealthy":
-        text = "unhealthy, because its health checks fail" + (f": {evidence}" if evidence else "")
-        remedy = remedy_of_check(evidence) or (cause.remedy if cause and reason in evidence else "")
-        return BY_STATE[state].problem(text, remedy=remedy, since=since, pool=pool.name, backend=backend.name)
-    if state == "half_open":
-        kind, text, evidence = BY_STATE[state], "waiting for a trial request (half_open) after it was ejected", ""
+        kind, text, evidence, cause = BACKEND_FLAPPING, f"{text}; the last reason", faults.last_outage, None
+    elif state == "unhealthy":
+        kind, text = BY_STATE[state], "unhealthy, because its health checks fail"
+    elif state == "half_open":
+        kind, text = BY_STATE[state], f"waiting for a trial request (half_open) after it was ejected{because}"
+        evidence = ""
     elif state in BY_STATE:
-        kind, text = BY_STATE[state], state
+        kind, text = BY_STATE[state], f"{state}{because}"
     elif _fails(backend):
-        kind, text, since = BACKEND_KEPT if backend.kept_in_use else BACKEND_FAILING, "in use although it fails", None
+        kind, text = BACKEND_KEPT if backend.kept_in_use else BACKEND_FAILING, f"in use although it fails{because}"
         evidence = backend.kept_in_use or f"{faults.failures_in_a_row:,} failures in a row, last {faults.last_failure}"
+        since = faults.failing_since or None
     else:
         return None
-    remedy = ""
-    if cause is not None and state not in (UNRESOLVED, PARTLY, MIXED):
-        text, remedy = f"{text}, because {cause.words}", cause.remedy
-    text += f": {evidence}" if evidence else ""
-    return kind.problem(text, remedy=remedy, since=since, pool=pool.name, backend=backend.name)
+    return kind.problem(
+        f"{text}: {evidence}" if evidence else text,
+        remedy=cause.remedy if cause else "",
+        since=since,
+        details=_blind_check(backend) if cause else (),
+        pool=pool.name,
+        backend=backend.name,
+        reason=UNRESOLVED if state == UNRESOLVED else reason,
+    )
+
+
+def _blind_check(backend: BackendStatus) -> tuple[str, ...]:
+    """Return a line for a backend whose requests fail, if its health check passes only because of a redirect."""
+    check = backend.last_check
+    if check is None or not check.ok or not check.result.removeprefix("status ").startswith("30"):
+        return ()
+    remedy = "check a path that needs no login, or set `health_check.expect_status: 200`"
+    return (f"the health check passes on a redirect ({check.result}), so it cannot notice this; {remedy}",)
 
 
 def _fails(backend: BackendStatus) -> bool:
-    """Whether the latest requests at a backend have failed."""
+    """Whether the latest attempts at a backend have failed. Only a success ends this, not a time without traffic."""
     faults = backend.faults
     least = ERRORS_MIN if faults.last_failure.startswith(STATUS) else UNANSWERED_MIN
-    return bool(backend.last_minute.errors and (backend.kept_in_use or faults.failures_in_a_row >= least))
+    is_kept = backend.kept_in_use and (backend.last_minute.errors or faults.failures_in_a_row)
+    return bool(is_kept) or faults.failures_in_a_row >= least
+
+
+def _role_conflict(pool: PoolStatus, backends: Sequence[BackendStatus]) -> list[Problem]:
+    """Return a problem if several servers have a role that only one may have."""
+    if (pool.role or "").lower() not in EXCLUSIVE_ROLES:
+        return []
+    passing = [(each, each.last_check) for each in backends if each.state == UP and each.last_check is not None]
+    # In a switchover, the old server still has the role until its next check. So only later checks count.
+    newest = max((each.since or "" for each, _ in passing), default="")
+    names = {
+        each.address: each.name for each, check in passing if check.ok and (check.time > newest or each.since == newest)
+    }
+    if len(names) < 2:
+        return []
+    text = f"{len(names)} backends have the role {pool.role}, and clients reach all of them"
+    shown = ", ".join([*names.values()][:5])
+    return [ROLE_CONFLICT.problem(f"{text}: {shown}", since=newest or None, pool=pool.name)]
 
 
 def _rejecting(pool: PoolStatus, backends: Sequence[BackendStatus]) -> list[Problem]:

@@ -18,6 +18,10 @@ from balancer.telemetry.recent_events import RecentEvents
 
 LOGGED_WITHIN = 75.0  # seconds; the counts cover this time, and workers log each reason once a minute
 CLIENTS_SHOWN = 3
+_UNTRUSTED = (
+    "If {client} is your proxy or CDN, add it to `trusted_proxies` of the listener, and run `balancer reload`. Each "
+    "client behind it then has its own limit. Trust only addresses that you know: any client can send this field."
+)
 
 
 class _Level(NamedTuple):
@@ -105,20 +109,29 @@ class RefusedClients:
                     remedy=refusal.remedy,
                     details=(f"for example {example}",) if example else (),
                     listener=listener,
+                    reason=reason,
                 )
                 found.append(problem)
         return found
 
     def _of_rate_limits(self, recent: RecentEvents, now: float) -> Iterator[Problem]:
         for (limit, result), cells in self._limited.each():
-            if result != "refused" or not cells or cells[0] < _SCANNERS.least:
+            if result != "refused" or not cells or cells[0] < _USERS.least:
                 continue
             logged = [each.fields for each in recent.since(now - LOGGED_WITHIN, events.RATE_LIMIT_EXCEEDED)]
             logged = [each for each in logged if each["rate_limit"] == limit]
             clients = [client for client, _ in Counter(str(each["client"]) for each in logged).most_common()]
             text = f"the rate limit {limit} refused {cells[0]:,.0f} requests in the last minute"
-            if len(clients) == 1:
+            proxy = next((each["client"] for each in reversed(logged) if each.get("proxied")), None)
+            remedy = ""
+            if proxy is not None:
+                text += f", and counts all clients behind {proxy} as one: its requests have X-Forwarded-For or the like"
+                remedy = _UNTRUSTED.format(client=proxy)
+            elif cells[0] < _SCANNERS.least:
+                continue
+            elif len(clients) == 1:
                 text = f"client {clients[0]} floods it: {text}"
             elif clients:
                 text = f"{text}, of clients such as {', '.join(clients[:CLIENTS_SHOWN])}"
-            yield RATE_LIMITED.problem(text, listener=str(logged[-1]["listener"]) if logged else None)
+            listener = str(logged[-1]["listener"]) if logged else None
+            yield RATE_LIMITED.problem(text, remedy=remedy, listener=listener, reason=errors.RATE_LIMITED.reason)

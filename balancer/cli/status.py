@@ -62,6 +62,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     generation: int
     version: str = ""  # "" if the daemon is so old that it does not report its version
     compiled_parts: dict[str, bool] = {}
+    problems: list[Problem] | None = None  # None if the daemon is so old that it reports only `remarks`
     remarks: list[Problem] = []
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
@@ -95,7 +96,8 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     unknown = set(pools) - {pool.name for pool in chosen}
     if unknown:
         raise RefusedError(f"unknown pool {', '.join(sorted(unknown))}; `balancer status` lists all pools")
-    problems = [problem for problem in current(known.remarks, known.pools) if not pools or problem.pool in pools]
+    listed = current(known.remarks, known.pools) if known.problems is None else known.problems
+    problems = [problem for problem in listed if not pools or any(part.pool in pools for part in problem.parts)]
     console = table_console()
     if only_problems:
         _show_problems(console, problems, every=every, margin="")
@@ -111,12 +113,12 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     console.print("\n[dim]req/s, errors, p50 and p99 are those of the last minute[/]", highlight=False)
     if known.last_minute is not None and not pools:
         console.print(_all_clients(known.last_minute, known.pools), highlight=False, soft_wrap=True)
-    troubled = {(problem.pool, problem.backend) for problem in problems}
+    troubled = {(part.pool, part.backend) for problem in problems for part in problem.parts}
     if every or pools or len(chosen) <= _TABLES_MAX:
         for pool in chosen:
             _show_pool(console, pool, troubled, every=every)
     else:
-        named = {problem.pool for problem in problems}
+        named = {pool for pool, _ in troubled}
         click.echo()
         for line in pool_lines(sorted(chosen, key=lambda pool: pool.name not in named)):
             click.echo(line)

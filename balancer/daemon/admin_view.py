@@ -18,9 +18,11 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.event_problems import event_problems
 from balancer.admin.failing_requests import FailingRequests
 from balancer.admin.full_connections import FullConnections
+from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.lost_logs import LostLogs
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.refused_clients import RefusedClients
+from balancer.admin.rejected_requests import rejected_requests
 from balancer.admin.status import (
     MEDIAN_OF,
     CertificateStatus,
@@ -44,6 +46,7 @@ from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.operator import Operator
+from balancer.daemon.problem_view import ProblemView
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.http2 import session as http2
@@ -117,6 +120,8 @@ class AdminView:
         self.cache = CacheView(workers.cache, counted, parts.purges if parts else None)
         self._recent += (self.cache.recent,)
         self._load = WorkerLoad()
+        self.kept = KeptRequests()
+        self.problem_view = ProblemView(counted, self.kept)
         self._started = wall()
         self._parts = parts
         self._refused: Problem | None = None
@@ -154,6 +159,7 @@ class AdminView:
         self.config = config
         self._without_role = pools_without_role(config)
         self._needed = needed_pools(config)
+        self.problem_view.configure(config)
         self.traffic.use_addresses(
             {(pool.name, one.name): address_of(one) for pool in config.pools for one in pool.backends}
         )
@@ -217,9 +223,17 @@ class AdminView:
             "the member of the cluster stays down: its data cannot be trusted, and its log says why" if suspect else ""
         )
 
+    async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        return await self.problem_view.listed(own, pools)
+
+    async def survey(self) -> list[Problem]:
+        """Return the problems as the status lists them, from the counts that the workers have reported so far."""
+        return await self.listed_problems(await self.problems(), await self._statuses(no_tallies()))
+
     async def problems(self) -> list[Problem]:
         found = self._full.problems() + await self._failing.problems() + self._load.problems
         found += await self._refusals.problems(RECENT, wall())
+        found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)
         found += [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
         found += [] if self._refused is None else [self._refused]
@@ -273,6 +287,7 @@ class AdminView:
         counted.set(metrics.WORKER_RESTARTS, (), float(self._workers.restarts_total))
         counted.set(metrics.CONFIG_GENERATION, (), float(self._generation))
         await self._set_backends()
+        await self.problem_view.set_metrics(await self.survey())
         self.cache.set_metrics()
         self._count_lost_events()
         return counted
@@ -289,9 +304,13 @@ class AdminView:
     async def pools(self, tallies: Tallies | None = None) -> list[PoolStatus]:
         """Return the state of every pool. This also adds the traffic of the last minute to `tallies`."""
         await self._workers.pull_counters()
-        operator, seconds, traffic = self._operator, self._seconds(), tallies or no_tallies()
+        traffic = tallies or no_tallies()
         for _ in self.traffic.last_minute(traffic):
             await asyncio.sleep(0)
+        return await self._statuses(traffic)
+
+    async def _statuses(self, traffic: Tallies) -> list[PoolStatus]:
+        operator, seconds = self._operator, self._seconds()
         facts = PoolFacts(
             aggregate=self.counted,
             in_flight=self._in_flight,

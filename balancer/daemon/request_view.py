@@ -17,9 +17,9 @@ class RequestView:
     `paths` are its URL paths. `pull` fetches the newest records from the workers.
     """
 
-    def __init__(self, pull: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, pull: Callable[[], Awaitable[None]], kept: KeptRequests) -> None:
         self._pull = pull
-        self.kept = KeptRequests()
+        self.kept = kept
         self.paths: Paths = {"/api/v1/requests": reading(self._requests)}
 
     def past(self) -> Iterator[Past]:

@@ -208,7 +208,7 @@ class Supervisor:
             parts=self._parts,
         )
         self._traffic = TrafficView(self._view, self._workers.pull_counters)
-        self._requests = RequestView(self._workers.pull_counters)
+        self._requests = RequestView(self._workers.pull_counters, self._view.kept)
         explanations = Explanations(self.generation_in_use, self._view.pools, self._standings.standing)
         further = self._traffic.paths | self._requests.paths | explanations.paths | self._view.cache.paths
         api = AdminApi(self._view, tokens, frozenset(self._config.admin.hosts), self._operator, further)

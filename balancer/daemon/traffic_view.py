@@ -12,7 +12,6 @@ from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.folded_events import folded
 from balancer.admin.history import HOUR, History, Piece
 from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, Tables, refresh_seconds
-from balancer.admin.problems import current_in_turns
 from balancer.admin.query import Query, bad_query
 from balancer.admin.status import time_text
 from balancer.admin.tokens import without_values
@@ -57,16 +56,21 @@ class TrafficView:
             await _in_turns(chain(self._view.end_period(now), self._view.traffic.last_period(tallies)))
             await _in_turns(self._history.add(wall(), now - began, tallies))
             began = now
+            if self._view.problem_view.is_due():
+                await self._view.survey()
 
     def past(self) -> Iterator[Past]:
         """Yield the history and the events for a successor."""
         yield from (Past(history=msgspec.msgpack.encode(piece)) for piece in self._history.pieces())
         events = tuple(RECENT.since(wall() - HOUR))
         yield from (Past(events=events[first : first + EVENTS_MAX]) for first in range(0, len(events), EVENTS_MAX))
+        onsets = list(self._view.problem_view.onsets.current.items())
+        yield from (Past(onsets=dict(onsets[at : at + EVENTS_MAX])) for at in range(0, len(onsets), EVENTS_MAX))
 
     def remember(self, past: Past) -> None:
         """Take over a part of the predecessor's history and events."""
         RECENT.add(past.events)
+        self._view.problem_view.onsets.inherit(past.onsets, wall())
         if past.history:
             self._history.continue_from(msgspec.msgpack.decode(past.history, type=Piece))
 
@@ -76,7 +80,7 @@ class TrafficView:
         selection = Selection(match=query.text("match"), order=order, limit=query.number("limit", 50, ROWS_MAX))
         view, tallies = self._view, no_tallies()
         config, pools = view.config, await view.pools(tallies)
-        problems = await current_in_turns(await view.problems(), pools)
+        problems = await view.listed_problems(await view.problems(), pools)
         seconds = round(view.traffic.attempts.seconds(monotonic()), 1)
         tables = Tables(problems, tallies, seconds, selection)
         overview = Overview(

@@ -79,6 +79,11 @@ class Forwarder:
         """Release the latest head, so that it does not stay in memory."""
         self.view_of = None
 
+    def notice_proxy(self, head: RequestHead) -> None:
+        """Forget the client if `head` comes from an untrusted proxy, as `block` does for forwarded requests."""
+        if head.rare.forwarding and not self.trusted:
+            self.client = ""
+
     def block(self, head: RequestHead) -> bytes:
         """Return our header fields for `head`, each preceded by CRLF."""
         rare = head.rare

@@ -388,8 +388,9 @@ REQUEST_FAILED = _event(
 RATE_LIMIT_EXCEEDED = _event(
     "request.over_rate_limit",
     "A client exceeded a rate limit. `result` is refused, or observed if the limit only observes. Each limit and "
-    "client is logged at most once a minute; `unlogged` counts the requests in between.",
-    *("listener", "client", "rate_limit", "result", "unlogged"),
+    "client is logged at most once a minute; `unlogged` counts the requests in between. `proxied` is true if the "
+    "client looks like a proxy that is missing in `trusted_proxies`.",
+    *("listener", "client", "rate_limit", "result", "unlogged", "proxied"),
 )
 FILE_NOT_SENT = _event(
     "file.not_sent",

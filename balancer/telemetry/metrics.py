@@ -257,6 +257,18 @@ BACKEND_IN_FLIGHT = _family(
     "pool",
     "backend",
 )
+PROBLEMS = _family(
+    "balancer_problems",
+    Kind.GAUGE,
+    "Problems that `balancer status` lists, one for each cause. A series exists only while its problem lasts.",
+    *("kind", "subject", "listener", "route", "pool", "backend"),
+)
+PROBLEM_EFFECTS = _family(
+    "balancer_problem_effects",
+    Kind.GAUGE,
+    "Problems that are not listed, because a problem of the kind `cause` explains them.",
+    *("kind", "cause", "listener", "route", "pool", "backend"),
+)
 BACKEND_WEIGHT = _family(
     "balancer_backend_weight", Kind.GAUGE, "Weight of a backend in use; 0 = no new requests.", "pool", "backend"
 )

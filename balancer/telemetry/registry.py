@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 import msgspec
 
 from balancer.config.model import Config
-from balancer.telemetry.metrics import BOUNDS, FAMILIES, Kind
+from balancer.telemetry.metrics import BOUNDS, FAMILIES, PROBLEM_EFFECTS, PROBLEMS, Kind
 
 Cells = list[float]
 
@@ -95,6 +95,8 @@ class Known:
         }
 
     def has(self, family: str, labels: tuple[str, ...]) -> bool:
+        if family in (PROBLEMS, PROBLEM_EFFECTS):  # each scrape replaces these series
+            return True
         names = FAMILIES[family].labels
         if names[:2] == ("pool", "backend"):
             return labels[:2] in self._backends

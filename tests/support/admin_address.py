@@ -3,12 +3,13 @@
 import asyncio
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
 from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import current
 from balancer.admin.status import CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.config import model
 from balancer.daemon.live_changes import LiveChanges
@@ -76,6 +77,9 @@ class Supervisor:
 
     def certificates(self) -> list[CertificateStatus]:
         return []
+
+    async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        return current(own, pools)
 
     async def problems(self) -> list[Problem]:
         return []

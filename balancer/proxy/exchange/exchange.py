@@ -182,10 +182,13 @@ class Exchange:
         if head.length:
             self._expect_body(listener.limits.max_body if route is None or route.max_body is None else route.max_body)
         if route is None:
+            downstream.forwarder.notice_proxy(head)
             self.reply_at_once(local_replies.without_route(self))
             return
 
         if route.special:
+            if head.rare is not PLAIN:
+                downstream.forwarder.notice_proxy(head)
             if head.length and route.stores_bodies:
                 self.attempt = BufferingAttempt(self, self.server)
             # The gates of the route. If one of them needs time, `act` is called later.

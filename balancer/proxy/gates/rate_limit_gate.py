@@ -81,7 +81,9 @@ def _judge(exchange: "Exchange", meter: Meter, tag: bytes) -> "LocalReply | Awai
     if delay <= meter.patience and not meter.limit.observe and limits.waiting < WAITING_MAX:
         meter.delayed[0] += 1
         return limits.wait(delay / SECOND)
-    if limits.exceeded(meter, exchange.downstream.listener.name, client_of(exchange)):
+    downstream = exchange.downstream
+    proxied = bool(exchange.head.rare.forwarding) and not downstream.trusted and "{client}" in meter.limit.by
+    if limits.exceeded(meter, downstream.listener.name, client_of(exchange), proxied):
         seconds = -((meter.patience - delay) // SECOND)  # rounded up
         return exchange.refusal(RATE_LIMITED, b"Retry-After: %d\r\n" % max(seconds, 1))
     return None

@@ -174,7 +174,7 @@ class RateLimits:
             meter.count_in(self._registry)
         return meter
 
-    def exceeded(self, meter: Meter, listener: str, client: str) -> bool:
+    def exceeded(self, meter: Meter, listener: str, client: str, proxied: bool = False) -> bool:
         """Count and log that a client is over a limit. Return True if the client must be refused."""
         observe = meter.limit.observe
         (meter.observed if observe else meter.refused)[0] += 1
@@ -187,6 +187,7 @@ class RateLimits:
                 rate_limit=meter.limit.name,
                 result="observed" if observe else "refused",
                 unlogged=unlogged,
+                proxied=proxied,
             )
         return not observe
 

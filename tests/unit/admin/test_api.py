@@ -1,7 +1,7 @@
 import asyncio
 import gzip
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -11,6 +11,7 @@ from balancer.admin.api import AdminApi
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.problem_kinds import MEMBER_DOWN, Problem
+from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.telemetry import metrics
@@ -38,6 +39,9 @@ class View:
 
     def certificates(self) -> list[CertificateStatus]:
         return []
+
+    async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        return current(own, pools)
 
     async def problems(self) -> list[Problem]:
         return [MEMBER_DOWN.problem("its data cannot be trusted")]
@@ -187,11 +191,12 @@ def test_the_status_lists_every_problem_with_its_kind_and_the_affected_part() ->
     assert (known["generation"], known["version"]) == (7, __version__)
     found = [(each["kind"], each["pool"], each["backend"], each["text"]) for each in known["problems"]]
     assert found == [
-        ("pool_down", "web", None, "none of its backends is in use; a is unresolved: no such name"),
-        ("backend_unresolved", "web", "a", "unresolved: no such name"),
+        ("pool_down", "web", "a", "none of its backends is in use; a is unresolved: no such name"),
         ("member_down", None, None, "its data cannot be trusted"),
     ]
     assert all(each["remedy"] for each in known["problems"])
+    effect = {"kind": "backend_unresolved", "text": "unresolved: no such name", "pool": "web", "backend": "a"}
+    assert known["problems"][0]["effects"] == [effect | {"listener": None, "route": None}]
 
 
 def test_a_balancer_without_coordination_reports_that_it_has_none() -> None:

@@ -36,10 +36,21 @@ class Traffic:
 def test_a_pool_whose_backends_answer_with_errors_is_a_problem() -> None:
     traffic = Traffic()
     traffic.answered("a", "app", ERROR, 600, metrics.ERROR_RESPONSE)
+    traffic.answered("b", "app", ERROR, 400, metrics.ERROR_RESPONSE)
+    traffic.answered("b", "app", OK, 500)
+    text = "1,000 of 1,500 requests failed in the last minute: backends answered 1,000 of them with an error (5xx)"
+    assert traffic.found() == [("error_responses", "app", None, text)]
+
+
+def test_error_responses_and_failed_connections_are_separate_problems() -> None:
+    traffic = Traffic()
+    traffic.answered("a", "app", ERROR, 600, metrics.ERROR_RESPONSE)
     traffic.answered("b", "app", ERROR, 400, CONNECT_FAILED.reason)
     traffic.answered("b", "app", OK, 500)
-    text = "1,000 of 1,500 requests failed in the last minute: backends answered 600 of them with an error (5xx)"
-    assert traffic.found() == [("error_responses", "app", None, text)]
+    assert [each[:3] for each in traffic.found()] == [
+        ("error_responses", "app", "a"),
+        ("some_requests_fail", "app", None),
+    ]
 
 
 def test_problems_caused_by_the_balancer_have_their_reason() -> None:

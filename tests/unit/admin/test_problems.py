@@ -47,9 +47,10 @@ def test_a_pool_that_is_down_has_the_cause_and_the_remedy_of_its_backends() -> N
     assert first.text.endswith("a is unhealthy, because its health checks fail: connection refused")
 
 
-def test_a_backend_is_reported_as_failing_only_while_its_errors_are_recent() -> None:
+def test_a_backend_is_reported_as_failing_until_an_attempt_succeeds() -> None:
     assert kinds(backend(faults=REFUSED, last_minute=ERRORS), backend("b")) == ["backend_failing"]
-    assert kinds(backend(faults=REFUSED), backend("b")) == []
+    assert kinds(backend(faults=REFUSED), backend("b")) == ["backend_failing"]
+    assert kinds(backend(faults=Faults(last_failure="connect_failed"), last_minute=ERRORS), backend("b")) == []
     assert kinds(backend(faults=Faults(failures_in_a_row=4, last_failure="status_500"), last_minute=ERRORS)) == []
 
 
@@ -75,9 +76,13 @@ def test_a_pool_counts_as_needed_unless_its_routes_have_a_fallback() -> None:
     assert needed_pools(Config(listeners=(), routes=routes, pools=())) == {"replica", "primary"}
 
 
-def test_a_panic_is_listed_before_the_problems_of_its_backends() -> None:
+def test_a_panic_includes_the_problems_of_its_backends() -> None:
     sick = [backend(name, state="unhealthy") for name in "ab"]
-    assert kinds(*sick, backend("c"), panic=True) == ["pool_panic", "backend_unhealthy", "backend_unhealthy"]
+    [panic] = found(*sick, backend("c"), panic=True)
+    assert [(each.kind, each.backend) for each in panic.parts] == [
+        ("pool_panic", "a"),
+        *(("backend_unhealthy", name) for name in "ab"),
+    ]
 
 
 def test_a_backend_counts_as_slow_if_it_is_slower_than_its_pool_or_than_before() -> None:
@@ -90,7 +95,7 @@ def test_a_backend_counts_as_slow_if_it_is_slower_than_its_pool_or_than_before()
     assert kinds(backend(last_minute=taking(900, requests=2)), fast) == []
 
 
-def test_problems_that_are_causes_are_listed_before_their_effects() -> None:
+def test_effects_are_details_of_their_cause() -> None:
     own = (
         problem_kinds.FILE_REFUSED.problem("refused"),
         problem_kinds.MANY_RETRIES.problem("many retries", pool="shop"),
@@ -98,8 +103,8 @@ def test_problems_that_are_causes_are_listed_before_their_effects() -> None:
         problem_kinds.CLIENT_FLOODS.problem("a flood"),
     )
     shown = found(backend(state="ejected", faults=REFUSED, last_minute=ERRORS), backend("b"), own=own)
-    assert [each.kind for each in shown] == ["client_floods", "backend_ejected", "many_retries", "file_refused"]
-    assert shown[1].details == ("also: pool shop: a: many retries",)
+    assert [each.kind for each in shown] == ["client_floods", "backend_ejected", "file_refused"]
+    assert shown[1].details == ("also: it hangs", "also: many retries")
 
 
 def test_a_backend_is_not_slow_just_because_it_gets_more_requests_of_a_slow_route() -> None:

@@ -1,7 +1,7 @@
 import json
 import re
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from balancer import __version__
 from balancer.admin.api import AdminApi
 from balancer.admin.problem_kinds import FILE_NEEDS_CARE, Problem
+from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
 from balancer.admin.tokens import Tokens
 from balancer.cli.status import command
@@ -135,6 +136,9 @@ class View:
             CertificateStatus(host="a.com", expires="2100-01-01T00:00:00.000Z", next_order="2099-12-01T00:00:00.000Z"),
             CertificateStatus(host="b.com", next_order="2026-12-21T10:00:00.000Z", failures=2, error="no [b] record"),
         ]
+
+    async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        return current(own, pools)
 
     async def problems(self) -> list[Problem]:
         return PROBLEMS
@@ -272,6 +276,7 @@ def test_the_status_shows_problems_first(admin: str, token_file: str) -> None:
         "",
         "needs attention",
         "  pool dead: all of its backends fail; for example, first is ejected",
+        "      also: pool dead: second: in use although it fails: 5 failures in a row",
         (
             "      -> Look into the log of the backend. It returns when it works again. Look for one cause at all its "
             "backends, such as a database."
@@ -284,10 +289,8 @@ def test_the_status_shows_problems_first(admin: str, token_file: str) -> None:
         ),
         "      -> Repair the backend. If it works, correct the health check of its pool.",
         "  pool big: last: ejected: 5 failures in a row",
-        "  pool dead: first: ejected",
         "      -> Look into the log of the backend. It returns when it works again.",
         "  pool troubled: kept: in use although it fails: 9 failures in a row",
-        "  pool dead: second: in use although it fails: 5 failures in a row",
         "      -> Look into the log of the backend. It stays in use because other backends fail too.",
         "  configuration: the file was refused, since 2026-12-20T08:00:00Z",
         "      f.yaml:3",

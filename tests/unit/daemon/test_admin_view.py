@@ -35,6 +35,15 @@ class NoWorkers:
         return []
 
 
+NO_CHANGES = SimpleNamespace(
+    weight=lambda *_: None,
+    weight_by=lambda *_: None,
+    drained=lambda *_: False,
+    drained_by=lambda *_: (),
+    source=lambda *_: "file",
+)
+
+
 def ignore(_worker: int, _message: BackendStates) -> None:
     pass
 
@@ -56,7 +65,7 @@ def view_of(
         memory,
         cast(Workers, workers),
         states or standings(),
-        operator=cast(Operator, None),
+        operator=cast(Operator, SimpleNamespace(values=NO_CHANGES, conditions=lambda *_: {})),
         names=BackendNames(),
         warnings=list,
         automatic=cast(AutomaticCertificates, SimpleNamespace(warnings=list)),

@@ -1,0 +1,78 @@
+"""Finds the pools and login services that answer nearly all requests with a 4xx that points to a wrong setting.
+
+Metrics count only classes of statuses, so the exact statuses come from the requests that `balancer why` keeps.
+Statuses that clients cause in a working site, such as 401, 403 and 404 of a pool, are never a problem here.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+
+from balancer.admin.causes import STATUS
+from balancer.admin.kept_requests import KeptRequests
+from balancer.admin.problem_kinds import LOGIN_BROKEN, POOL_REJECTS, Problem
+from balancer.errors import AUTH_REFUSED, COMPLETED
+from balancer.telemetry.exposition import CODES
+from balancer.telemetry.last_minute import LastMinute
+
+WITHIN = 75.0  # seconds; the counts of the last minute cover at most this time
+SHARE = 0.9  # of all requests
+POOL_MIN = 20  # fewer requests with 400 may come from one scanner
+LOGIN_MIN = 5  # clients cannot make a login service send such statuses, so a few are enough
+_MISDIRECTED = (400, 421, 426)  # what servers answer to plain HTTP at a TLS port, or to an unknown host
+_OF_LOGINS = (401, 403, 407, 429)
+_CLIENT_ERROR = CODES.index("4xx")
+_PER_TURN = 500  # after this many metric series (about 4 ms), other tasks can run
+
+
+class _Answers:
+    """The requests of a pool or route, those with 4xx, and a sample of these by status."""
+
+    def __init__(self) -> None:
+        self.requests = self.rejected = 0
+        self.sample = Counter[int]()
+
+    def mostly(self, is_wrong: Callable[[int], bool], least: int) -> int:
+        """Return the most frequent wrong status if nearly all requests got a wrong one, and otherwise 0."""
+        wrong = Counter({status: count for status, count in self.sample.items() if is_wrong(status)})
+        if not wrong or self.rejected * wrong.total() / self.sample.total() < max(least, SHARE * self.requests):
+            return 0
+        return wrong.most_common(1)[0][0]
+
+
+async def rejected_requests(requests: LastMinute, kept: KeptRequests, now: float) -> list[Problem]:
+    """Return the problems of the last minute. `requests` has the counts of `metrics.REQUESTS`. `now` is Unix time."""
+    pools: dict[str, _Answers] = defaultdict(_Answers)
+    logins: dict[str, _Answers] = defaultdict(_Answers)  # by route
+    for place, (record, count) in enumerate(kept.counts(now - WITHIN), start=1):
+        if 400 <= record.status < 500 and record.reason == AUTH_REFUSED.reason:
+            logins[record.route].sample[record.status] += count
+        elif 400 <= record.status < 500 and record.pool:
+            pools[record.pool].sample[record.status if record.reason == COMPLETED.reason else 0] += count
+        if place % _PER_TURN == 0:
+            await asyncio.sleep(0)
+    if not logins and not any(status in each.sample for each in pools.values() for status in _MISDIRECTED):
+        return []
+    for place, ((_, route, pool), cells) in enumerate(requests.each(), start=1):
+        for answers in (pools.get(pool), logins.get(route)):
+            if cells and answers is not None:
+                answers.requests += round(sum(cells))
+                answers.rejected += round(cells[_CLIENT_ERROR])
+        if place % _PER_TURN == 0:
+            await asyncio.sleep(0)
+    return [*_problems(pools, logins)]
+
+
+def _problems(pools: dict[str, _Answers], logins: dict[str, _Answers]) -> Iterator[Problem]:
+    for pool, answers in pools.items():
+        if status := answers.mostly(_MISDIRECTED.__contains__, POOL_MIN):
+            text = f"its backends reject nearly all requests with the status {status}: {_count(answers)}"
+            yield POOL_REJECTS.problem(text, pool=pool, reason=f"{STATUS}{status}")
+    for route, answers in logins.items():
+        if status := answers.mostly(lambda status: status not in _OF_LOGINS, LOGIN_MIN):
+            text = f"the login service answers {status}, which neither admits a client nor asks for a login"
+            yield LOGIN_BROKEN.problem(f"{text}: {_count(answers)}", route=route, reason=f"{STATUS}{status}")
+
+
+def _count(answers: _Answers) -> str:
+    return f"{answers.rejected:,} of {answers.requests:,} requests were refused in the last minute"

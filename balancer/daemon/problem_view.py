@@ -1,0 +1,102 @@
+"""The list of problems as operators get it: with evidence and beginnings, folded, and as metrics.
+
+Invariant: the status, the overview and the metrics all get their problems from `ProblemView.listed`.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
+
+from balancer.admin import problems
+from balancer.admin.effects import POOL_FAILS, Links, fold
+from balancer.admin.kept_requests import KeptRequests
+from balancer.admin.onsets import Onsets
+from balancer.admin.problem_kinds import Effect, Problem
+from balancer.admin.status import PoolStatus
+from balancer.clock import monotonic, wall
+from balancer.config.model import Config
+from balancer.telemetry import metrics
+from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry.last_minute import SECONDS
+
+# Without readers, the problems are looked for once per period and this many backends, which takes 1 % of a core.
+BACKENDS_PER_PERIOD = 3000
+_PER_TURN = 500  # after this many problems or metric series (about 3 ms), other tasks can run
+
+
+class ProblemView:
+    def __init__(self, counted: Aggregate, kept: KeptRequests) -> None:
+        self.onsets = Onsets()
+        self._counted = counted
+        self._kept = kept
+        self._logins: Mapping[str, Sequence[str]] = {}
+        self._series: set[tuple[str, tuple[str, ...]]] = set()
+        self._due = 0.0
+
+    def configure(self, config: Config) -> None:
+        shared = [*{each.forward_auth.pool for each in config.listeners if each.forward_auth} - {None}]
+        self._logins = {
+            route.name: [pool for pool in (shared if own is None else [own.pool]) if pool]
+            for route in config.routes
+            if (own := route.forward_auth) or shared
+        }
+
+    def is_due(self) -> bool:
+        """Whether `listed` should be called now, so that problems get their `since` although no program asks."""
+        return monotonic() >= self._due
+
+    async def listed(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        """Return one problem for each cause. `own` are the problems that do not follow from `pools`."""
+        self._due = monotonic() + SECONDS * (sum(len(pool.backends) for pool in pools) // BACKENDS_PER_PERIOD)
+        found: list[Problem] = []
+        folded: list[Problem] = []
+        links = Links({}, self._logins)
+        steps = (
+            problems.find(own, pools, found, links.addresses),
+            self._add_evidence(found),
+            self.onsets.stamp(found, wall()),
+            fold(found, links, folded),
+        )
+        for _ in chain(*steps):
+            await asyncio.sleep(0)
+        return folded
+
+    def _add_evidence(self, found: list[Problem]) -> Iterator[None]:
+        """Add the exact error of the latest failed attempt to each problem that has the same place and reason."""
+        if not any(problem.reason and problem.pool for problem in found):
+            return
+        errors: dict[tuple[str | None, str | None, str], str] = {}
+        for place, attempt in enumerate(self._kept.latest_attempts(), start=1):
+            error, reason = problems.error_of(attempt)
+            if error:
+                errors[attempt.pool, attempt.backend, reason] = error
+                errors[attempt.pool, None, reason] = f"{error} (at {attempt.backend})"
+            if place % _PER_TURN == 0:
+                yield
+        for place, problem in enumerate(found):
+            known = errors.get((problem.pool, problem.backend, problem.reason))
+            if known and problem.kind not in POOL_FAILS:  # a pool gets the evidence of the backend that it quotes
+                found[place] = problem.with_details(f"the last error: {known}")
+            if (place + 1) % _PER_TURN == 0:
+                yield
+
+    async def set_metrics(self, listed: Sequence[Problem]) -> None:
+        """Set the gauges of these problems, and remove those of all others. Only one call may run at a time."""
+        counts = Counter[tuple[str, tuple[str, ...]]]()
+        for place, (problem, part) in enumerate(((one, part) for one in listed for part in one.parts), start=1):
+            family = metrics.PROBLEM_EFFECTS if isinstance(part, Effect) else metrics.PROBLEMS
+            names = (part.listener or "", part.route or "", part.pool or "", part.backend or "")
+            counts[family, (part.kind, problem.subject if part is problem else problem.kind, *names)] += 1
+            if place % _PER_TURN == 0:
+                await asyncio.sleep(0)
+        ended = self._series - counts.keys()
+        self._series |= counts.keys()
+        for place, series in enumerate((*counts, *ended), start=1):
+            if series in ended:
+                self._counted.remove(*series)
+                self._series.remove(series)
+            else:
+                self._counted.set(*series, counts[series])
+            if place % _PER_TURN == 0:
+                await asyncio.sleep(0)
