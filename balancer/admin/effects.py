@@ -170,7 +170,7 @@ def _apply_rules(
 
 
 def _scope(rule: _Rule, problem: Problem) -> Hashable:
-    return rule.causes, rule.same, *(getattr(problem, field) for field in rule.same)
+    return rule.causes, rule.same, tuple(getattr(problem, field) for field in rule.same)
 
 
 def _join_servers(

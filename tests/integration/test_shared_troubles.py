@@ -255,7 +255,7 @@ def test_the_only_backend_stays_in_use_if_it_answers_but_its_checks_time_out(sit
     try:
         assert eventually(lambda: site.served_by(1) and not site.is_up(site.backends[0]))
         serves_for(1.0)
-        assert eventually(lambda: site.served_by(1) and set(site.problems()) == {"pool_panic", "backend_unhealthy"})
+        assert eventually(lambda: site.served_by(1) and set(site.problems()) == {"pool_panic"})
     finally:
         over.set()
 
