@@ -11,7 +11,7 @@ import time
 from functools import cache
 from pathlib import Path
 
-RELEASE = "0.1.0"
+RELEASE = "0.3.0"
 """The latest release in CHANGELOG.md."""
 
 COMMIT = "$Format:%ct %H$"
@@ -25,7 +25,7 @@ _HASH_DIGITS = 10
 
 @cache
 def version() -> str:
-    """Return the version of the running code, for example 0.1.0.post20261219143005+g1a2b3c4d5e."""
+    """Return the version of the running code, for example 0.3.0.post20261219143005+g1a2b3c4d5e."""
     seconds, name, *changed = commit().split()
     moment = time.strftime("%Y%m%d%H%M%S", time.gmtime(int(seconds)))
     local = name if name == "unknown" else f"g{name[:_HASH_DIGITS]}"

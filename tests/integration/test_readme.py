@@ -1,4 +1,4 @@
-"""The README is right: its commands work as printed in a new clone, and its example configuration works."""
+"""The README and the tutorials work as printed."""
 
 import http.client
 import os
@@ -14,25 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from balancer.cli.demo import _NAMES
-from tests.support.container_api import ContainerApi
-from tests.support.engines import with_engine
-from tests.support.ports import free_ports
+from balancer.config.load import load
+from tests.support.printed_commands import shell
 
 SERVE_SECONDS = 60.0  # from the end of installing to the first answer
 END_SECONDS = 30.0
-COMMAND_SECONDS = 100.0
-
-NGINX = "server { listen 80; location / { proxy_pass http://127.0.0.1:9001; } }\n"
-# What the commands of the README's table need besides its example.
-FOR_THE_TABLE = """
-admin: {{bind: "127.0.0.1:0"}}
-runtime_dir: {folder}/run
-shutdown_delay: 100ms
-containers: {{api: "unix:{folder}/docker.sock"}}
-coordination:
-  embedded: {{name: n1, members: {{n1: "127.0.0.1:{peer}"}}, client: "127.0.0.1:{client}", data_dir: {folder}/data}}
-"""
 
 
 def command_lines(project: Path) -> tuple[str, str]:
@@ -47,11 +33,6 @@ def example(project: Path) -> str:
     found = re.search(r"^```yaml\n(.*?)^```", (project / "README.md").read_text(encoding="utf-8"), re.S | re.M)
     assert found is not None
     return found[1]
-
-
-def table(project: Path) -> list[str]:
-    """The commands in the table of the README."""
-    return re.findall(r"^\| `(balancer .+?)` \|", (project / "README.md").read_text(encoding="utf-8"), re.M)
 
 
 def get(address: str, target: str) -> tuple[int, str]:
@@ -97,15 +78,6 @@ def address_after(process: subprocess.Popen[str], word: str) -> str:
     pytest.fail(f"no line began with {word!r}; exit code {process.wait()}")
 
 
-def test_the_readme_begins_with_the_demo_and_the_tests_and_a_short_example(project: Path) -> None:
-    demo, tests = command_lines(project)
-    assert demo.endswith(".venv/bin/balancer demo")
-    assert tests.endswith(".venv/bin/pytest")
-    assert len(example(project).splitlines()) <= 10
-    screen = (project / "README.md").read_text(encoding="utf-8").splitlines()[:60]
-    assert f"{_NAMES[0]} is killed" in screen, "what the demo shows"
-
-
 def test_ci_runs_the_test_command_of_the_readme_and_then_all_further_tests(project: Path) -> None:
     _, tests = command_lines(project)
     lines = (project / ".ci" / "run").read_text(encoding="utf-8").splitlines()
@@ -113,63 +85,22 @@ def test_ci_runs_the_test_command_of_the_readme_and_then_all_further_tests(proje
     assert lines[-1] == ".venv/bin/pytest -m ci"
 
 
-def test_the_example_of_the_readme_serves_requests(project: Path, tmp_path: Path) -> None:
-    names = ("one", "two", "three", "four")
-    with running([sys.executable, "-m", "balancer.demo", *names], tmp_path) as backends:
-        assert backends.stdout is not None
-        ports = [int(port) for port in re.findall(r"\d+", backends.stdout.readline())]
-        text = example(project).replace('"0.0.0.0:8080"', '"127.0.0.1:0"')
-        for number, port in enumerate(ports, start=9001):
-            assert f":{number}" in text
-            text = text.replace(f":{number}", f":{port}")
-        (tmp_path / "balancer.yaml").write_text(
-            f'{text}\nadmin: {{bind: "127.0.0.1:0"}}\nruntime_dir: {tmp_path}/run\nshutdown_delay: 100ms\n',
-            encoding="utf-8",
-        )
-        with running([sys.executable, "-m", "balancer", "run", "balancer.yaml"], tmp_path) as balancer:
-            listener = address_after(balancer, "listening web ")
-            assert {get(listener, "/")[1] for _ in range(4)} == {"hello from one\n", "hello from two\n"}
-            assert {get(listener, "/api/x")[1] for _ in range(8)} <= {"hello from three\n", "hello from four\n"}
-
-
-def failures_of_the_table(project: Path, programs: Path, folder: Path) -> list[str]:
-    """Run the commands in the table of the README, while a daemon runs with the example. `programs` contains
-    `balancer`.
-    """
-    peer, client = free_ports(2)
-    more = FOR_THE_TABLE.format(folder=folder, peer=peer, client=client)
-    text = example(project).replace('"0.0.0.0:8080"', '"127.0.0.1:0"')
-    (folder / "balancer.yaml").write_text(with_engine(text + more), encoding="utf-8")
-    (folder / "nginx.conf").write_text(NGINX, encoding="utf-8")
-    (folder / "deploy.sh").write_text("#!/bin/sh\n", encoding="utf-8")
-    (folder / "deploy.sh").chmod(0o755)
-    environment = {"PATH": f"{programs}:{os.environ['PATH']}", "BALANCER_ENDPOINTS": f"127.0.0.1:{client}"}
-    failures = []
-    api = ContainerApi(folder / "docker.sock")
-    try:
-        with running([str(programs / "balancer"), "run", "balancer.yaml"], folder, **environment) as balancer:
-            environment["BALANCER_ADMIN"] = f"http://{address_after(balancer, 'admin ')}"
-            for command in table(project):
-                done = subprocess.run(
-                    command,
-                    shell=True,
-                    cwd=folder,
-                    env={**os.environ, **environment},
-                    capture_output=True,
-                    text=True,
-                    timeout=COMMAND_SECONDS,
-                )
-                if done.returncode:
-                    failures.append(f"{command}: exit status {done.returncode}: {done.stderr}")
-    finally:
-        api.close()
-    return failures
-
-
 @pytest.mark.ci
-def test_the_commands_of_the_table_work_as_printed(project: Path, tmp_path: Path) -> None:
-    assert len(table(project)) > 8
-    assert failures_of_the_table(project, Path(sys.executable).parent, tmp_path) == []
+@pytest.mark.real_part("curl", "unshare")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a page a network of its own")
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial/first-site.md", "docs/tutorial/first-cluster.md"])
+def test_the_page_works_as_printed(project: Path, tmp_path: Path, page: str) -> None:
+    with shell(tmp_path / "reader") as reader:
+        if page == "README.md":  # its reader has a clone, an installation and servers
+            shutil.copytree(project / "config", reader.folder / "config", ignore=shutil.ignore_patterns("*-n?"))
+            (reader.folder / ".venv").symlink_to(sys.prefix)
+            reader.expect("python3 -m balancer.demo one:9001 two:9002 > demo.log & disown")
+        assert reader.follow(project / page) > 10
+
+
+def test_the_example_of_the_readme_has_the_four_strategies(project: Path) -> None:
+    config = load(example(project).encode(), "README.md", {}).config
+    assert {pool.strategy for pool in config.pools} == {"round_robin", "least_connections", "random", "weighted"}
 
 
 @pytest.fixture
@@ -186,7 +117,7 @@ def clone(project: Path, tmp_path: Path) -> Path:
 
 @pytest.mark.full
 @pytest.mark.timeout(900)
-def test_the_command_for_the_demo_also_installs_all_that_the_table_needs(project: Path, clone: Path) -> None:
+def test_the_command_for_the_demo_works_as_printed(project: Path, clone: Path) -> None:
     install, _, demo = command_lines(project)[0].rpartition(" && ")
     subprocess.run(install, shell=True, cwd=clone, check=True)
     started = time.monotonic()
@@ -195,8 +126,6 @@ def test_the_command_for_the_demo_also_installs_all_that_the_table_needs(project
         status, body = get(address, "/")
         assert (status, body[:11]) == (200, "hello from ")
         assert time.monotonic() - started < SERVE_SECONDS
-    (clone / "site").mkdir()
-    assert failures_of_the_table(project, clone / ".venv" / "bin", clone / "site") == []
 
 
 @pytest.mark.full

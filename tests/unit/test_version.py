@@ -68,7 +68,7 @@ def clone(tmp_path: Path) -> Path:
 def test_a_later_commit_has_a_higher_version(clone: Path) -> None:
     first = version_in(clone)
     digits = run("git", "rev-parse", "HEAD", folder=clone)[:10]
-    assert str(first) == f"0.1.0.post20010909014640+g{digits}"
+    assert str(first) == f"{RELEASE}.post20010909014640+g{digits}"
     (clone / "balancer" / "new.py").write_text("x = 1\n")
     commit(clone, 1_000_000_001)
     assert version_in(clone) > first
