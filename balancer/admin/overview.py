@@ -5,16 +5,18 @@ selects and sorts the rows.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Literal, get_args
 
 import msgspec
 
+from balancer.admin import health_words
 from balancer.admin.cache import CacheStatus
+from balancer.admin.health_words import PROBLEM, Health, Tone
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
-from balancer.config.model import Config
+from balancer.config.model import Config, Route
 
 Order = Literal["problems", "name", "requests", "errors", "latency", "in_flight"]
 ORDERS: tuple[Order, ...] = get_args(Order)
@@ -37,14 +39,20 @@ class Entry(msgspec.Struct, frozen=True):
 class Row(msgspec.Struct, frozen=True, kw_only=True):
     """One listener, route, pool or backend. The name of a backend is its address.
 
-    `troubled` is True if a problem refers to this row. `state` and `in_flight` exist only for pools and backends, and
-    `entries` only for backends.
+    `troubled` is True if a problem refers to this row. People are shown `health` in the colour of `tone`. `state` and
+    `in_flight` exist only for pools and backends, `queued` only for pools, `entries` only for backends, and `rule` and
+    `action` only for routes.
     """
 
     name: str
     troubled: bool = False
     state: str = ""
+    health: str = ""
+    tone: Tone = "plain"
     in_flight: int | None = None
+    queued: int | None = None
+    rule: str = ""
+    action: str = ""
     last_minute: Lately = Lately()
     entries: tuple[Entry, ...] = ()
 
@@ -93,58 +101,53 @@ class Tables:
     """Makes the rows of one overview. `tallies` has the traffic of the last `seconds`."""
 
     def __init__(self, problems: Sequence[Problem], tallies: Tallies, seconds: float, selection: Selection) -> None:
-        self._problems = [part for problem in problems for part in problem.parts]
+        self._affected = [part for problem in problems for part in problem.parts]
         self._tallies = tallies
         self._seconds = seconds
         self._selection = selection
         self._match = selection.match.casefold()
 
     async def listeners(self, config: Config) -> Rows:
-        troubled = {problem.listener for problem in self._problems}
+        troubled = {part.listener for part in self._affected}
         return await self._rows("listener", self._named([each.name for each in config.listeners], troubled))
 
-    async def routes(self, config: Config) -> Rows:
-        troubled = {problem.route for problem in self._problems}
-        return await self._rows("route", self._named([each.name for each in config.routes], troubled))
+    async def routes(self, config: Config, summary: Callable[[Route], tuple[str, str]]) -> Rows:
+        """`summary` returns the rule and the action of a route in words."""
+        troubled = {part.route for part in self._affected}
+        by_name = {each.name: each for each in config.routes}
+        chosen, rows = await self._rows("route", self._named(by_name, troubled)), []
+        for place, row in enumerate(chosen.rows, start=1):
+            rule, action = summary(by_name[row.name])
+            rows.append(msgspec.structs.replace(row, rule=rule, action=action))
+            if place % _PER_TURN == 0:
+                await asyncio.sleep(0)
+        return Rows(chosen.total, rows)
 
     async def pools(self, pools: Sequence[PoolStatus]) -> Rows:
-        troubled = {problem.pool for problem in self._problems}
-        rows = (
-            Row(
-                name=pool.name,
-                troubled=pool.name in troubled,
-                state=f"{sum(each.state in (UP, PARTLY) for each in pool.backends)} of {len(pool.backends)} up",
-                in_flight=sum(each.in_flight for each in pool.backends),
-            )
-            for pool in pools
-            if self._matches(pool.name)
-        )
+        troubled = {part.pool for part in self._affected}
+        rows = (_pool_row(pool, troubled=pool.name in troubled) for pool in pools if self._matches(pool.name))
         return await self._rows("pool", rows)
 
     async def backends(self, pools: Sequence[PoolStatus]) -> Rows:
-        troubled = {(problem.pool, problem.backend) for problem in self._problems}
-        by_address: dict[str, list[Entry]] = {}
+        troubled = {(part.pool, part.backend) for part in self._affected}
+        by_address: dict[str, list[tuple[PoolStatus, BackendStatus]]] = {}
         for pool in pools:
             for backend in pool.backends:
-                by_address.setdefault(backend.address, []).append(Entry(pool.name, backend))
+                by_address.setdefault(backend.address, []).append((pool, backend))
         rows = (
-            Row(
-                name=address,
-                troubled=any((each.pool, each.backend.name) in troubled for each in entries),
-                state=_common_state(entries),
-                in_flight=sum(each.backend.in_flight for each in entries),
-                entries=tuple(entries),
-            )
-            for address, entries in by_address.items()
-            if self._matches(address) or any(self._matches(each.pool, each.backend.name) for each in entries)
+            _backend_row(address, uses, troubled=any((pool.name, each.name) in troubled for pool, each in uses))
+            for address, uses in by_address.items()
+            if self._matches(address) or any(self._matches(pool.name, each.name) for pool, each in uses)
         )
         return await self._rows("backend", rows)
 
     def _matches(self, *names: str) -> bool:
         return not self._match or any(self._match in name.casefold() for name in names)
 
-    def _named(self, names: Sequence[str], troubled: Collection[str | None]) -> Iterator[Row]:
-        return (Row(name=name, troubled=name in troubled) for name in dict.fromkeys(names) if self._matches(name))
+    def _named(self, names: Iterable[str], troubled: Collection[str | None]) -> Iterator[Row]:
+        for name in filter(self._matches, dict.fromkeys(names)):
+            word, tone = PROBLEM if name in troubled else Health("", "plain")
+            yield Row(name=name, troubled=name in troubled, health=word, tone=tone)
 
     async def _rows(self, part: Part, rows: Iterator[Row]) -> Rows:
         """Sort `rows`, and add the traffic figures to the rows that are within the limit."""
@@ -163,7 +166,7 @@ class Tables:
 
 
 _RANKS: dict[Order, Callable[[Row, Tally], float | str]] = {
-    "problems": lambda row, tally: not row.troubled,
+    "problems": lambda row, tally: -(2 * (row.tone == "bad") + row.troubled),
     "name": lambda row, tally: row.name.casefold(),
     "requests": lambda row, tally: -tally.requests,
     "errors": lambda row, tally: -tally.errors,
@@ -171,6 +174,33 @@ _RANKS: dict[Order, Callable[[Row, Tally], float | str]] = {
     "in_flight": lambda row, tally: -(row.in_flight or 0),
 }
 """For each order, the value by which rows are sorted. Rows with equal values keep the order of the file."""
+
+
+def _pool_row(pool: PoolStatus, *, troubled: bool) -> Row:
+    word, tone = health_words.of_pool([health_words.in_pool(each, pool) for each in pool.backends], troubled=troubled)
+    return Row(
+        name=pool.name,
+        troubled=troubled,
+        state=f"{sum(each.state in (UP, PARTLY) for each in pool.backends)} of {len(pool.backends)} up",
+        health=word,
+        tone=tone,
+        in_flight=sum(each.in_flight for each in pool.backends),
+        queued=pool.queued,
+    )
+
+
+def _backend_row(address: str, uses: Sequence[tuple[PoolStatus, BackendStatus]], *, troubled: bool) -> Row:
+    entries = tuple(Entry(pool.name, backend) for pool, backend in uses)
+    word, tone = health_words.of_backend([health_words.in_pool(each, pool) for pool, each in uses], troubled=troubled)
+    return Row(
+        name=address,
+        troubled=troubled,
+        state=_common_state(entries),
+        health=word,
+        tone=tone,
+        in_flight=sum(each.backend.in_flight for each in entries),
+        entries=entries,
+    )
 
 
 def _common_state(entries: Sequence[Entry]) -> str:

@@ -33,14 +33,17 @@ _BY_NEED: tuple[View, ...] = ("pools", "backends", "cluster", "events", "listene
 
 # The columns after the name. Each has its width, and the sort order that belongs to it.
 _COLUMNS = (
-    ("state", 11, ""),
+    ("state", 12, ""),
     ("req/s", 6, "requests"),
     ("errors", 6, "errors"),
     ("p50", 7, ""),
     ("p99", 7, "latency"),
     ("flight", 6, "in_flight"),
 )
-_NAME_MIN, _PLOT_MIN, _PLOT_MAX = 20, 9, 60
+_WIDE_COLUMNS = (("4xx", 6, ""), ("in/s", 7, ""), ("out/s", 7, ""))  # each needs room beside the name and the plot
+_NOTE = ("rule or last check", 56, "")
+_NAME_MIN, _PLOT_MIN, _PLOT_MAX = 19, 9, 60
+_TONE_STYLES = {"good": "green", "unknown": "blue", "warning": "yellow", "bad": "red"}
 _BARS, _ASCII_BARS = " ▁▂▃▄▅▆▇", " .:-=+*#"
 _LEVEL_STYLES = {"warning": "yellow", "error": "red"}
 
@@ -198,8 +201,10 @@ def _wrapped(text: str, width: int) -> list[str]:
 
 
 def _table(picture: Picture, settings: Settings, part: Part) -> _Section:
-    columns = list(_COLUMNS)
-    while (free := settings.width - sum(width + 1 for _, width, _ in columns)) < _NAME_MIN and len(columns) > 1:
+    columns = [*_COLUMNS, *_WIDE_COLUMNS, _NOTE]
+    while len(columns) > len(_COLUMNS) and _width_of(columns) + _NAME_MIN + _PLOT_MIN >= settings.width:
+        columns.pop()
+    while (free := settings.width - _width_of(columns)) < _NAME_MIN and len(columns) > 1:
         columns.pop()
     longest = max((cell_len(row.name) for each in PARTS for row in rows_of(picture.overview, each).rows), default=0)
     plot = min(max(free - max(longest, _NAME_MIN) - 1, _PLOT_MIN), _PLOT_MAX) if free > _NAME_MIN + _PLOT_MIN else 0
@@ -223,22 +228,50 @@ def _table(picture: Picture, settings: Settings, part: Part) -> _Section:
     return _Section(f"{part}s", headings, lines, rows.total)
 
 
+def _width_of(columns: Sequence[tuple[str, int, str]]) -> int:
+    return sum(width + 1 for _, width, _ in columns)
+
+
 def _cells(row: Row) -> list[tuple[str, str]]:
     """Return the text and the style for each column."""
     lately = row.last_minute
-    state = row.state if len(row.state) <= _COLUMNS[0][1] else row.state.replace(" of ", "/").removesuffix(" up")
+    state = (row.health or row.state).replace("_", " ")  # an older daemon has only `state`
+    if len(state) > _COLUMNS[0][1]:
+        state = state.replace(" of ", "/").replace(" unchecked", " ?")
+    in_flight = "" if row.in_flight is None else str(row.in_flight)
     return [
-        (state, "red" if row.troubled else ""),
+        (state, _TONE_STYLES.get(row.tone, "")),
         (rate(lately.per_second), ""),
-        (share(lately.errors / max(lately.requests, 1)), "red") if lately.errors else ("0", ""),
+        (share(lately.errors / max(lately.requests, lately.errors)), "red") if lately.errors else ("0", ""),
         (milliseconds(lately.latency.p50_ms), ""),
         (milliseconds(lately.latency.p99_ms), ""),
-        ("" if row.in_flight is None else str(row.in_flight), ""),
+        (f"{in_flight}+{row.queued}", "yellow") if row.queued else (in_flight, ""),
+        (share(lately.client_errors / max(lately.requests, 1)) if lately.client_errors else "0", ""),
+        (_byte_rate(lately.bytes_in, lately.seconds), ""),
+        (_byte_rate(lately.bytes_out, lately.seconds), ""),
+        (_note(row), ""),
     ]
 
 
+def _byte_rate(count: int | None, seconds: float) -> str:
+    if count is None:
+        return ""
+    value, units = count / seconds, ["B", "kB", "MB", "GB"]
+    while value >= 999.5 and len(units) > 1:
+        value, units = value / 1000, units[1:]
+    return f"{rate(value)} {units[0]}"
+
+
+def _note(row: Row) -> str:
+    checks = [each.backend.last_check for each in row.entries if each.backend.last_check is not None]
+    if checks:
+        check = max(checks, key=lambda each: (not each.ok, each.time))
+        return f"{check.time[11:19]} {check.result}, {milliseconds(check.ms)}"
+    return f"{row.rule} -> {row.action}" if row.rule else ""
+
+
 def _aligned(cell: str, heading: str, width: int) -> str:
-    return _fitted(cell, width) if heading == "state" else cell.rjust(width)
+    return _fitted(cell, width) if heading in ("state", _NOTE[0]) else cell.rjust(width)
 
 
 def _plotted(curves: Curves, order: Order) -> list[float]:
@@ -274,6 +307,7 @@ def _event(event: Event, settings: Settings) -> list[Text]:
     """Return the lines of an event. If the screen also shows other sections, return only one line."""
     # If the event names a backend, leave out the address: it is usually the same as the name.
     values = {name: value for name, value in event.fields.items() if name != "address" or "backend" not in event.fields}
+    values |= {name: "; ".join(value) for name, value in values.items() if isinstance(value, list)}
     fields = " ".join(f"{name}={value}" for name, value in values.items() if value not in ("", None))
     repeats = f" ({event.count:,} times, last {event.time[11:19]})" if event.count > 1 else ""
     text = f"{(event.first_time or event.time)[11:19]} {event.event}{repeats} {fields}"

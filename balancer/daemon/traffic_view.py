@@ -17,8 +17,10 @@ from balancer.admin.status import time_text
 from balancer.admin.tokens import without_values
 from balancer.admin.traffic import PARTS, no_tallies, total
 from balancer.clock import monotonic, wall
+from balancer.config.model import Route
 from balancer.daemon.admin_view import AdminView
 from balancer.daemon.handover.takeover_messages import Past
+from balancer.explaining.route_summary import action_of, rule_of
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.last_minute import SECONDS
 from balancer.telemetry.recent_events import RECENT, newest_of_each_kind
@@ -92,12 +94,16 @@ class TrafficView:
             problems_total=len(problems),
             last_minute=total(tallies["listener"].values()).lately(seconds),
             listeners=await tables.listeners(config),
-            routes=await tables.routes(config),
+            routes=await tables.routes(config, self._summary),
             pools=await tables.pools(pools),
             backends=await tables.backends(pools),
             cache=view.cache_status(),
         )
         return json_response(overview)
+
+    def _summary(self, route: Route) -> tuple[str, str]:
+        values = self._view.config.admin.read_token_file is None
+        return rule_of(route.match, values=values), action_of(route, values=values)
 
     async def _curves(self, request: Request) -> Response:
         query = Query(request, "kind", "name")

@@ -31,6 +31,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.real_part("chromium")]
 HTML = "<img/src=x/onerror=alert(1)>"
 LONG = "a-very-long-name-" + "x" * 60
 ROW = '#{kind}s tr:has(a[data-name="{name}"])'
+UNITS = {"s": 1e3, "kB/s": 1e3, "MB/s": 1e6, "GB/s": 1e9}
 
 # Records the answers that the page gets, each with its path.
 RECORD = """{
@@ -56,6 +57,21 @@ FAINT_TEXTS = """{
             return Math.max(...both) / Math.min(...both) < 4.5;
         })
         .map((node) => node.textContent);
+}"""
+
+# Returns the numbers that do not begin where the heading of their column begins. A heading has the class of its cells.
+ASTRAY = """{
+    const range = new Range();
+    const left = (node) => (range.selectNodeContents(node), range.getClientRects()[0].left);
+    [...document.querySelectorAll("#tables td b")]
+        .filter((figure) => innerWidth > 1200 || figure.closest(".measure"))
+        .filter((figure) => {
+            const cell = figure.closest("td");
+            const heading = cell.closest("table").rows[0].cells[cell.cellIndex];
+            const belongs = cell.classList.contains([...heading.classList].at(-1));
+            return !belongs || Math.abs(left(heading) - left(figure)) > 1;
+        })
+        .map((figure) => `${figure.closest("td").className}: ${figure.textContent}`);
 }"""
 
 
@@ -152,9 +168,13 @@ def differences(page: Page, overview: dict[str, Any]) -> list[tuple[str, str, fl
         for row in overview[f"{kind}s"]["rows"]:
             minute = row["last_minute"]
             due = {"requests": minute["per_second"], "errors": minute["errors"], "latency": minute["latency"]["p99_ms"]}
-            for measure, value in due.items():
+            more = {"client-errors": minute["client_errors"], "in-flight": row["in_flight"], "queue": row["queued"]}
+            if minute["bytes_out"] is not None:
+                more["bytes p:first-child"] = round(minute["bytes_in"] / minute["seconds"])
+                more["bytes p:last-child"] = round(minute["bytes_out"] / minute["seconds"])
+            for measure, value in (due | {name: value for name, value in more.items() if value is not None}).items():
                 text = page.text(f"{ROW.format(kind=kind, name=row['name'])} .{measure} b")
-                shown = float(re.sub(r"[^\d.]", "", text) or 0) * (1000 if text.endswith(" s") else 1)
+                shown = float(re.sub(r"[^\d.]", "", text) or 0) * UNITS.get(text.partition(" ")[2], 1)
                 if not text or shown != pytest.approx(value or 0, rel=0.006):
                     found.append((row["name"], text, value))
     return found
@@ -320,6 +340,46 @@ def test_the_numbers_agree_with_the_api_under_load(page: Page, daemon: Daemon) -
 
     assert wait_until(errors_agree, PATIENCE)
     assert page.text(f"{row_of(daemon, 'a')} small") == "shop / a, api / a"
+
+
+@pytest.mark.parametrize("width", [1400, 390])
+def test_each_number_stands_under_its_heading(page: Page, width: int) -> None:
+    page.resize(width, 900)
+    page.wait_for("#backends td b")
+    assert page.run(ASTRAY) == []
+    cards = "[...document.querySelectorAll('#data .card')].filter((card) => card.checkVisibility())"
+    order = page.run(f"{cards}.sort((one, other) => one.offsetTop - other.offsetTop).map((card) => card.id)")
+    assert order[:2] == ["problems", "backends" if width == 390 else "timeline"]
+
+
+def test_a_route_shows_its_rule_and_its_pool(page: Page) -> None:
+    assert page.wait_for(f"{ROW.format(kind='route', name='ops')} .rule") == "prefix /ops\n→ pool admin"
+
+
+def test_states_need_evidence_and_the_trials_of_a_dead_backend_are_one_row(browser: Page, tmp_path: Path) -> None:
+    dead, unused, checked = (f"unix:{tmp_path}/{name}" for name in ("dead", "unused", "checked"))
+    with running_faulty_origins(1, tmp_path) as [origin]:
+        trials = {"base_ejection": "100ms", "max_ejection": "100ms"}
+        pools = {
+            "app": {"backends": [f"127.0.0.1:{origin.port}", dead], "outlier_detection": trials},
+            "idle": {"backends": [unused]},
+            "sick": {"backends": [checked], "health_check": {"path": "/", "interval": "100ms"}},
+        }
+        with Daemon(configuration(workers=1, routes=[{"name": "all", "pool": "app"}], pools=pools), tmp_path) as daemon:
+            with SteadyLoad(daemon.address("web"), clients=1, pause=0.01):
+                browser.resize(1400, 900)
+                open_dashboard(browser, daemon.admin)
+                browser.wait_for("#events", " times, the last at ")
+            titles = browser.run("[...document.querySelectorAll('#events li b')].map((each) => each.textContent)")
+            assert (titles.count("Backend ejected"), titles.count("Backend half opened")) == (1, 0)
+            for kind, name in (("pool", "idle"), ("backend", unused)):
+                assert browser.text(f"{ROW.format(kind=kind, name=name)} .badge.unknown") == "unchecked"
+            browser.wait_for(f"{ROW.format(kind='pool', name='sick')} .badge.bad", "1 of 1 down")
+            result = browser.wait_for(f"{ROW.format(kind='backend', name=checked)} .check .failure")
+            assert result == backend(daemon, "sick", checked)["last_check"]["result"]
+            assert "since " in browser.text(".problem")
+            assert browser.run(FAINT_TEXTS) == []
+            browser.leave()
 
 
 def test_plots_show_the_history_and_mark_changes_on_the_same_time_axis(page: Page, daemon: Daemon) -> None:

@@ -16,7 +16,7 @@ from tests.support.scripted import PATIENCE
 
 FULL, READ = "full-token", "read-token"
 OPEN = ("/metrics", "/livez", "/readyz", "/api/v1/status", "/api/v1/pools", "/api/v1/overview", "/api/v1/events")
-OPEN += ("/api/v1/history?kind=pool&name=app", "/api/v1/cluster")
+OPEN += ("/api/v1/history?kind=pool&name=app", "/api/v1/cluster", "/api/v1/events?fold=1")
 
 
 def configuration(folder: Path, secret: str = "SECRET", headers: object = None) -> dict:
@@ -25,7 +25,14 @@ def configuration(folder: Path, secret: str = "SECRET", headers: object = None) 
         "workers": 1,
         "admin": {"bind": "127.0.0.1:0", "token_file": str(folder / FULL), "read_token_file": str(folder / READ)},
         "listeners": {"web": {"bind": "127.0.0.1:0"}},
-        "routes": [{"name": "all", "pool": "app", "headers": {"request": {"set": headers or {"X-Key": secret}}}}],
+        "routes": [
+            {
+                "name": "hook",
+                "match": {"path": f"/{secret}", "headers": {"Origin": secret}},
+                "redirect": {"to": f"/a/{secret}"},
+            },
+            {"name": "all", "pool": "app", "headers": {"request": {"set": headers or {"X-Key": secret}}}},
+        ],
         "pools": {"app": {"backends": [f"unix:{folder}/app"], "health_check": check}},
     }
 

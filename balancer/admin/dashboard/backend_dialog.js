@@ -96,7 +96,7 @@ function stateOf({ backend, isUnknown }) {
   if (isUnknown) return "no longer among the rows of the page";
   const where = backend.drained_by.includes("cluster") ? "in the whole cluster" : "at this balancer";
   const facts = [
-    backend.state.replaceAll("_", " ") + (backend.evidence && ` (${backend.evidence})`),
+    backend.health.replaceAll("_", " ") + (backend.evidence && ` (${backend.evidence})`),
     backend.drained && `drained ${where}`,
     `weight ${backend.weight}`,
     backend.weight_by && backend.file_weight !== null && `${backend.file_weight} in the file`,

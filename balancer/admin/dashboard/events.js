@@ -1,7 +1,7 @@
 // Puts the events of the last hour into words, decides which of them are changes, and shows them as a list.
 
 import { byId, element, show } from "./elements.js";
-import { capitalized, clock, counted, duration, failure, number } from "./texts.js";
+import { capitalized, clock, counted, duration, failure, number, shortVersion } from "./texts.js";
 
 // The name of an event is `subject.verb`. Events with these subjects count as changes that may explain a curve.
 const CHANGING = new Set([
@@ -18,20 +18,22 @@ const CAUSES = /^(config\.|daemon\.upgrade|backend\.(drain|weight))/;
 const PLACES = ["listener", "route", "pool", "backend"];
 const TONES = { warning: "warning", error: "bad", critical: "bad" };
 
-/** Convert an answer of /api/v1/events into the form that the page uses. The newest event comes first. */
+/** Convert an answer of /api/v1/events?fold=1 for the page. The newest event comes first. */
 export const eventsOf = (answer) => answer.events.map(described).reverse();
 
-function described({ time, level, event, meaning, fields }) {
+function described({ time, first_time, count, level, event, meaning, fields }) {
   const [subject, verb] = event.replaceAll("_", " ").split(".");
   const tone = TONES[level] ?? "plain";
   return {
-    key: `${time} ${event} ${fields.pool} ${fields.backend}`,
-    time: Date.parse(time),
+    key: `${first_time} ${event} ${fields.pool} ${fields.backend}`,
+    time: Date.parse(first_time),
+    last: Date.parse(time),
+    count,
     title: capitalized(`${subject} ${verb}`),
     place: PLACES.filter((name) => fields[name]).map((name) => fields[name]).join(" / "),
     // Workers start and end at each upgrade. Only their failures are of interest.
     isChange: subject === "worker" ? tone !== "plain" : CHANGING.has(subject) && !NO_CHANGES.has(event),
-    label: `${fields.backend ?? fields.pool ?? subject} ${verb}`,
+    label: `${fields.backend ?? fields.pool ?? subject} ${verb}${count > 1 ? ` ×${number(count)}` : ""}`,
     rank: CAUSES.test(event) || tone !== "plain" ? 0 : subject === "daemon" ? 1 : 2,
     tone,
     meaning,
@@ -61,6 +63,7 @@ export function showEvents(events, total, error) {
 }
 
 function item(event) {
+  const repeats = `${number(event.count)} times, the last at ${clock(event.last)}`;
   return element(
     "li",
     { key: event.key, class: event.tone, "data-time": event.time },
@@ -71,19 +74,22 @@ function item(event) {
       element("b", { title: event.meaning }, event.title),
       event.tone !== "plain" && element("span", { class: "spoken" }, event.tone === "bad" ? " (error)" : " (warning)"),
       ` ${event.place}`,
+      event.count > 1 && element("p", { class: "repeats" }, repeats),
       element("p", { class: "quiet" }, details(event.fields).join(" · ") || event.meaning),
     ),
   );
 }
 
 function details(fields) {
-  const isKnown = (name, value) => PLACES.includes(name) || name === "compiled_parts" || value === fields.backend;
+  const leftOut = [...PLACES, "compiled_parts", fields.evidence && "cause"]; // the evidence has the cause in words
+  const isKnown = (name, value) => leftOut.includes(name) || value === fields.backend;
   return Object.entries(fields)
     .filter(([name, value]) => !isKnown(name, value) && String(value ?? "") !== "")
     .map(([name, value]) => {
+      if (name === "version") return `version ${shortVersion(value)}`;
       const words = name.replace(/_ms$/, "").replaceAll("_", " ");
       if (Array.isArray(value)) return `${words}: ${value.join("; ")}`;
-      if (name === "evidence") return value;
+      if (name === "evidence" || name === "address") return value;
       return `${words} ${name.endsWith("_ms") ? duration(value) : name === "per_second" ? number(value) : value}`;
     });
 }

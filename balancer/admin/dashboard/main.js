@@ -13,7 +13,7 @@ import { Axis } from "./plots.js";
 import { headline, placeOf, showProblems } from "./problems.js";
 import { ReloadDialog } from "./reload_dialog.js";
 import { KINDS, rowsOf, showTables } from "./tables.js";
-import { clock } from "./texts.js";
+import { clock, shortVersion } from "./texts.js";
 import { showTimeline, timeAt } from "./timeline.js";
 
 const RETRY_S = 2; // the pause between refreshes, until the daemon suggests its own value
@@ -85,7 +85,7 @@ async function fetchAll() {
 }
 
 async function fetchEvents() {
-  const { answer, error } = await outcomeOf(read("events"));
+  const { answer, error } = await outcomeOf(read("events", { fold: 1 }));
   errors.events = error;
   if (answer) [events, eventsTotal] = [eventsOf(answer), answer.total];
   showEvents(events, eventsTotal, error);
@@ -123,7 +123,7 @@ function showState() {
   const state = needsToken() ? "Token required" : isStale ? "No answer" : headline(overview.problems_total);
   document.title = `${state} · balancer ${location.host}`;
   if (!overview) return;
-  const version = element("span", { title: overview.version }, overview.version.replace(/\.post.*/, "+"));
+  const version = element("span", { title: overview.version }, shortVersion(overview.version));
   show(byId("daemon"), `${location.host} · version `, version, ` · generation ${overview.generation}`);
   show(byId("updated"), `as of ${clock(Date.parse(overview.time))}`);
   showProblems(overview, isStale);
@@ -216,7 +216,11 @@ byId("data").onclick = ({ target }) => {
 byId("timeline").onpointermove = (event) => pointAt(timeAt(event, axis()));
 byId("events").onpointermove = ({ target }) => pointAt(Number(target.closest("li")?.dataset.time) || null);
 byId("timeline").onpointerleave = byId("events").onpointerleave = () => pointAt(null);
-addEventListener("resize", () => overview && showLargePlots());
+addEventListener("resize", () => {
+  if (!overview) return;
+  showProblems(overview, Boolean(errors.overview));
+  showLargePlots();
+});
 document.addEventListener("visibilitychange", () => needsToken() || refreshIn(0));
 
 refresh();

@@ -5,7 +5,8 @@
 import { byId, element, show } from "./elements.js";
 import { counted, moment, number, withCode } from "./texts.js";
 
-const OPEN_MAX = 4; // further problems are folded, so that the plots stay in sight
+// Further problems are folded, so that the plots stay in sight. On a phone, the backends stay in sight.
+const openMax = () => (matchMedia("(max-width: 700px)").matches ? 2 : 4);
 
 export const headline = (total) => (total ? counted(total, "problem") : "All is well");
 
@@ -19,7 +20,7 @@ export function placeOf(problem) {
 /** `isStale` is true if the overview is old. The page must then not claim that all is well. */
 export function showProblems({ problems, problems_total: total, time }, isStale) {
   const items = problems.map((problem) => item(problem, Date.parse(time)));
-  const section = byId("problems");
+  const [section, open] = [byId("problems"), openMax()];
   section.className = `card ${total ? "bad" : isStale ? "plain" : "good"}`;
   show(
     section,
@@ -29,17 +30,19 @@ export function showProblems({ problems, problems_total: total, time }, isStale)
       element("h2", { id: "problems-title" }, isStale && !total ? "The present state is unknown" : headline(total)),
       !total && element("p", {}, `The balancer ${isStale ? "last reported" : "reports"} no problem.`),
     ),
-    total > 0 && element("ol", {}, items.slice(0, OPEN_MAX)),
-    total > OPEN_MAX &&
+    total > 0 && element("ol", {}, items.slice(0, open)),
+    total > open &&
       element(
         "details",
         {},
-        element("summary", {}, `${number(total - OPEN_MAX)} more`),
-        element("ol", {}, items.slice(OPEN_MAX)),
+        element("summary", {}, `${number(total - open)} more`),
+        element("ol", {}, items.slice(open)),
         total > items.length && element("p", {}, withCode("`balancer status --all` prints the rest.")),
       ),
   );
 }
+
+const detail = (text) => element("li", {}, text);
 
 function item(problem, now) {
   const place = placeOf(problem);
@@ -58,7 +61,7 @@ function item(problem, now) {
       "div",
       {},
       element("p", {}, problem.text),
-      problem.details.length > 0 && element("pre", {}, problem.details.join("\n")),
+      problem.details.length > 0 && element("ul", { class: "details" }, problem.details.map(detail)),
       element("p", { class: "remedy" }, element("b", {}, "Remedy: "), withCode(problem.remedy)),
     ),
   );

@@ -6,11 +6,17 @@
 import { byId, element, show } from "./elements.js";
 import { affects } from "./events.js";
 import { MEASURES, plot } from "./plots.js";
-import { badge, capitalized, duration, nameOf, number, rate } from "./texts.js";
+import { badge, bytes, capitalized, duration, moment, nameOf, number, rate } from "./texts.js";
 
-export const KINDS = ["listener", "route", "pool", "backend"];
+export const KINDS = ["pool", "backend", "route", "listener"];
 const POOLS_MAX = 3; // the row of a backend shows at most this many pools; its dialog shows all
-const TONES = { up: "good", checking: "plain", draining: "plain", drained: "plain", disabled: "plain" };
+// The style and the heading of the columns between the name and the plots. An empty heading is a gap.
+const FIRST_COLUMNS = {
+  pool: { state: "State", queue: "Queue", "in-flight": "In flight" },
+  backend: { state: "State", check: "Last check", "in-flight": "In flight" },
+  route: { rule: "Rule and action" },
+  listener: { gap: "" },
+};
 
 export const rowsOf = (overview, kind) => overview[`${kind}s`].rows;
 
@@ -19,26 +25,27 @@ export function showTables(overview, history, axis, changes, chosen) {
   const row = (kind, each) => {
     const marks = changes.filter((change) => affects(change, kind, each));
     const plots = MEASURES.map((measure) => plot(measure, history.of(kind, each.name), axis, marks));
-    return tableRow(kind, each, plots, kind === chosen.kind && each.name === chosen.name);
+    return tableRow(kind, each, plots, kind === chosen.kind && each.name === chosen.name, Date.parse(overview.time));
   };
   show(byId("explanation"), `Numbers: last minute. Plots: ${axis.text}, each with its own scale.`);
   show(
     byId("tables"),
-    KINDS.map((kind) => table(kind, overview[`${kind}s`].total, rowsOf(overview, kind).map((each) => row(kind, each)))),
+    KINDS.map((kind) => table(kind, overview[`${kind}s`], (each) => row(kind, each))),
   );
 }
 
-const hasState = (kind) => kind === "pool" || kind === "backend";
-
-function table(kind, total, rows) {
-  const column = (style, ...text) => element("th", { class: style, scope: "col", role: "columnheader" }, text);
-  const spoken = (text) => element("span", { class: "spoken" }, text);
+function table(kind, { total, rows }, described) {
+  const column = (style, title, isShown = true) =>
+    element("th", { class: style, scope: "col", role: "columnheader" }, isShown ? title : spoken(title));
   const columns = [
-    column("name", spoken("Name")),
-    column("state", hasState(kind) ? "State" : spoken("State")),
-    column("in-flight", hasState(kind) ? "In flight" : spoken("In flight")),
-    MEASURES.map((measure) => column(`measure ${measure.name}`, measure.title)),
-    column("action", spoken("Actions")),
+    column("name", "Name", false),
+    Object.entries(FIRST_COLUMNS[kind]).map(([style, title]) => column(style, title || "Empty", Boolean(title))),
+    MEASURES.map((measure) => [
+      column(`measure ${measure.name}`, measure.title),
+      measure.name === "errors" && column("client-errors", "4xx"),
+    ]),
+    column("bytes", "Bytes", rows.some((row) => row.last_minute.bytes_out !== null)),
+    column("action", "Actions", false),
   ];
   const count = rows.length < total ? `${number(rows.length)} of ${number(total)}` : total ? number(total) : "none";
   return element(
@@ -50,15 +57,25 @@ function table(kind, total, rows) {
         "table",
         { role: "table", "aria-labelledby": `${kind}s-title` },
         element("thead", { role: "rowgroup" }, element("tr", { role: "row" }, columns)),
-        element("tbody", { role: "rowgroup" }, rows),
+        element("tbody", { role: "rowgroup" }, rows.map(described)),
       ),
   );
 }
 
-function tableRow(kind, row, plots, isChosen) {
-  const cell = (style, ...content) => element("td", { class: style, role: "cell" }, content);
+const spoken = (text) => element("span", { class: "spoken" }, text);
+const cell = (style, ...content) => element("td", { class: style, role: "cell" }, content);
+const small = (text) => text && element("small", {}, text);
+
+/** Describe a cell that has its own label on a narrow screen. There, an `idle` cell is left out. */
+const labelled = (style, label, idle, ...content) =>
+  element("td", { class: `fact ${style}${idle ? " idle" : ""}`, role: "cell", "data-label": label }, content);
+const counter = (style, label, count) => labelled(style, label, !count, element("b", {}, number(count)));
+
+function tableRow(kind, row, plots, isChosen, now) {
   const link = { href: "#timeline", "data-kind": kind, "data-name": row.name, "aria-current": isChosen && "true" };
   const button = { type: "button", "data-backend": row.name, "aria-label": `Change ${row.name}` };
+  const health = row.health && badge(row.health.replaceAll("_", " "), row.tone);
+  const hasState = "state" in FIRST_COLUMNS[kind];
   return element(
     "tr",
     { key: row.name, role: "row", class: row.troubled && "troubled" },
@@ -66,39 +83,64 @@ function tableRow(kind, row, plots, isChosen) {
       "th",
       { class: "name", scope: "row", role: "rowheader" },
       element("a", link, row.name),
-      kind === "backend" && element("small", {}, pools(row)),
+      !hasState && health && [" ", health],
+      kind === "backend" && small(pools(row)),
     ),
-    cell("state", state(kind, row)),
-    cell("in-flight", row.in_flight !== null && number(row.in_flight)),
-    figures(row.last_minute).map((figure, at) =>
-      cell(`measure ${MEASURES[at].name}`, element("div", {}, figure, plots[at])),
-    ),
+    hasState && cell("state", health, row.troubled && row.health !== "problem" && spoken(", has a problem")),
+    kind === "pool" && counter("queue", "Queue", row.queued),
+    kind === "backend" && lastCheck(row, now),
+    hasState && counter("in-flight", "In flight", row.in_flight),
+    kind === "route" && cell("rule", row.rule, small(`→ ${row.action}`)),
+    kind === "listener" && cell("gap"),
+    figures(row.last_minute).map((figure, at) => [
+      cell(`measure ${MEASURES[at].name}`, figure, plots[at]),
+      MEASURES[at].name === "errors" && counter("client-errors", "4xx", row.last_minute.client_errors),
+    ]),
+    traffic(row.last_minute),
     cell("action", kind === "backend" && element("button", button, "Change…")),
   );
 }
 
 function figures({ requests, per_second, errors, latency }) {
-  const figure = (tone, main, small) =>
-    element("p", { class: tone }, element("b", {}, main), small && element("small", {}, small));
+  const figure = (tone, main, more) => element("p", { class: tone }, element("b", {}, main), more && " ", small(more));
+  // A stream counts as a request when it begins. So a minute can have more errors than requests.
+  const share = errors > 0 && errors <= requests && `${number((100 * errors) / requests)} %`;
+  const median = latency.p50_ms !== null && `p50 ${duration(latency.p50_ms)}`;
   return [
     figure(!requests && "quiet", rate(per_second)),
-    figure(errors ? "failure" : "quiet", number(errors), errors > 0 && `${number((100 * errors) / requests)} %`),
-    figure(!requests && "quiet", duration(latency.p99_ms), requests > 0 && `p50 ${duration(latency.p50_ms)}`),
+    figure(errors ? "failure" : "quiet", number(errors), share),
+    figure(!requests && "quiet", duration(latency.p99_ms), median),
   ];
 }
 
-function state(kind, row) {
-  if (!hasState(kind)) return row.troubled && badge("problem", "bad");
-  const text = row.state.replaceAll("_", " ");
-  if (row.troubled) return [badge(text, "bad"), element("span", { class: "spoken" }, ", has a problem")];
-  return badge(text, kind === "backend" ? (TONES[row.state] ?? "warning") : text.startsWith("0 ") ? "plain" : "good");
+function traffic({ bytes_in, bytes_out, seconds }) {
+  if (bytes_out === null) return cell("bytes");
+  const line = (count, word) => element("p", {}, element("b", {}, `${bytes(count / seconds)}/s`), " ", small(word));
+  return labelled("bytes", "", !bytes_in && !bytes_out, line(bytes_in, "in"), line(bytes_out, "out"));
+}
+
+/** Show the last health check, and prefer a failed one. Without checks, show the failure that nothing has cleared. */
+function lastCheck({ entries }, now) {
+  const at = (time) => moment(Date.parse(time), now);
+  const result = (ok, text) => element("span", { class: !ok && "failure", title: text }, text);
+  const checks = entries.map(({ backend }) => backend.last_check).filter(Boolean);
+  const check = checks.find((each) => !each.ok) ?? checks[0];
+  if (check) {
+    const when = `${at(check.time)} · ${duration(check.ms)}`;
+    return labelled("check", "Last check", false, result(check.ok, check.result), " ", small(when));
+  }
+  const faults = entries.map(({ backend }) => backend.faults).find((each) => each.failing_since);
+  if (!faults) return labelled("check", "Last check", true, "none");
+  const since = `requests, since ${at(faults.failing_since)}`;
+  return labelled("check", "", false, result(false, faults.last_failure.replaceAll("_", " ")), " ", small(since));
 }
 
 /** Return the pools of a backend, each with notes such as a special state, weight or share in that pool. */
 function pools(row) {
   const named = row.entries.slice(0, POOLS_MAX).map(({ pool, backend }) => {
+    const differs = row.entries.some((each) => each.backend.health !== backend.health);
     const facts = [
-      backend.state !== row.state && backend.state,
+      differs && backend.health.replaceAll("_", " "),
       backend.drained && !backend.state.startsWith("drain") && "drained",
       backend.backup && "backup",
       (backend.weight !== 1 || backend.weight_by) && `weight ${backend.weight}`,

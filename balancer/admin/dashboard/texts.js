@@ -8,16 +8,23 @@ const SECONDS = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const MINUTES = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const DAYS = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 const DAY_MS = 86_400_000;
+const BYTE_UNITS = ["B", "kB", "MB", "GB"];
 
 /** Format a number with three significant digits. Digits before the decimal point are never dropped. */
 export const number = (value) => (value >= 100 ? WHOLE : SHORT).format(value);
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const rate = (perSecond) => `${number(perSecond)}/s`;
+export const shortVersion = (version) => version.replace(/\.post.*/, "+");
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 export function duration(ms) {
   if (ms === null) return "–";
   return ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`;
+}
+
+export function bytes(count) {
+  const power = Math.min(Math.floor(Math.log10(Math.max(count, 1)) / 3), BYTE_UNITS.length - 1);
+  return `${number(power ? count / 1000 ** power : Math.round(count))} ${BYTE_UNITS[power]}`;
 }
 
 /** Return the name of a backend in one of its pools. Use this where the page already shows the address. */
@@ -31,7 +38,7 @@ export const moment = (time, now) => (now - time < DAY_MS ? SECONDS : DAYS).form
 /** Show the words between backticks as code. Use this only for the balancer's own sentences. */
 export const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? element("code", {}, part) : part));
 
-/** Describe a state as a word with a coloured sign. `tone` is "good", "warning", "bad" or "plain". */
+/** Describe a state as a word with a coloured sign. `tone` is "good", "unknown", "warning", "bad" or "plain". */
 export const badge = (text, tone) => element("span", { class: `badge ${tone}` }, text);
 
 export const failure = (text) => element("p", { key: "failure", class: "failure" }, text);

@@ -1,4 +1,5 @@
 // Shows the large plots of one row. The labels of changes are above the plots, and the time axis is below them.
+// A repeated change has one label, and a bar from its first time to its last.
 
 import { byId, element, show } from "./elements.js";
 import { MEASURES, MINUTE_MS, peakOf, plot, verticals } from "./plots.js";
@@ -70,11 +71,14 @@ function names(changes, axis, width) {
   const bottom = LANES * LANE_PX + 8;
   const [stems, dots, labels] = [[], [], []];
   for (const change of changes.toSorted((one, other) => one.rank - other.rank)) {
-    const [place, length] = [axis.place(change.time), change.label.length * LETTER_PX + 10];
+    // Repeats may have begun before the axis.
+    const [place, length] = [Math.max(axis.place(change.time), 0), change.label.length * LETTER_PX + 10];
     const [lane, from] = room(taken, place * width, length, width) ?? [-1];
     const [x, y] = [percent(place), bottom - 9 - lane * LANE_PX];
     const title = element("title", {}, `${clock(change.time)} ${change.title} ${change.place}`);
     dots.unshift(element("circle", { class: change.tone, cx: x, cy: bottom, r: 3.5 }, title));
+    const span = { class: `span ${change.tone}`, x1: x, x2: percent(axis.place(change.last)), y1: bottom, y2: bottom };
+    if (change.count > 1) stems.push(element("line", span));
     if (lane < 0) continue;
     taken[lane].push([from, from + length]);
     const side = from < place * width ? { dx: -5, "text-anchor": "end" } : { dx: 5 };

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from msgspec.structs import replace
 from rich.cells import cell_len
 
 from balancer.admin.coordination import CoordinationStatus, LockStatus, MemberStatus
@@ -75,6 +76,20 @@ def test_a_section_scrolls_to_its_last_row() -> None:
     shown = lines(view="pools", height=24, scrolled=last)
     assert shown[1].startswith("pools 20-40 of 70")
     assert shown[-2].startswith("app-38 ")
+
+
+def test_health_queues_and_repeats_have_the_words_of_the_page() -> None:
+    minute = Lately(requests=10, client_errors=5, bytes_in=0, bytes_out=90_000)
+    row = Row(name="app", state="1 of 1 up", health="unchecked", in_flight=2, queued=7, last_minute=minute)
+    ejected = Event("2026-12-25T11:59:00.000Z", "warning", "backend.ejected", {}, 12, "2026-12-25T11:50:00.000Z")
+    picture = Picture(replace(PICTURE.overview, pools=Rows(1, [row])), events=[ejected])
+
+    def first(**settings: Any) -> str:
+        return " ".join(screen(picture, "", Settings(**settings))[2].plain.split())
+
+    assert first(view="pools") == "app unchecked 0 0 - - 2+7"
+    assert first(view="pools", width=120) == "app unchecked 0 0 - - 2+7 50.0% 0 B 1.5 kB"
+    assert first(view="events") == "11:50:00 backend.ejected (12 times, last 11:59:00)"
 
 
 def test_locks_have_their_holder_and_token() -> None:
