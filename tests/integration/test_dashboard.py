@@ -331,6 +331,8 @@ def test_the_numbers_agree_with_the_api_under_load(page: Page, daemon: Daemon) -
         wait_for_refresh(page)
         page.click("#pause")
         assert wait_until(lambda: not differences(page, last_answer()), PATIENCE), differences(page, last_answer())
+        total = last_answer()["last_minute"]
+        assert page.text("#totals") == f"Last minute: {total['requests']:,} requests, {total['errors']:,} failed"
         assert last_answer()["listeners"]["rows"][0]["last_minute"]["errors"] > 0
     page.click("#pause")
 
@@ -363,7 +365,7 @@ def test_states_need_evidence_and_the_trials_of_a_dead_backend_are_one_row(brows
         pools = {
             "app": {"backends": [f"127.0.0.1:{origin.port}", dead], "outlier_detection": trials},
             "idle": {"backends": [unused]},
-            "sick": {"backends": [checked], "health_check": {"path": "/", "interval": "100ms"}},
+            "sick": {"backends": [checked], "health_check": {"path": "/", "host": "app", "interval": "100ms"}},
         }
         with Daemon(configuration(workers=1, routes=[{"name": "all", "pool": "app"}], pools=pools), tmp_path) as daemon:
             with SteadyLoad(daemon.address("web"), clients=1, pause=0.01):

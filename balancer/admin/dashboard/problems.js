@@ -18,9 +18,10 @@ export function placeOf(problem) {
 }
 
 /** `isStale` is true if the overview is old. The page must then not claim that all is well. */
-export function showProblems({ problems, problems_total: total, time }, isStale) {
+export function showProblems({ problems, problems_total: total, time, last_minute: minute }, isStale) {
   const items = problems.map((problem) => item(problem, Date.parse(time)));
   const [section, open] = [byId("problems"), openMax()];
+  const totals = `Last minute: ${counted(minute.requests, "request")}, ${number(minute.errors)} failed`;
   section.className = `card ${total ? "bad" : isStale ? "plain" : "good"}`;
   show(
     section,
@@ -29,6 +30,7 @@ export function showProblems({ problems, problems_total: total, time }, isStale)
       { class: "heading" },
       element("h2", { id: "problems-title" }, isStale && !total ? "The present state is unknown" : headline(total)),
       !total && element("p", {}, `The balancer ${isStale ? "last reported" : "reports"} no problem.`),
+      !isStale && element("p", { id: "totals" }, totals),
     ),
     total > 0 && element("ol", {}, items.slice(0, open)),
     total > open &&

@@ -104,7 +104,7 @@ function tableRow(kind, row, plots, isChosen, now) {
 function figures({ requests, per_second, errors, latency }) {
   const figure = (tone, main, more) => element("p", { class: tone }, element("b", {}, main), more && " ", small(more));
   // A stream counts as a request when it begins. So a minute can have more errors than requests.
-  const share = errors > 0 && errors <= requests && `${number((100 * errors) / requests)} %`;
+  const share = errors > 0 && errors <= requests && `(${number((100 * errors) / requests)} %)`;
   const median = latency.p50_ms !== null && `p50 ${duration(latency.p50_ms)}`;
   return [
     figure(!requests && "quiet", rate(per_second)),
@@ -131,14 +131,14 @@ function lastCheck({ entries }, now) {
   }
   const faults = entries.map(({ backend }) => backend.faults).find((each) => each.failing_since);
   if (!faults) return labelled("check", "Last check", true, "none");
-  const since = `requests, since ${at(faults.failing_since)}`;
-  return labelled("check", "", false, result(false, faults.last_failure.replaceAll("_", " ")), " ", small(since));
+  const when = `request at ${at(faults.last_failure_at || faults.failing_since)}`;
+  return labelled("check", "", false, result(false, faults.last_failure.replaceAll("_", " ")), " ", small(when));
 }
 
 /** Return the pools of a backend, each with notes such as a special state, weight or share in that pool. */
 function pools(row) {
   const named = row.entries.slice(0, POOLS_MAX).map(({ pool, backend }) => {
-    const differs = row.entries.some((each) => each.backend.health !== backend.health);
+    const differs = row.entries.length > 1 && ![row.health, "unchecked"].includes(backend.health);
     const facts = [
       differs && backend.health.replaceAll("_", " "),
       backend.drained && !backend.state.startsWith("drain") && "drained",
