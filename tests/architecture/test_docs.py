@@ -82,6 +82,13 @@ def test_links_have_existing_targets() -> None:
     assert [(label(page), link) for page, text in texts() for link in broken_links(page, text)] == []
 
 
+def test_pages_that_released_examples_name_still_exist() -> None:
+    examples = (path for path in _OF_OTHER_VERSIONS.glob("*/config/**/*") if path.is_file())
+    named = {name for path in examples for name in re.findall(r"\bdocs/[a-z-]+\.md", path.read_text(encoding="utf-8"))}
+    assert len(named) > 5
+    assert [name for name in named if not (PROJECT / name).exists()] == []
+
+
 def test_documented_paths_exist() -> None:
     path = re.compile(r"`((?:balancer|config|docs|loadtest|tests)/[\w./-]*)`")
     named = [(label(page), name) for page, text in texts() for name in path.findall(without_code(text))]

@@ -1,0 +1,70 @@
+# The manual as a site with search: `mkdocs serve` shows it, and `mkdocs build --strict` writes it to build/site.
+site_name: balancer
+site_dir: build/site
+hooks: [.ci/site_links.py]
+theme:
+  name: readthedocs
+  highlightjs: false  # it would come from another host
+  navigation_depth: 2
+extra_css: [site.css]
+markdown_extensions:
+  - toc: {permalink: "#"}
+validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
+# The pages at the top of docs/ only lead from the names that released versions print to today's pages.
+not_in_nav: |
+  /*.md
+  /decisions/
+nav:
+  - Start: README.md
+  - Tutorials:
+      - tutorial/first-site.md
+      - tutorial/first-cluster.md
+  - How-to:
+      - how-to/operations.md
+      - how-to/migrating.md
+      - how-to/https.md
+      - how-to/sites.md
+      - how-to/routing.md
+      - how-to/logins.md
+      - how-to/rate-limits.md
+      - how-to/sessions.md
+      - how-to/files.md
+      - how-to/php.md
+      - how-to/cache.md
+      - how-to/tcp.md
+      - how-to/containers.md
+      - how-to/running-a-cluster.md
+      - how-to/patroni.md
+      - how-to/monitoring.md
+      - how-to/dashboard.md
+      - how-to/logs.md
+      - how-to/troubleshooting.md
+      - how-to/simulate.md
+  - Concepts:
+      - concepts/failing-backends.md
+      - concepts/balancing.md
+      - concepts/cluster.md
+      - concepts/security.md
+  - Reference:
+      - reference/configuration.md
+      - reference/commands.md
+      - reference/admin-api.md
+      - reference/client.md
+      - reference/metrics.md
+      - reference/events.md
+      - reference/reasons.md
+      - reference/problems.md
+      - reference/limits.md
+      - reference/conformance.md
+  - benchmarks.md
+  - Internals:
+      - internals/architecture.md
+      - internals/life-of-a-request.md
+      - internals/life-of-a-reload.md
+      - internals/life-of-a-write.md
+      - internals/consensus.md
+      - internals/extending.md
+      - internals/testing.md
+      - internals/glossary.md
+      - decisions/README.md
+  - Changelog: project/CHANGELOG.md
