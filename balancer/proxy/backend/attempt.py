@@ -577,7 +577,7 @@ class Attempt(Picking):
         self.latency_cell = cell = bisect_left(BOUNDS, latency)
         if self._is_counted:
             self._is_counted = False
-            counters.open_streams -= 1
+            counters.stream_ended()
         elif status or outcome is not OVERTAKEN:
             counters.codes[CODES_CELL[status]] += 1
             duration = counters.duration

@@ -106,6 +106,9 @@ class BackendCounters:
         observe(self.duration, seconds)
         self.open_streams += 1
 
+    def stream_ended(self) -> None:
+        self.open_streams -= 1
+
     def ended(self) -> int:
         return int(sum(self.codes)) + self.overtaken - self.open_streams
 
