@@ -252,3 +252,13 @@ def test_a_damaged_file_of_changes_is_logged_and_the_daemon_starts(ports: dict[s
     with Daemon(configuration(ports, "a"), tmp_path) as daemon:
         assert served(daemon) == {"a": 24}
         assert "live.unreadable" in daemon.stderr
+
+
+def test_the_answers_mention_the_slow_start_of_an_added_backend(ports: dict[str, int], shared: SharedDaemon) -> None:
+    settings = configuration(ports, "a")
+    settings["pools"]["web"] |= {"slow_start": "1h", "health_check": "off"}
+    daemon = shared.begin(settings)
+    path, spec = "/api/v1/pools/web/backends", {"name": "b", "address": f"127.0.0.1:{ports['b']}"}
+    assert call(daemon, "POST", path, spec)[1]["notes"] == ["it gets less than its share at first (slow start, 3600s)"]
+    assert "only 10% of its share" in call(daemon, "PATCH", f"{path}/b", {"state": "active"})[1]["notes"][0]
+    assert call(daemon, "DELETE", f"{path}/b")[0] in (200, 204)
