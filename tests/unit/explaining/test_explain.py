@@ -323,7 +323,8 @@ def run(tmp_path: Path, text: str, *arguments: str) -> Result:
 
 
 def test_the_example_of_the_documentation_has_the_shown_output(project: Path, tmp_path: Path) -> None:
-    blocks = (project / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8").split("```")[1::2]
+    page = (project / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8")
+    blocks = page.partition("## Why does a request go there?")[2].split("```")[1::2]
     text, line, output = (block.partition("\n")[2] for block in blocks[:3])
     assert line == "balancer explain POST http://shop.example:8080/api/orders -H 'X-Beta: 0' --file balancer.yaml\n"
     assert run(tmp_path, text, "POST", f"{URL}/api/orders", "-H", "X-Beta: 0").stdout == output
