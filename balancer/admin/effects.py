@@ -17,6 +17,7 @@ from balancer.admin.causes import STATUS, Symptom, symptom_of
 from balancer.admin.problem_kinds import Effect, Kind, Problem
 
 LINES_MAX = 4  # `details` shows this many effects; further ones mostly repeat them for other backends
+NAMES_MAX = 10  # of pools in one line
 _PER_TURN = 200  # after this many problems (about 3 ms), other tasks can run
 
 
@@ -211,9 +212,22 @@ def _with_effects(cause: Problem, effects: Sequence[Problem]) -> Problem:
     if not data:
         return cause
     quoted = [each for each in effects if each.pool == cause.pool and f"{each.backend} is {each.text}" in cause.text]
-    # The costs for clients come first, and other backends with the same failure last.
-    shown = sorted((each for each in effects if each not in quoted), key=lambda each: each.kind in BACKEND_FAILS)
-    lines = [f"also: {'' if each.place == cause.place else f'{each.place}: '}{each.text}" for each in shown[:LINES_MAX]]
-    lines += [f"and {len(shown) - LINES_MAX:,} more effects"] if len(shown) > LINES_MAX else []
-    evidence = dict.fromkeys((*cause.details, *(line for each in quoted for line in each.details)))
-    return replace(cause, details=(*evidence, *lines), effects=data)
+    others = [
+        *dict.fromkeys(each.pool or "" for each in effects if each.kind in BACKEND_FAILS and each.pool != cause.pool)
+    ]
+    shown = [
+        each for each in effects if each not in quoted and (each.pool == cause.pool or each.kind not in BACKEND_FAILS)
+    ]
+    shown.sort(key=lambda each: each.kind in BACKEND_FAILS)  # the costs for clients come first
+    lines = [*dict.fromkeys((*cause.details, *(line for each in quoted for line in each.details)))]
+    if others:
+        more = f" and {len(others) - NAMES_MAX:,} more" if len(others) > NAMES_MAX else ""
+        lines.append(f"the same failure affects these pools: {', '.join(others[:NAMES_MAX])}{more}")
+    for each in shown[:LINES_MAX]:
+        is_here = each.place == cause.place or (
+            each.pool and (each.pool, each.route, each.backend) == (cause.pool, None, cause.backend)
+        )
+        lines.append(f"also: {each.text}" if is_here else f"also: {each.place}: {each.text}")
+    if len(shown) > LINES_MAX:
+        lines.append(f"and {len(shown) - LINES_MAX:,} more")
+    return replace(cause, details=tuple(lines), effects=data)

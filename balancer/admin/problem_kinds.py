@@ -55,7 +55,8 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         """Return the names of the affected parts as a text for people."""
         names = {"listener": self.listener, "route": self.route, "pool": self.pool}
         named = ", ".join(f"{word} {name}" for word, name in names.items() if name is not None)
-        return f"{named}: {self.backend}" if self.backend is not None else named or self.subject
+        is_of_backend = self.backend is not None and not self.kind.startswith("pool_")  # else the text names it
+        return f"{named}: {self.backend}" if is_of_backend else named or self.subject
 
 
 class Kind(msgspec.Struct, frozen=True):

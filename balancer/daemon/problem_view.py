@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 
 from balancer.admin import problems
-from balancer.admin.effects import POOL_FAILS, Links, fold
+from balancer.admin.effects import POOL_FAILS, REQUESTS_FAIL, Links, fold
+from balancer.admin.failing_requests import NO_POOL
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.onsets import Onsets
 from balancer.admin.problem_kinds import Effect, Problem
@@ -86,7 +87,8 @@ class ProblemView:
         counts = Counter[tuple[str, tuple[str, ...]]]()
         for place, (problem, part) in enumerate(((one, part) for one in listed for part in one.parts), start=1):
             family = metrics.PROBLEM_EFFECTS if isinstance(part, Effect) else metrics.PROBLEMS
-            names = (part.listener or "", part.route or "", part.pool or "", part.backend or "")
+            pool = part.pool or (NO_POOL if part.kind in REQUESTS_FAIL else "")  # as in the metrics of requests
+            names = (part.listener or "", part.route or "", pool, part.backend or "")
             counts[family, (part.kind, problem.subject if part is problem else problem.kind, *names)] += 1
             if place % _PER_TURN == 0:
                 await asyncio.sleep(0)

@@ -14,7 +14,8 @@ export const headline = (total) => (total ? counted(total, "problem") : "All is 
 export function placeOf(problem) {
   const named = ["listener", "route", "pool"].filter((kind) => problem[kind] !== null);
   const place = named.map((kind) => `${kind} ${problem[kind]}`).join(", ");
-  return problem.backend !== null ? `${place}: ${problem.backend}` : place || problem.subject;
+  const isOfBackend = problem.backend !== null && !problem.kind.startsWith("pool_"); // else the text names it
+  return isOfBackend ? `${place}: ${problem.backend}` : place || problem.subject;
 }
 
 /** `isStale` is true if the overview is old. The page must then not claim that all is well. */
