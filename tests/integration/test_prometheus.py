@@ -51,12 +51,13 @@ def test_promtool_accepts_the_files(command: str) -> None:
 
 
 def test_problems_of_a_balancer_trigger_their_alerts(prometheus: Prometheus) -> None:
-    """An alert counts as soon as it is pending. The tests for promtool check how long it waits."""
+    """An alert counts as soon as it is pending. The tests for promtool check how long it waits.
+
+    The dead backend and the retries of the pool `web` are effects of the same dead server as the pool `dead`.
+    """
     wanted = {
         ("BalancerPoolDown", "dead"),
-        ("BalancerBackendDown", "dead"),
-        ("BalancerRequestsFail", "broken"),
-        ("BalancerManyRetries", "web"),
+        ("BalancerPoolDown", "broken"),
         ("BalancerRefusesClients", None),
         ("BalancerReloadRefused", None),
         ("BalancerCertificateExpiresSoon", None),

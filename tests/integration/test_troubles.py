@@ -1,6 +1,7 @@
 """Staged troubles: the first message of `status`, `top` and the dashboard names the place, the cause and the remedy.
 
 Each stage causes a trouble at a real daemon. It yields the daemon, and the phrases that the first message must contain.
+More troubles are in test_problems.py, which stages them all at one daemon.
 """
 
 import http.client
@@ -25,7 +26,7 @@ from tests.support.dns_server import DnsServer
 from tests.support.ports import free_ports
 from tests.support.queries import get
 from tests.support.reloads import by_request
-from tests.support.scripted import Message, Origin, Talk, ok
+from tests.support.situations import Application
 from tests.support.steady_load import SteadyLoad
 from tests.support.three_balancers import Three
 
@@ -34,21 +35,6 @@ CHECK = {"path": "/health", "interval": "100ms", "healthy_after": 1, "unhealthy_
 
 Staged = Iterator[tuple[Daemon, Sequence[str]]]
 Stage = Callable[[Path], Staged]
-
-
-class Application(Origin):
-    """A backend that answers after `delay` seconds, with the next of its `statuses`."""
-
-    def __init__(self, delay: float = 0.0, statuses: Sequence[int] = (200,)) -> None:
-        super().__init__()
-        self.address = f"127.0.0.1:{self.port}"
-        self.delay = delay
-        self.statuses = itertools.cycle(statuses)
-        self.fallback = self._answer
-
-    def _answer(self, talk: Talk, _: Message) -> bool:
-        time.sleep(self.delay)
-        return bool(talk.send(ok(status=f"{next(self.statuses)} Status")))
 
 
 def shop(folder: Path, backends: Sequence[object], pool: dict[str, Any] | None = None, **more: Any) -> Daemon:
@@ -123,13 +109,6 @@ def full_with_queue(folder: Path) -> Staged:
             yield daemon, ["pool shop", "full", "waited in the queue", "raise `max_connections`"]
 
 
-def full_with_refusals(folder: Path) -> Staged:
-    with Application(0.3) as backend:
-        small = {"address": backend.address, "max_connections": 1}
-        with shop(folder, [small], {"queue_timeout": "off"}) as daemon, load(daemon):
-            yield daemon, ["pool shop", "full", "refused with 503", "raise `max_connections`"]
-
-
 def unresolved(folder: Path) -> Staged:
     with DnsServer() as names, shop(folder, ["srv:_http._tcp.gone.test"], dns={"servers": [names.address]}) as daemon:
         yield daemon, ["pool shop", "gone.test", "unresolved", "Correct the host name"]
@@ -174,14 +153,6 @@ def flood(folder: Path) -> Staged:
             yield daemon, ["listener front", "client 127.0.0.1 floods", "`rate_limits`"]
 
 
-def flood_at_a_rate_limit(folder: Path) -> Staged:
-    listeners = {"front": {"bind": "127.0.0.1:0", "rate_limits": ["polite"]}}
-    with Application() as backend:
-        with shop(folder, [backend.address], listeners=listeners, rate_limits={"polite": "5/s"}) as daemon:
-            with load(daemon, 4, pause=0.01):
-                yield daemon, ["listener front", "client 127.0.0.1 floods", "rate limit polite", "`deny`"]
-
-
 def hanging(folder: Path) -> Staged:
     with Application(PATIENCE) as backend, shop(folder, [backend.address], shutdown_grace="100ms") as daemon:
         with ExitStack() as stack:
@@ -190,38 +161,10 @@ def hanging(folder: Path) -> Staged:
             yield daemon, ["pool shop", backend.address, "hangs", "restart it"]
 
 
-def backend_without_tls(folder: Path) -> Staged:
-    with Application() as backend:
-        pool = {"tls": {"verify": False}, "timeouts": {"connect": "30s"}}
-        with shop(folder, [backend.address], pool) as daemon:
-            backend._one = lambda talk: not talk.send(ok())  # type: ignore[method-assign]
-            with load(daemon):
-                yield daemon, ["pool shop", "TLS handshake with the backend fails", "speaks TLS"]
-
-
-def some_errors(folder: Path) -> Staged:
-    with Application(statuses=[200] * 9 + [500]) as backend, shop(folder, [backend.address]) as daemon, load(daemon):
-        yield daemon, ["pool shop", "requests failed", "(5xx)", "log of the application"]
-
-
-def login_service_dead(folder: Path) -> Staged:
-    routes = [{"name": "all", "pool": "shop", "forward_auth": {"pool": "login", "path": "/check"}}]
-    with Application() as backend:
-        pools = {"shop": {"backends": [backend.address]}, "login": {"backends": [unused_address()]}}
-        with shop(folder, [], routes=routes, pools=pools) as daemon, load(daemon):
-            yield daemon, ["pool login", "refuses connections", "Start the application"]
-
-
 def all_drained(folder: Path) -> Staged:
     with Application() as backend, shop(folder, [backend.address]) as daemon:
         assert run(daemon, "drain", "shop", backend.address)
         yield daemon, ["pool shop", "drained", "`balancer undrain`"]
-
-
-def no_route(folder: Path) -> Staged:
-    routes = [{"name": "all", "match": {"hosts": ["shop.test"]}, "pool": "shop"}]
-    with Application() as backend, shop(folder, [backend.address], routes=routes) as daemon, load(daemon, pause=0.01):
-        yield daemon, ["listener front", "no route matches", "`balancer explain"]
 
 
 def crashed_worker(folder: Path) -> Staged:
@@ -293,8 +236,8 @@ def test_status_top_and_dashboard_begin_with_what_is_broken_and_why_and_the_reme
         expect(lambda: first_message(page, daemon.admin), phrases)
 
 
-_QUICK = (full_with_refusals, flood_at_a_rate_limit, all_drained, no_route, crashed_worker)
-_LONG = (slower_than_before, hanging, backend_without_tls, some_errors, login_service_dead, lost_member)
+_QUICK = (all_drained, crashed_worker)
+_LONG = (slower_than_before, hanging, lost_member)
 
 
 @pytest.mark.parametrize(
