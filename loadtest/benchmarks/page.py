@@ -17,7 +17,7 @@ from loadtest.benchmarks.plots import plot
 from loadtest.benchmarks.records import Record, read_record
 from loadtest.benchmarks.rows import PRODUCTS, compared, product_of
 from loadtest.processes import RunError
-from loadtest.proxies import NAMES
+from loadtest.proxies import NAMES, OURS
 from loadtest.report import shown
 from loadtest.statistics import Estimate, ratio
 from loadtest.templates import HERE
@@ -57,7 +57,7 @@ def with_headlines(readme: str, records: Records) -> str:
 
 def page(records: Records) -> str:
     """The text of docs/benchmarks.md."""
-    cpu, uneven = records["cpu"], records["uneven"]
+    cpu, uneven, scrape = records["cpu"], records["uneven"], records["scrape"].samples.rows
     values = {
         "in_short": _bullets(statements(records).values()) + _warning(records),
         "machines": _machines(records),
@@ -71,6 +71,8 @@ def page(records: Records) -> str:
         "uneven": _table("Workload", compared(uneven, rows.UNEVEN), (*NAMES, "envoy"), units=True),
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
+        "scrape_total": number(fmean(scrape["total"][OURS])),
+        "scrape_longest": number(max(scrape["longest turn"][OURS])),
     }
     for name, record in records.items():
         values[f"{name}_run"] = _run(name, record)

@@ -16,12 +16,16 @@ from typing import TypeVar
 
 import click
 
+from balancer.admin.scrape import compressed
+from balancer.daemon.process_setup import settle_memory
+from balancer.telemetry import exposition
 from loadtest import cache, coordination, engines, files, latency, predictions, workers
 from loadtest.benchmarks.records import Samples
 from loadtest.capacity import side_by_side
 from loadtest.capacity.conditions import CONDITIONS, Figure
 from loadtest.capacity.proxies import Proxy
 from loadtest.faults import AT_ONCE
+from loadtest.micro import scrape
 from loadtest.processes import RunError, come_first
 from loadtest.proxies import NAMES, OURS, PEERS, Site
 from loadtest.rounds import Plan, Row, in_turn, measure
@@ -243,6 +247,24 @@ def _cluster(order: Order) -> Samples:
     return samples
 
 
+_SCRAPED_BACKENDS = 2000
+
+
+def _scrape(order: Order) -> Samples:
+    """Runs the code of the checkout. An installation does not compile this code either."""
+    settle_memory()
+    exposition.import_library()
+    aggregate = scrape.busy_balancer(_SCRAPED_BACKENDS, pools=1)
+    samples = Samples(facts={"backends": _SCRAPED_BACKENDS})
+    for _ in range(order.rounds):
+        total, longest, _ = scrape.measure(
+            compressed(exposition.pieces(aggregate, exposition.Selection(), exposition.OPENMETRICS))
+        )
+        samples.add("total", OURS, total)
+        samples.add("longest turn", OURS, longest)
+    return samples
+
+
 @dataclass(frozen=True, slots=True)
 class Part:
     """`rounds` is the default, and the fewest that the page calls reliable. The seconds are for two quiet cores."""
@@ -262,4 +284,5 @@ PARTS = {
     "capacity": Part(_capacity, PEERS, 3, 25, 50),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
     "cluster": Part(_cluster, ("etcd",), 5, 15, 32),
+    "scrape": Part(_scrape, (), 5, 6, 1),
 }
