@@ -158,11 +158,13 @@ class Tables:
             if place % _PER_TURN == 0:
                 await asyncio.sleep(0)
         first = [row for *_, row in sorted(ranked)[: self._selection.limit]]
-        shown = [msgspec.structs.replace(row, last_minute=self._lately(tallies.get(row.name, idle))) for row in first]
+        shown = [
+            msgspec.structs.replace(row, last_minute=self._lately(part, tallies.get(row.name, idle))) for row in first
+        ]
         return Rows(len(ranked), shown)
 
-    def _lately(self, tally: Tally) -> Lately:
-        return tally.lately(self._seconds)
+    def _lately(self, part: Part, tally: Tally) -> Lately:
+        return tally.lately(self._seconds, has_bytes=part != "route")
 
 
 _RANKS: dict[Order, Callable[[Row, Tally], float | str]] = {

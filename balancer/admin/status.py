@@ -47,7 +47,7 @@ class Lately(msgspec.Struct, frozen=True, kw_only=True):
     start.
 
     `errors` counts the failed requests of clients or, for a backend, its failed attempts. `client_errors` counts the
-    responses with 4xx. The bytes are those from and to clients, and are None where workers do not count them.
+    responses with 4xx. `bytes_in` are those of requests and `bytes_out` those of responses. Routes have None.
     """
 
     seconds: float = 60.0
@@ -251,7 +251,8 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     `elsewhere(pool, backend)` returns the number of requests in flight from each other balancer to one backend.
     `faults(slot)` returns the faults of one address. `newest` is like `recent`, but goes back only far enough to
     include MEDIAN_OF requests. `needed` has the result of `needed_pools`. `health(slot)` returns the word for an
-    address that is up. `failed` returns the cell of FAILED_ATTEMPTS, and `clients(pool)` the requests of a pool.
+    address that is up. `failed` returns the cell of FAILED_ATTEMPTS, `bytes` that of BACKEND_BYTES, and
+    `clients(pool)` the requests of a pool.
     """
 
     aggregate: Aggregate
@@ -267,6 +268,7 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     last_check: Callable[[int], LastCheck | None] = lambda slot: None
     newest: RecentCounts = lambda pool, name: None
     failed: RecentCounts = lambda pool, name: None
+    bytes: Callable[[str, str, str], list[float] | None] = lambda pool, name, direction: None
     clients: Callable[[str], Lately | None] = lambda pool: None
     needed: Collection[str | None] = ()
 
@@ -373,7 +375,7 @@ def _backend_status(
         requests={code: int(count) for code, count in zip(CODES, codes, strict=True)},
         latency=latency_of(aggregate.values(metrics.BACKEND_DURATION, labels)),
         failed_attempts=failures_of(codes, aggregate.values(metrics.FAILED_ATTEMPTS, labels)),
-        last_minute=_lately(recent, facts.failed(*labels), facts.idle),
+        last_minute=_lately(labels, recent, facts),
         rejected=0 if recent is None else round(recent[CODES.index("4xx")]),
         kept_in_use=together.kept,
         faults=confirmed(faults, facts.newest(*labels)) if faults.slow_ms else faults,
@@ -421,18 +423,19 @@ def confirmed(faults: Faults, cells: list[float] | None) -> Faults:
     return msgspec.structs.replace(faults, slow_ms=0.0, usual_ms=0.0)
 
 
-def _lately(cells: list[float] | None, failed: list[float] | None, idle: Lately) -> Lately:
-    if cells is None:
-        return idle if failed is None else msgspec.structs.replace(idle, errors=round(failed[0]))
-    codes, durations = cells[: len(CODES)], cells[len(CODES) :]
-    requests = sum(codes)
+def _lately(labels: tuple[str, str], cells: list[float] | None, facts: PoolFacts) -> Lately:
+    codes = [0.0] * len(CODES) if cells is None else cells[: len(CODES)]
+    requests, seconds = sum(codes), facts.idle.seconds
+    bytes_in, bytes_out = (round(sum(facts.bytes(*labels, direction) or ())) for direction in ("in", "out"))
     return Lately(
-        seconds=idle.seconds,
+        seconds=seconds,
         requests=round(requests),
-        per_second=round(requests / idle.seconds, 2),
-        errors=failures_of(codes, failed),
+        per_second=round(requests / seconds, 2),
+        errors=failures_of(codes, facts.failed(*labels)),
         client_errors=round(codes[CODES.index("4xx")]),
-        latency=latency_of(durations),
+        bytes_in=bytes_in,
+        bytes_out=bytes_out,
+        latency=facts.idle.latency if cells is None else latency_of(cells[len(CODES) :]),
     )
 
 

@@ -39,7 +39,7 @@ class Tally:
 
     def __init__(self) -> None:
         self.requests = self.errors = self.client_errors = 0.0
-        self.bytes: dict[str, float] | None = None  # by direction
+        self.bytes = {"in": 0.0, "out": 0.0}
         self._durations: Sequence[float] = ()
 
     def add(self, requests: float, errors: float, durations: Sequence[float] = ()) -> None:
@@ -55,21 +55,20 @@ class Tally:
         self.client_errors += codes[_CLIENT_ERROR]
 
     def add_bytes(self, direction: str, count: float) -> None:
-        self.bytes = self.bytes or {"in": 0.0, "out": 0.0}
         self.bytes[direction] += count
 
     def latency(self) -> Latency:
         return latency_of(self._durations) if self._durations else Latency()
 
-    def lately(self, seconds: float) -> Lately:
+    def lately(self, seconds: float, *, has_bytes: bool = True) -> Lately:
         return Lately(
             seconds=seconds,
             requests=round(self.requests),
             per_second=round(self.requests / seconds, 2),
             errors=round(self.errors),
             client_errors=round(self.client_errors),
-            bytes_in=None if self.bytes is None else round(self.bytes["in"]),
-            bytes_out=None if self.bytes is None else round(self.bytes["out"]),
+            bytes_in=round(self.bytes["in"]) if has_bytes else None,
+            bytes_out=round(self.bytes["out"]) if has_bytes else None,
             latency=self.latency(),
         )
 
@@ -79,7 +78,7 @@ def total(tallies: Iterable[Tally]) -> Tally:
     for one in tallies:
         result.add(one.requests, one.errors, one._durations)
         result.client_errors += one.client_errors
-        for direction, count in (one.bytes or {}).items():
+        for direction, count in one.bytes.items():
             result.add_bytes(direction, count)
     return result
 
@@ -105,7 +104,9 @@ class Traffic:
         self.failed_attempts = LastMinute(counted, now, metrics.FAILED_ATTEMPTS)
         self._failed = LastMinute(counted, now, metrics.FAILED_REQUESTS)
         self._bytes = LastMinute(counted, now, metrics.BYTES)
-        self.counts = (self.requests, self._failed, self.attempts, self.failed_attempts, self._durations, self._bytes)
+        self.backend_bytes = LastMinute(counted, now, metrics.BACKEND_BYTES)
+        of_backends = (self.attempts, self.failed_attempts, self.backend_bytes)
+        self.counts = (self.requests, self._failed, self._durations, self._bytes, *of_backends)
         self._addresses: Mapping[tuple[str, ...], str] = {}
 
     def use_addresses(self, addresses: Mapping[tuple[str, ...], str]) -> None:
@@ -116,6 +117,12 @@ class Traffic:
         """Add the traffic of the last minute to `into`. Yields often, so that the event loop can run."""
         yield from self.of_clients(into)
         yield from self._add_attempts(into, *_of_minute(self.attempts, self.failed_attempts))
+        for place, ((pool, name, direction), cells) in enumerate(self.backend_bytes.each(), start=1):
+            if cells and (pool, name) in self._addresses:
+                into["pool"][pool].add_bytes(direction, cells[0])
+                into["backend"][self._addresses[pool, name]].add_bytes(direction, cells[0])
+            if place % _PER_TURN == 0:
+                yield
 
     def of_clients(self, into: Tallies) -> Iterator[None]:
         """Like `last_minute`, but without the attempts at backends."""
@@ -126,7 +133,8 @@ class Traffic:
                 yield
         yield from _add_requests(into, *_of_minute(self.requests, self._failed), durations)
         for (listener, direction), cells in self._bytes.each():
-            into["listener"][listener].add_bytes(direction, cells[0] if cells else 0.0)
+            if cells:
+                into["listener"][listener].add_bytes(direction, cells[0])
 
     def last_period(self, into: Tallies) -> Iterator[None]:
         """Like `last_minute`, but only for the period that has just ended."""

@@ -324,6 +324,7 @@ class AdminView:
             health=self._standings.health,
             last_check=self._standings.last_check,
             failed=self.traffic.failed_attempts.of,
+            bytes=self.traffic.backend_bytes.of,
             clients=lambda pool: traffic["pool"][pool].lately(seconds),
             newest=partial(self.traffic.attempts.newest, MEDIAN_OF),
             needed=self._needed,

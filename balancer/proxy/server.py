@@ -220,7 +220,7 @@ class ProxyServer(ConnectionServer):
             self.reports.succeeded(self._snapshot.backends.values())
 
     def refresh_gauges(self) -> Iterator[None]:
-        """Update the gauges that are computed only on demand. O(backends), with pauses."""
+        """Update the gauges and counts of bytes that are computed only on demand. O(backends), with pauses."""
         if self._snapshot is None:
             return
         for pool, length in self.live.queue_lengths().items():
@@ -237,6 +237,9 @@ class ProxyServer(ConnectionServer):
                 ("idle", len(connections.idle) + len(connections.private)),
             ):
                 self.registry.cells(metrics.UPSTREAM_CONNECTIONS, backend.pool, backend.name, state)[0] = value
+            for direction, count in zip(("in", "out"), connections.take_bytes(), strict=True):
+                if count:
+                    self.registry.cells(metrics.BACKEND_BYTES, backend.pool, backend.name, direction)[0] += count
 
     def take_results(self) -> Iterator[list[tuple[int, float, Streak]]]:
         """Yield the slot and the new results of each backend that has some, in parts. O(backends)."""

@@ -115,6 +115,14 @@ BACKEND_DURATION = _family(
     "pool",
     "backend",
 )
+BACKEND_BYTES = _family(
+    "balancer_backend_bytes_total",
+    Kind.COUNTER,
+    "Bytes of the requests to a backend (in) and of its responses (out), including heads and tunnels, without TLS.",
+    "pool",
+    "backend",
+    "direction",
+)
 RETRIES = _family(
     "balancer_retries_total",
     Kind.COUNTER,

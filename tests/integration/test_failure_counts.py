@@ -173,6 +173,9 @@ def test_every_view_counts_as_many_failed_requests_as_the_clients(origin: Origin
         assert scrape(daemon.admin, "balancer_request_errors_total") == len(failed) - 2 * EACH  # without /fixed
 
         assert backend(daemon, "app")["failed_attempts"] == of_pools["app"]
+        sizes = backend(daemon, "spare")["last_minute"]
+        assert sizes["bytes_out"] == 2 * EACH * len(ok(b"ok", "Connection: close"))
+        assert sizes["bytes_in"] == sum(len(each.raw_head) for each in origin.seen("/first/ok"))
         assert backend(daemon, "patient")["failed_attempts"] == 0
         assert backend(daemon, "retried")["failed_attempts"] > 0
 

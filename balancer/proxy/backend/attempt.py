@@ -350,7 +350,7 @@ class Attempt(Picking):
             payload = self.payload + data
             self.payload = b"" if len(payload) > REPLAY_BYTES and is_too_large(payload, self.exchange) else payload
         if not upstream.closed:
-            upstream.transport.write(data)
+            upstream.write(data)
             if last and self.exchange.status == 0:
                 self.asked = now = monotonic()
                 upstream.await_head(self.head_deadline(now))

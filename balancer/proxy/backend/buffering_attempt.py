@@ -172,7 +172,7 @@ class BufferingAttempt(Attempt):
                 if upstream.closed:
                     return
                 if piece:
-                    upstream.transport.write(encode_chunk([piece]) if self._in_chunks else piece)
+                    upstream.write(encode_chunk([piece]) if self._in_chunks else piece)
                 if not buffer.complete:
                     if not upstream.stalled:
                         exchange.downstream.resume_reading()
@@ -185,7 +185,7 @@ class BufferingAttempt(Attempt):
         if upstream.closed:
             return
         if self._in_chunks:
-            upstream.transport.write(LAST_CHUNK)
+            upstream.write(LAST_CHUNK)
         self._poured = True
         if exchange.status == 0:
             self.asked = now = monotonic()

@@ -60,6 +60,8 @@ class BackendConnections:
         "active",
         "answered",
         "backend",
+        "bytes_in",
+        "bytes_out",
         "closings",
         "connects",
         "factory",
@@ -109,6 +111,7 @@ class BackendConnections:
         self.has_logins = False
         self.active = 0
         self.answered = 0  # the number of response heads received since the start
+        self.bytes_in = self.bytes_out = 0  # of requests and of responses, since the last `take_bytes`
         self.wheel = wheel
         self.factory = factory
         self.fastcgi = fastcgi
@@ -197,6 +200,11 @@ class BackendConnections:
     def reports_clients(self) -> bool:
         """Whether connections are reserved for one client only because of the PROXY header. Logins do not count."""
         return self.proxy_protocol != "off" and not self.has_logins
+
+    def take_bytes(self) -> tuple[int, int]:
+        counts = self.bytes_in, self.bytes_out
+        self.bytes_in = self.bytes_out = 0
+        return counts
 
     def released(self) -> None:
         self.active -= 1

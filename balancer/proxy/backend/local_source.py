@@ -27,6 +27,7 @@ class _NoConnections(BackendConnections):
     def __init__(self, wheel: "TimerWheel") -> None:
         self.wheel = wheel
         self.tls = None
+        self.bytes_in = 0
 
     def give_back(self, upstream: Upstream, now: float) -> None:
         upstream.discard()

@@ -46,6 +46,7 @@ class TcpUpstream(Upstream):
         keep_alive(transport)
 
     def data_received(self, data: bytes) -> None:
+        self.connections.bytes_out += len(data)
         exchange = self.exchange
         if exchange is not None:
             assert exchange.tunnel is not None

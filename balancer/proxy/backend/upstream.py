@@ -107,6 +107,7 @@ class Upstream:
         if exchange is None:
             self.close()  # a response without a request (RFC 9112 section 9.2)
             return
+        self.connections.bytes_out += len(data)
         if state == IN_BODY:
             exchange.response_data(data, 0)
             if len(data) >= FULL_READ and exchange.response_body is not None and exchange.response_body.chunked:
@@ -229,6 +230,7 @@ class Upstream:
         self.deadline = deadline
         if deadline < self.slot_at:
             self.connections.wheel.watch(self)
+        self.connections.bytes_in += len(payload)
         self.transport.write(payload)
 
     def move_to(self, exchange: "Exchange") -> None:
@@ -256,6 +258,11 @@ class Upstream:
     def retire(self) -> None:
         """Close the connection after its exchange, because the end of a later response would be uncertain."""
         self.age_limit = -1.0
+
+    def write(self, data: bytes) -> None:
+        """Send more of the request, or data of a tunnel."""
+        self.connections.bytes_in += len(data)
+        self.transport.write(data)
 
     def await_head(self, deadline: float) -> None:
         """The last part of the request was written. Wait for the response head until `deadline`, or longer if the

@@ -61,7 +61,7 @@ class Tunnel:
     def from_client(self, data: bytes) -> None:
         upstream = self._upstream
         if not upstream.closed:
-            upstream.transport.write(data)
+            upstream.write(data)
             upstream.watch_until(deadline_after(self._idle))
 
     def from_backend(self, data: bytes) -> None:

@@ -39,7 +39,7 @@ class FakeUpstream:
         self.error = BrokenPipeError()  # a lost connection was stale
         self.exchange: Any = None
         self.transport = SimpleNamespace(write=lambda _: None)
-        self.watch_until = self.await_head = lambda _: None
+        self.write = self.watch_until = self.await_head = lambda _: None
 
     def send(self, exchange: Any, payload: bytes, deadline: float) -> None:
         self.exchange = exchange
