@@ -14,7 +14,7 @@ from operator import attrgetter
 
 import msgspec
 
-from balancer.errors import OUTCOMES
+from balancer.errors import COMPLETED, OUTCOMES
 from balancer.telemetry.request_record import SLOW, AttemptRecord, RequestRecord
 
 REQUESTS_MAX = 10_000  # enough for hours of occasional failures; a search through all of them stays short
@@ -26,7 +26,7 @@ class RequestList(msgspec.Struct, frozen=True):
     """The answer of `/api/v1/requests`.
 
     `requests` is sorted newest first. `total` is the number of requests before the limit was applied. `meanings`
-    explains each `reason` in one sentence.
+    explains each `reason`.
     """
 
     requests: list[RequestRecord]
@@ -79,7 +79,10 @@ class KeptRequests:
         shown = sorted(found, key=attrgetter("time"), reverse=True)[:limit]
         reasons = {each.reason for each in shown} | {attempt.reason for each in shown for attempt in each.attempts}
         known = [OUTCOMES[reason] for reason in sorted(reasons) if reason in OUTCOMES]  # another version may have more
-        return RequestList(shown, len(found), {each.reason: each.meaning for each in known})
+        meanings = {each.reason: each.meaning for each in known}
+        if any(each.status >= 400 and each.reason == COMPLETED.reason for each in shown):
+            meanings[COMPLETED.reason] = f"The response was not broken off. {COMPLETED.remedy}"
+        return RequestList(shown, len(found), meanings)
 
     def counts(self, since: float) -> Iterator[tuple[RequestRecord, int]]:
         """Yield the newest request of each kind, and about how many of this kind began after the Unix time `since`."""

@@ -19,6 +19,7 @@ _WAITS = {
     UPLOAD: "for its whole body",
     QUEUE: "in the queue for a free backend",
 }
+_ALL_ARE_BAD = "If every request gets it, the pool may need `tls`, or the backend does not accept this Host."
 _TIME_WIDTH = 10
 
 
@@ -108,7 +109,8 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
     if record.status < 400:
         return [got]
     if record.attempts and record.attempts[-1].status == record.status:
-        return [got, "This status is the answer of the application. Look into its log."]
+        hint = _ALL_ARE_BAD if record.status == 400 else ""
+        return [got, "This status is the answer of the application. Look into its log.", hint]
     if record.cache:
         return [got, "This status is an answer from the cache."]
     return [got, "The route answered itself, with its files or its fixed response."]

@@ -36,3 +36,9 @@ def test_the_answer_for_an_unknown_id_reports_how_many_requests_were_not_kept() 
     assert (
         "It has 1 now, the oldest from 2027-01-15 08:00:00 UTC, and had no room for 1,200 others" in kept.why_unknown()
     )
+
+
+def test_an_error_of_a_backend_is_not_explained_as_a_success() -> None:
+    kept = KeptRequests()
+    kept.add([record(1, status=400, reason="ok")])
+    assert "answer of the application" in kept.newest(1).meanings["ok"]
