@@ -69,7 +69,7 @@ def _pool(pool: PoolShares) -> Iterator[str]:
             backend.address if backend.address != backend.name else "",
             f"weight {backend.weight}",
             "backup" if backend.backup else "",
-            backend.state,
+            backend.health or backend.state,
             "gets this request" if pool.backend is not None and not place else "",
         ]
         rows.append((backend.name, f"{backend.share:6.1%}  {', '.join(filter(None, facts))}"))

@@ -81,4 +81,5 @@ def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], p
     for backend, standing in zip(generation.backends, standings, strict=True):
         backends[backend.pool].append((backend, standing))
     states = {(pool.name, backend.name): backend.state for pool in pools for backend in pool.backends}
-    return explain(generation.config, asked, Running(backends, states, generation.files))
+    healths = {(pool.name, backend.name): backend.health for pool in pools for backend in pool.backends}
+    return explain(generation.config, asked, Running(backends, states, generation.files, healths))

@@ -42,12 +42,13 @@ class Running(NamedTuple):
     """What only a running daemon knows.
 
     `backends` has the addresses of each pool with their standings. `states` has the state of each backend, by pool and
-    name. `files` has the secrets of sticky sessions, by path.
+    name. `files` has the secrets of sticky sessions, by path. `healths` is like `states`, with the words for people.
     """
 
     backends: Mapping[str, Sequence[tuple[model.ResolvedBackend, Standing]]]
     states: Mapping[tuple[str, str], str]
     files: Mapping[str, bytes]
+    healths: Mapping[tuple[str, str], str] = {}
 
 
 class PoolBackends:
@@ -92,6 +93,7 @@ class PoolBackends:
                 weight=each.weight,
                 share=round(weights.get(each, 0) / whole, 4),
                 state=states.get((pool.name, each.name), ""),
+                health="" if self._running is None else self._running.healths.get((pool.name, each.name), ""),
                 backup=each.name in backups,
             )
             for each in listed

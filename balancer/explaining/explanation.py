@@ -64,6 +64,7 @@ class BackendShare(msgspec.Struct, frozen=True, kw_only=True):
     weight: int
     share: float
     state: str = ""  # empty if the explanation comes from a file
+    health: str = ""  # the word for people, as in `balancer status`
     backup: bool = False
 
 
