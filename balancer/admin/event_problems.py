@@ -96,7 +96,7 @@ _ROWS = (
         events.BACKEND_HANGS,
         problem_kinds.BACKEND_HANGS,
         SHORT,
-        "it hangs, unless it serves long polls: it has answered none of {waiting} requests for {silent_ms:,} ms",
+        "it hangs, unless it serves long polls: it has answered nothing for {silent_ms:,} ms (waiting: {waiting})",
         by=("pool", "backend"),
     ),
     _Row(

@@ -33,7 +33,7 @@ from balancer.telemetry.compiled_parts import in_words
 # The maximum number of rows per pool without --all. So a pool fills at most one or two screens.
 _ROWS_MAX = 50
 # If the terminal has fewer columns than this, the table does not show addresses, totals and connections.
-_WIDTH_FULL = 110
+_WIDTH_FULL = 115
 _COLUMNS = (
     "weight",
     "share",
@@ -79,7 +79,7 @@ class _Answer(msgspec.Struct, kw_only=True):
 def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, as_json: bool, every: bool) -> None:
     """Show a running daemon: its problems, and its pools with their backends, states, weights and traffic.
 
-    If there are many pools, each pool gets one line. Name a POOL to see its backends.
+    If there are more than 10 pools, each pool gets one line. Name a POOL to see its backends.
 
     Requests per second, errors and latencies are those of the last minute. The line `clients` counts each request once.
     The rows of backends count attempts, so they also show errors that a retry has hidden from the client.

@@ -15,13 +15,17 @@ FREED = "two objects refer to each other: without this they would stay until the
 SUPERVISED = "the supervisor's decisions and this worker's findings about a backend, each changed by one class only"
 ALLOWED_CHANGES = {
     ("attempt", "budget.requests"): COUNTED,
+    ("attempt", "counters.succeeded_at"): COUNTED,
     ("judging", "counters.first_byte"): COUNTED,
     ("judging", "counters.first_byte_logs"): COUNTED,
     ("judging", "counters.last_first_byte"): COUNTED,
     ("judging", "counters.spoiled"): COUNTED,
     ("judging", "backend.answered_target"): COUNTED,
     ("tcp_upstream", "self.connections.answered"): COUNTED,
+    ("tcp_upstream", "self.connections.bytes_out"): COUNTED,
     ("upstream", "self.connections.answered"): COUNTED,
+    ("upstream", "self.connections.bytes_in"): COUNTED,
+    ("upstream", "self.connections.bytes_out"): COUNTED,
     ("upstream", "self.connections.backend.answering"): COUNTED,
     ("client_connections", "downstream.counted_for"): "the key of a count that only `ClientConnections` keeps",
     ("downstream", "exchange.downstream"): "set for each request: a call would cost more than the change",
