@@ -225,7 +225,7 @@ def _fails(backend: BackendStatus) -> bool:
     faults = backend.faults
     least = ERRORS_MIN if faults.last_failure.startswith(STATUS) else UNANSWERED_MIN
     is_kept = backend.kept_in_use and (backend.last_minute.errors or faults.failures_in_a_row)
-    return bool(is_kept) or faults.failures_in_a_row >= least
+    return bool(is_kept) or (faults.failures_in_a_row >= least and backend.health != UP)
 
 
 def _role_conflict(pool: PoolStatus, backends: Sequence[BackendStatus]) -> list[Problem]:

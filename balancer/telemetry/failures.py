@@ -10,6 +10,7 @@ Not every failed attempt leads to an ejection: `resilience.retry.failure_reason`
 
 from balancer import errors
 from balancer.errors import Outcome, Source
+from balancer.resilience.retry import NOT_A_FAULT
 from balancer.telemetry.metrics import ERROR_RESPONSE
 
 BREAKING = frozenset(
@@ -46,3 +47,12 @@ def attempt_failure(outcome: Outcome, status: int, *, excused: bool) -> str:
     if status >= 500:
         return f"status_{status}" if status < 600 else "status_5xx"
     return ""
+
+
+def shows_trouble(outcome: Outcome, status: int, *, excused: bool) -> bool:
+    """Whether a failed attempt suggests that the backend does not work. A maintenance page, a 501, a stale connection
+    or a TLS name that the client chose do not.
+    """
+    if outcome.counts_against_backend or outcome is errors.RESET_BY_BACKEND:
+        return True
+    return status >= 500 and status not in NOT_A_FAULT and not excused

@@ -5,10 +5,10 @@ from typing import Final
 
 from balancer.errors import Outcome
 from balancer.resilience.latency_outliers import NO_TIMES, AnswerTimes
-from balancer.resilience.retry import NOT_A_FAULT, TIMEOUTS
+from balancer.resilience.retry import TIMEOUTS
 from balancer.resilience.streak import NO_STREAK, Streak, one_failure
 from balancer.telemetry import metrics
-from balancer.telemetry.failures import attempt_failure
+from balancer.telemetry.failures import attempt_failure, shows_trouble
 from balancer.telemetry.registry import Cells, Registry, observe
 
 CODES_CELL: Final = tuple(min(status // 100, 5) for status in range(1000))
@@ -77,8 +77,7 @@ class BackendCounters:
             self._registry.cells(metrics.FAILED_ATTEMPTS, *self._labels)[0] += 1
             if not status and reason not in TIMEOUTS:
                 self.rejected += 1
-        # With a maintenance page or 501, the client has no result, but the backend works.
-        if reason and not (reason.startswith("status_") and (excused or status in NOT_A_FAULT)):
+        if reason and shows_trouble(outcome, status, excused=excused):
             self._failures = self._failures.after(self.succeeded_at).merged(one_failure(reason, now))
         elif status:
             self.succeeded_at = max(self.succeeded_at, head_at)
