@@ -12,8 +12,8 @@ from balancer.admin.causes import STATUS
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.problem_kinds import LOGIN_BROKEN, POOL_REJECTS, Problem
 from balancer.errors import AUTH_REFUSED, COMPLETED
-from balancer.telemetry.exposition import CODES
 from balancer.telemetry.last_minute import LastMinute
+from balancer.telemetry.metrics import CODES
 
 WITHIN = 75.0  # seconds; the counts of the last minute cover at most this time
 SHARE = 0.9  # of all requests

@@ -110,6 +110,16 @@ def test_a_proxy_is_never_the_flooding_client(worker: Worker, trusted: bool, fou
     assert [each["client"] for each in worker.floods] == found
 
 
+def test_a_proxy_is_no_flooding_client_if_its_requests_are_refused_before_a_backend(worker: Worker) -> None:
+    proxy, quiet = worker.connect(PROXY), worker.connect(QUIET)
+    text = f"GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: {LOUD}\r\n\r\n"
+    proxy.forwarder.notice_proxy(parse_request_head(text.encode(), model.ListenerLimits()))
+    for _ in worker.seconds(9):
+        proxy.requests += 500
+        send(quiet, 1)
+    assert worker.floods == []
+
+
 def test_all_requests_are_counted_even_if_connections_are_sampled_in_batches(worker: Worker) -> None:
     loud = worker.connect(LOUD)
     others = [worker.connect(QUIET) for _ in range(2 * CONNECTIONS_MAX)]
