@@ -331,8 +331,8 @@ def test_the_numbers_agree_with_the_api_under_load(page: Page, daemon: Daemon) -
         wait_for_refresh(page)
         page.click("#pause")
         assert wait_until(lambda: not differences(page, last_answer()), PATIENCE), differences(page, last_answer())
-        total = last_answer()["last_minute"]
-        assert page.text("#totals") == f"Last minute: {total['requests']:,} requests, {total['errors']:,} failed"
+        totals = "Last minute: {requests:,} requests, {errors:,} failed"
+        assert wait_until(lambda: page.text("#totals") == totals.format_map(last_answer()["last_minute"]), PATIENCE)
         assert last_answer()["listeners"]["rows"][0]["last_minute"]["errors"] > 0
     page.click("#pause")
 
@@ -371,6 +371,7 @@ def test_states_need_evidence_and_the_trials_of_a_dead_backend_are_one_row(brows
             with SteadyLoad(daemon.address("web"), clients=1, pause=0.01):
                 browser.resize(1400, 900)
                 open_dashboard(browser, daemon.admin)
+                browser.wait_for("#events", "Backend ejected")
                 browser.wait_for("#events", " times, the last at ")
             titles = browser.run("[...document.querySelectorAll('#events li b')].map((each) => each.textContent)")
             assert (titles.count("Backend ejected"), titles.count("Backend half opened")) == (1, 0)
