@@ -56,5 +56,5 @@ def without_values(logged: LoggedEvent) -> dict[str, Value]:
     if logged.event == events.RELOAD_REFUSED and isinstance(mistakes := fields.get("problems"), list):
         return {**fields, "problems": places_of(mistakes)}
     if isinstance(changes := fields.get("changes"), list):
-        return {**fields, "changes": [_QUOTED.sub("changes", change) for change in changes]}
+        return {**fields, "changes": [_QUOTED.sub("changed", change) for change in changes]}
     return fields
