@@ -65,8 +65,8 @@ def shell(folder: Path) -> Iterator[Shell]:
     folder.mkdir()
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("BALANCER_", "XDG_"))}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}:/usr/sbin:/sbin"
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen([*_OWN_MACHINE, "bash"], cwd=folder, env=environment, **pipes) as process:
+    command, pipe = [*_OWN_MACHINE, "bash"], subprocess.PIPE
+    with subprocess.Popen(command, cwd=folder, env=environment, stdin=pipe, stdout=pipe, text=True) as process:
         try:
             session = Shell(process, folder)
             assert session.run(_SET_UP) == (0, "")
