@@ -49,6 +49,10 @@ def _host(text: str) -> str:
 def _backend_address(text: str) -> str:
     if text.startswith(SERVICE):
         addresses.service(text.removeprefix(SERVICE))
+    elif text.startswith("https://"):
+        rest = text.removeprefix("https://").partition("/")[0]
+        example = rest if ":" in rest.rpartition("]")[2] else f"{rest}:443"
+        raise ValueError(f"{shown(text)} is a URL; write host:port, such as {example}, and give the pool `tls: {{}}`")
     elif not text.startswith("unix:"):
         addresses.backend_address(text)
     return text

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.config.schema import addresses
+from balancer.config.schema.pools import Backend
 
 
 @pytest.mark.parametrize(
@@ -343,3 +344,13 @@ def test_any_text_is_accepted_or_refused_with_a_reason(parse: Callable[[str], ob
             assert str(error)  # noqa: PT017
 
     check()
+
+
+def test_the_error_for_a_backend_with_https_shows_its_port_and_the_key_for_tls() -> None:
+    for url, address in (
+        ("https://app", "app:443"),
+        ("https://app:8443/x", "app:8443"),
+        ("https://[::1]", "[::1]:443"),
+    ):
+        with pytest.raises(ValueError, match=re.escape(f"such as {address}, and give the pool `tls: {{}}`")):
+            Backend.model_validate({"address": url})
