@@ -347,7 +347,7 @@ MEMBER_DOWN = _kind(
     "cluster",
     "The cluster member of this balancer was removed, or its data cannot be trusted.",
     "Follow the event `member.failed` in the log. If the member was removed or its data is damaged, replace the "
-    "member, as the page running-a-cluster.md describes.",
+    "member, as docs/how-to/running-a-cluster.md describes.",
 )
 DISK_HANGS = _kind(
     "disk_hangs",
@@ -360,7 +360,7 @@ NO_MAJORITY = _kind(
     "cluster",
     "The cluster has had no leader for 3 s, or a new cluster has waited 10 s for its members.",
     "Start the missing members, or repair the network to them. Traffic continues, but locks and shared changes do not "
-    "work. If the members are lost for ever, see running-a-cluster.md.",
+    "work. If the members are lost for ever, see docs/how-to/running-a-cluster.md.",
 )
 STORE_FULL = _kind(
     "store_full",
@@ -422,7 +422,7 @@ MEMBER_LOST = _kind(
     "cluster",
     "A member has been missing for 10 s, but the cluster still has a majority. For an etcd, only the `endpoints` "
     "count.",
-    "Start it, repair the network to it, or replace it as running-a-cluster.md describes.",
+    "Start it, repair the network to it, or replace it as docs/how-to/running-a-cluster.md describes.",
 )
 BACKENDS_LEFT_OUT = _kind(
     "backends_left_out",

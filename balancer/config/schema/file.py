@@ -188,8 +188,8 @@ class File(Base):
     )
     tunnel_grace: Annotated[float, duration("1ms", "24h")] = key(
         "60s",
-        description="At a stop, time for tunnels (WebSocket). 60s: tunnels may live for hours, so a longer time "
-        "would only delay their end.",
+        description="At a stop or an upgrade, time until WebSockets and TCP connections are closed. 60s: they may "
+        "live for hours, so a longer time would only delay their end.",
     )
     coordination: Coordination | None = key(
         None,
