@@ -19,16 +19,17 @@ pytestmark = [pytest.mark.full, pytest.mark.real_part("zabbix_server", "zabbix",
 ITEMS_OF_EACH = 5  # of each pool and each backend
 _SECRET = 1  # a type of macros
 _NOT_MONITORED = 1  # a status of hosts
+RELEASED = Path(__file__).parents[1] / "released" / "776e46a" / "config" / "monitoring"
 
 
-@pytest.fixture(scope="module")
-def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
+@pytest.fixture(scope="module", params=[FOLDER, RELEASED], ids=["current", "released"])
+def api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
     """A Zabbix that has imported the template."""
     with zabbix(tmp_path_factory.mktemp("zabbix")) as api:
         rules = {
             kind: {"createMissing": True} for kind in ("groups", "templates", "items", "discoveryRules", "triggers")
         }
-        source = (FOLDER / "zabbix.yaml").read_text(encoding="utf-8")
+        source = (request.param / "zabbix.yaml").read_text(encoding="utf-8")
         api.call("configuration.import", format="yaml", source=source, rules=rules)
         yield api
 
@@ -90,7 +91,7 @@ def test_zabbix_gets_all_values_and_problems_from_a_balancer_with_failures(api: 
         wait_for_none(lambda: wanted - problems(api, host))
         found = problems(api, host)
         assert [name for name in found if "of primary" in name or "idle" in name] == []
-        assert [name for name in found if name.startswith("Balancer: pool dead: ")]
+        assert [name for name in found if name.startswith("Balancer: pool dead, backend gone: ")], found
 
         last = values(api, host)
         assert "\npool broken" in last["balancer.problems"]
