@@ -53,6 +53,11 @@ class Fill:
         link.memory.hold(granted.slot, granted.id)
 
     @property
+    def size(self) -> int:
+        """The bytes of the body that are written."""
+        return 0 if self._entry is None else self._entry.size
+
+    @property
     def may_have_readers(self) -> bool:
         """Whether clients of other workers may be reading the body. That is possible only if the body's length is
         known.

@@ -34,6 +34,7 @@ from balancer.proxy.cache.cached_response import ONLY_FOR_CACHE, packed, respons
 from balancer.proxy.cache.entry_source import EntrySource
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.exchange.streams import SMALL_BYTES
 from balancer.routing.edits import RouteEdits, lines_of, without_lines
 
 if TYPE_CHECKING:
@@ -278,6 +279,10 @@ class Fetch(Exchange):
         else:
             self.cancel(CLIENT_GONE)
         self._send_head(source, unsent)
+
+    def bytes_passed_on(self) -> int:
+        # Without a fill, the client sets the pace, as with any large body.
+        return SMALL_BYTES + 1 if self._fill is None else self._fill.size
 
     def _seems_endless(self) -> bool:
         if (

@@ -63,11 +63,11 @@ class RequestBody:
 class ResponseBody:
     """The body of a backend's response."""
 
-    __slots__ = ("_decoder", "_head", "_left", "chunked", "until_close")
+    __slots__ = ("_decoder", "_left", "chunked", "head", "until_close")
 
     def __init__(self, head: ResponseHead) -> None:
         length = head.length
-        self._head = head
+        self.head = head
         self._left = length
         self.chunked = length == CHUNKED
         self._decoder = ChunkedDecoder() if self.chunked else None
@@ -77,7 +77,7 @@ class ResponseBody:
     def trailers(self) -> bytes:
         """The trailer fields that may be passed on, each ended by CRLF. They are complete when the body has ended."""
         trailers = b"" if self._decoder is None else self._decoder.trailers
-        return forwardable_trailers(trailers, self._head.nominated) if trailers else b""
+        return forwardable_trailers(trailers, self.head.nominated) if trailers else b""
 
     def feed(self, data: bytes, start: int) -> tuple[bytes, int]:
         """Return the content in `data[start:]`, and the offset where the body ends, or -1 if more must arrive.

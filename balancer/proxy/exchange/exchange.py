@@ -521,7 +521,20 @@ class Exchange:
         if streams.is_live(head):
             self.count_stream(now)
         else:
-            self._stream_timer = self.server.deadlines.at(now + streams.STREAM_AFTER, self.count_stream, now)
+            self._stream_timer = self.server.deadlines.at(now + streams.STREAM_AFTER, self._examine_body, now)
+
+    def _examine_body(self, answered_at: float, sent_before: int = -1) -> None:
+        """Count the exchange if its unfinished body turns out to be a stream. Otherwise, look again later."""
+        assert self.response_body is not None
+        now, sent = monotonic(), self.bytes_passed_on()
+        if streams.is_stream(self.response_body.head, now - answered_at, sent, sent_before):
+            self.count_stream(answered_at)
+        else:
+            again = now + streams.STREAM_AFTER
+            self._stream_timer = self.server.deadlines.at(again, self._examine_body, answered_at, sent)
+
+    def bytes_passed_on(self) -> int:
+        return self.downstream.bytes_out if self.has_client else 0
 
     def count_stream(self, answered_at: float) -> None:
         """Count the request and its attempt now instead of at their end, with the time until the head."""

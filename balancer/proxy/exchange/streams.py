@@ -2,6 +2,8 @@
 
 The client or the content decides how long a stream lasts, so its duration says nothing about a route or a backend. A
 stream is counted without waiting for its end, and with the time until its head. Tunnels are always streams.
+
+An application that sends its head early and then works on a short body is slow, and its response is no stream.
 """
 
 import re
@@ -9,13 +11,16 @@ from typing import Final
 
 from balancer.http1.message import ResponseHead
 
-# A body that still flows this many seconds after its head is a stream: events, a long poll, or a long download. Pages
-# and answers of APIs end much sooner.
+# An unfinished body is examined this many seconds after its head, and then at this interval. Usual pages and answers of
+# APIs end much sooner.
 STREAM_AFTER: Final = 1.0
 # A body of at most this length fits into the buffers of any client. If it takes long, the backend is slow.
 SMALL_BYTES: Final = 64 * 1024
+# Few clients wait this many seconds for one answer. It is also the end of the last bucket of the histograms.
+LASTING: Final = 25.0
 
 _live: Final = re.compile(rb"\r\ncontent-type:[ \t]*(?:text/event-stream|multipart/x-mixed-replace)", re.IGNORECASE)
+_page: Final = re.compile(rb"\r\ncontent-type:[ \t]*(?:text/html|application/xhtml)", re.IGNORECASE)
 
 
 def may_be_stream(head: ResponseHead) -> bool:
@@ -25,3 +30,15 @@ def may_be_stream(head: ResponseHead) -> bool:
 def is_live(head: ResponseHead) -> bool:
     """Whether the type of the content makes the response a stream, even if it ends soon."""
     return _live.search(head.raw) is not None
+
+
+def is_stream(head: ResponseHead, seconds: float, sent: int, sent_before: int) -> bool:
+    """Whether a response that `may_be_stream` is one, if it is unfinished `seconds` after its head. `sent` bytes were
+    passed on. `sent_before` is this number at the previous examination, or -1 at the first one.
+    """
+    if max(head.length, sent) > SMALL_BYTES:
+        return True
+    flows, lasts = 0 <= sent_before < sent, seconds >= LASTING
+    if _page.search(head.raw) is not None:  # applications send each part of a page when it is ready
+        return flows and lasts
+    return flows or lasts
