@@ -29,12 +29,12 @@ class Scrapes:
             self._has_library = True
         aggregate = await self._aggregate()
         exposition.read_process(aggregate)
-        pool = None if "pool" not in query else normal_name(query["pool"])
-        if pool is not None and pool not in aggregate.pools():
+        pools = tuple(dict.fromkeys(normal_name(value) for key, value in pairs if key == "pool"))
+        if pools and set(pools).difference(aggregate.pools()):
             return error_response(404, "unknown_pool", "no pool of this name has any metrics")
         names = frozenset(value for key, value in pairs if key == "name[]")
         content_type = content_type_for(request.headers.get("accept", ""))
-        pieces = exposition.pieces(aggregate, exposition.Selection(pool, "durations" in query, names), content_type)
+        pieces = exposition.pieces(aggregate, exposition.Selection(pools, "durations" in query, names), content_type)
         headers = [("vary", "Accept, Accept-Encoding")]
         if _weights(request.headers.get("accept-encoding", "")).get("gzip"):
             pieces = compressed(pieces)

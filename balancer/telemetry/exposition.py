@@ -10,7 +10,7 @@ library, so workers and commands never do.
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from importlib import import_module
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from balancer.telemetry.aggregate import Aggregate, Series
@@ -36,9 +36,9 @@ _HISTOGRAM_PARTS = ("_bucket", "_sum", "_count")
 
 
 class Selection(NamedTuple):
-    """What a scrape asks for. `names` has names of families or of samples, and is empty for all of them."""
+    """What a scrape asks for. `names` has names of families or of samples. No `pools` or `names` means all of them."""
 
-    pool: str | None = None
+    pools: tuple[str, ...] = ()
     all_durations: bool = False
     names: frozenset[str] = frozenset()
 
@@ -100,10 +100,12 @@ def _parts(aggregate: Aggregate, family: Family, selection: Selection) -> Iterat
 
     name, names = family.name, selection.names
     suffixes = _HISTOGRAM_PARTS if family.kind is Kind.HISTOGRAM else ("",)
-    wanted = [suffix for suffix in suffixes if not names or name in names or name + suffix in names]
-    if not wanted or (selection.pool is not None and "pool" not in family.labels):
+    is_named = not names.isdisjoint((name, name.removesuffix("_total")))  # OpenMetrics names a family without _total
+    wanted = [suffix for suffix in suffixes if not names or is_named or name + suffix in names]
+    if not wanted or (selection.pools and "pool" not in family.labels):
         return
-    help_text, by_pool = family.help, aggregate.series(name, selection.pool)
+    help_text = family.help
+    by_pool: Iterator[list[Series]] = chain(*(aggregate.series(name, pool) for pool in selection.pools or (None,)))
     if name == BACKEND_DURATION and not selection.all_durations:
         every = list(by_pool)
         by_pool = (series for series in every if len(series) <= DURATIONS_MAX)

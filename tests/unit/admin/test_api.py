@@ -143,9 +143,17 @@ def test_metrics_can_be_limited_to_one_pool() -> None:
     assert b'pool="web"' not in body
 
 
+def test_several_pools_give_each_of_their_lines_once() -> None:
+    lines = ask("/metrics?pool=api&pool=web&pool=api")[1].splitlines()
+    assert sorted(lines) == sorted(
+        {line for pool in ("api", "web") for line in ask(f"/metrics?pool={pool}")[1].splitlines()}
+    )
+
+
 @pytest.mark.parametrize(
     ("target", "status", "code"),
     [
+        ("/metrics?pool=nope&pool=api", 404, "unknown_pool"),
         ("/metrics?pool=nope", 404, "unknown_pool"),
         ("/metrics?durations=some", 400, "bad_query"),
         ("/dashboard/files.py", 404, "not_found"),

@@ -22,7 +22,7 @@ from tests.support.request_records import TRACE, attempt, record
 
 
 def text_of(aggregate: Aggregate, pool: str | None = None, *, all_durations: bool = False) -> str:
-    return b"".join(pieces(aggregate, Selection(pool, all_durations))).decode()
+    return b"".join(pieces(aggregate, Selection(() if pool is None else (pool,), all_durations))).decode()
 
 
 def read(text: str) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
@@ -173,6 +173,7 @@ def test_both_formats_have_the_same_series() -> None:
         ({"balancer_requests_total", "balancer_panic", "unknown"}, {"balancer_requests_total", "balancer_panic"}),
         ({"balancer_queue_wait_seconds_count"}, {"balancer_queue_wait_seconds_count"}),
         ({"balancer_queue_wait_seconds"}, {f"balancer_queue_wait_seconds_{end}" for end in ("bucket", "sum", "count")}),
+        ({"balancer_requests"}, {"balancer_requests_total"}),
         ({"unknown"}, set()),
     ],
 )
