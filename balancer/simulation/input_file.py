@@ -27,7 +27,8 @@ _is_configuration = re.compile(r"^(listeners|pools):", re.MULTILINE).search
 _NEITHER: Final = (
     "this is neither a described load nor an access log of nginx, HAProxy, Caddy, Traefik or the balancer. A load has "
     "the keys duration, rate and backends. A log of the balancer needs the format json or logfmt, with the fields "
-    "time, pool, backend, status and total_ms"
+    "time, pool, backend, status and total_ms. HAProxy needs `option httplog` in place of a `log-format`, and nginx "
+    "the combined format with rt=$request_time at its end"
 )
 
 

@@ -8,7 +8,14 @@ from typing import Final
 
 import msgspec
 
-from balancer.simulation.proxy_logs.proxy_line import UNNAMED, MissingFieldError, ProxyLine, moment
+from balancer.simulation.proxy_logs.proxy_line import (
+    TUNNEL,
+    UNNAMED,
+    MissingFieldError,
+    ProxyLine,
+    is_event_stream,
+    moment,
+)
 
 PRODUCT: Final = "Caddy"
 LOG_BACKENDS: Final = "write `log_append upstream {http.reverse_proxy.upstream.hostport}` into the site"
@@ -29,11 +36,16 @@ class _Request(msgspec.Struct):
     uri: str = "/"
 
 
+class _Fields(msgspec.Struct):
+    content_type: list[str] | str | None = msgspec.field(default=None, name="Content-Type")
+
+
 class _Entry(msgspec.Struct):
     ts: int | float | str | None = None
     duration: int | float | str | None = None
     status: int | None = None
     request: _Request = msgspec.field(default_factory=_Request)
+    resp_headers: _Fields | None = None
     upstream: str | None = None
     upstream_addr: str | None = None
     upstream_host: str | None = None
@@ -59,6 +71,8 @@ def parse(text: str) -> ProxyLine:
         raise MissingFieldError(f"it has no field `{missing}`. {_REMEDY}")
     time, is_rough = moment(str(entry.ts))
     total, status = _seconds(entry.duration) * 1000, entry.status or 499  # 0 means that the client left
+    if entry.resp_headers is not None and is_event_stream("".join(entry.resp_headers.content_type or "")):
+        status = TUNNEL
     return ProxyLine(
         time=time,
         pool=UNNAMED,

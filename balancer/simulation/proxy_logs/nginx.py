@@ -1,4 +1,4 @@
-"""Reads a line of nginx: the combined format with further values, `name=value` pairs, or JSON.
+"""Reads a line of nginx: the combined format with further values, `name=value` pairs, LTSV, or JSON.
 
 nginx logs the end of a request, and durations in seconds. The values of `$upstream_*` are lists, with one item for each
 attempt. Each line is read alone, so the format may change within a file.
@@ -38,13 +38,13 @@ _ONLY_ONE: Final = "lines with only one duration do not separate the time of the
 _NAMES: Final = {
     "time": ("msec", "time_iso8601", "time_local", "time", "timestamp", "@timestamp", "ts"),
     "total": ("request_time", "rt", "req_time", "reqtime"),
-    "upstream_time": ("upstream_response_time", "urt", "ut", "upstream_time"),
+    "upstream_time": ("upstream_response_time", "urt", "ut", "upstream_time", "apptime"),
     "header_time": ("upstream_header_time", "uht"),
     "address": ("upstream_addr", "upstream_address", "upstream", "ua"),
     "pool": ("proxy_upstream_name", "upstream_name"),
     "status": ("status",),
     "client": ("remote_addr", "client"),
-    "request": ("request",),
+    "request": ("request", "req"),
     "method": ("request_method", "method"),
     "target": ("request_uri", "uri", "path"),
 }
@@ -66,10 +66,11 @@ _is_upstream_name = re.compile(r"[A-Za-z][\w-]+").fullmatch
 _is_named = re.compile(
     r'(?:"|\s)(?:request_time|upstream_addr|upstream_response_time|remote_addr|time_local|time_iso8601)(?:" ?:|=)'
 ).search
+_is_ltsv = re.compile(r"\t(?:status|reqtime|request_time):").search
 
 
 def recognises(text: str) -> bool:
-    return bool(common_format(text) or _is_named(text))
+    return bool(common_format(text) or _is_named(text) or _is_ltsv(text))
 
 
 def parse(text: str) -> ProxyLine:
@@ -124,6 +125,9 @@ def _values(text: str) -> tuple[dict[str, str], list[str]]:
         unnamed = [quoted or plain for name, quoted, plain in words if not name]
         if ingress := _ingress(rest):
             values, unnamed = values | ingress.groupdict(), []
+    elif _is_ltsv(text):
+        pairs = (item.partition(":") for item in text.split("\t"))
+        named = {name: value.strip("[]") if name.startswith("time") else value for name, _, value in pairs}
     elif not _is_named(text):
         raise ValueError("it is not in the format of the other lines")
     elif '":' in text or '" :' in text:

@@ -8,16 +8,20 @@ from typing import Final
 from balancer.simulation.access_log import SPAN_MAX, Line
 
 UNNAMED: Final = ""  # the pool or the backend of a line that does not name it
+TUNNEL: Final = 101  # the status of every line whose client decides how long it lasts; such lines are not simulated
 CLF_DATE: Final = r"\d\d/[A-Z][a-z]{2}/\d{4}:\d\d:\d\d:\d\d"
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _clf_time = re.compile(rf"({CLF_DATE})(\.\d+)?( [-+]\d{{4}})?").fullmatch
 _number = re.compile(r"\d+(?:\.\d+)?(?:e\+?\d+)?").fullmatch
 _has_fraction = re.compile(r"\d\d[.,]\d").search
 _EPOCH_MIN, _EPOCH_MAX = 1e9, 1e10  # the years 2001 to 2286; larger numbers count milliseconds or nanoseconds
+_ISO_DATE: Final = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[-+]\d\d:?\d\d)"
 
 # The Common Log Format, from its date on. The groups: date, request line, status, bytes, the rest of the line.
+# Many users of nginx replace its date with $time_iso8601.
 common_format = re.compile(
-    rf'\[({CLF_DATE}(?:\.\d+)? [-+]\d{{4}})\] +(?:\S+ +)?"((?:[^"\\]|\\.)*)" +(\d{{1,3}}|-) +(\d+|-)(?= |$)(.*)'
+    rf"\[({CLF_DATE}(?:\.\d+)? [-+]\d{{4}}|{_ISO_DATE})\] +(?:\S+ +)?"
+    r'"((?:[^"\\]|\\.)*)" +(\d{1,3}|-) +(\d+|-)(?= |$)(.*)'
 ).search
 
 
@@ -62,6 +66,10 @@ def _clf_second(date: str, zone: str) -> datetime:
     if date[3:6] not in _MONTHS:
         raise ValueError("its month is not in English")
     return datetime.fromisoformat(f"{date[7:11]}-{_MONTHS.index(date[3:6]) + 1:02}-{date[:2]}T{date[12:]}{zone[1:]}")
+
+
+def is_event_stream(content_type: str) -> bool:
+    return content_type.lower().startswith("text/event-stream")
 
 
 def method_and_target(request: str) -> tuple[str, str]:

@@ -2,6 +2,8 @@
 
 Traefik logs the beginning of a request. `common` has whole seconds, a duration in milliseconds, and the router in place
 of the service. `json` has nanoseconds.
+
+The status 0 is no failure: Traefik logs it for WebSockets, and for streams that their client ended.
 """
 
 import re
@@ -11,11 +13,13 @@ from typing import Final
 import msgspec
 
 from balancer.simulation.proxy_logs.proxy_line import (
+    TUNNEL,
     UNNAMED,
     MissingFieldError,
     ProxyLine,
     client_of,
     common_format,
+    is_event_stream,
     method_and_target,
     moment,
 )
@@ -43,6 +47,7 @@ class _Entry(msgspec.Struct, rename="pascal"):
     client_host: str = ""
     request_method: str = "GET"
     request_path: str = "/"
+    content_type: str = msgspec.field(default="", name="downstream_Content-Type")  # only if headers are logged
 
 
 _decode = msgspec.json.Decoder(_Entry).decode
@@ -68,7 +73,7 @@ def parse(text: str) -> ProxyLine:
         pool=entry.service_name or entry.router_name,
         route=entry.router_name,
         backend=_address(entry.service_url if isinstance(entry.service_url, str) else entry.service_addr),
-        status=status,
+        status=TUNNEL if not status or is_event_stream(entry.content_type) else status,
         total_ms=total,
         first_byte_ms=None if status == 499 else entry.origin_duration / 1e6 or total,
         attempts=entry.retry_attempts + 1,

@@ -76,6 +76,9 @@ ROUGH = {
     f'{COMBINED} rt=0.250 uct="-, 0.001" uht="-, 0.150" urt="0.030, 0.200" ua={B}, {A} us=502, 200': (A, 150, 2),
     f"{COMBINED} 0.250 0.030 : 0.200 {B} : unix:/run/a.sock": ("unix:/run/a.sock", 200, 2),
     f"{COMBINED} 124 0.250 [default-app-80] [] {B}, [::1]:80 0, 2 0.030, 0.200 502, 200 dcab": ("[::1]:80", 200, 2),
+    f"{COMBINED} 0.250 0.200 {A}".replace("26/Dec/2026:16:01:43 +0100", "2026-12-26T20:31:43+05:30"): (A, 200, 1),
+    "time:[27/Dec/2026:00:01:43 +0900]\tremote_addr:192.0.2.7\treq:POST /x HTTP/1.1\tstatus:200\tua:curl/8\t"
+    "reqtime:0.250\tapptime:0.200\tupstream_addr:[::1]:80": ("[::1]:80", 200, 1),
     f"{COMBINED} 0.250": ("assumed-1", 250, 1),
     f'{COMBINED} 63 "all@file" "http://10.0.0.1" 250ms': (A, 250, 1),
 }
@@ -135,6 +138,21 @@ def test_lines_that_say_nothing_about_backends_are_skipped_with_a_note() -> None
         "skipped lines that are no requests: 1 (line 5: it is cut off)",
         "skipped lines without a backend, such as what nginx answered itself: 1",
     ]
+
+
+@pytest.mark.parametrize(
+    ("usual", "stream"),
+    [
+        (TRAEFIK, {"DownstreamStatus": 0}),
+        (TRAEFIK, {"downstream_Content-Type": "text/event-stream"}),
+        (CADDY, {"status": 101}),
+        (CADDY, {"resp_headers": {"Content-Type": ["text/event-stream; charset=utf-8"]}}),
+    ],
+)
+def test_websockets_and_event_streams_are_neither_errors_nor_slow_requests(
+    usual: dict[str, object], stream: dict[str, object]
+) -> None:
+    assert read(json.dumps(usual), json.dumps(usual | stream)) == read(json.dumps(usual))
 
 
 def test_the_error_log_of_caddy_does_not_count_requests_twice() -> None:
