@@ -9,9 +9,7 @@ lock.
 
 import asyncio
 import ctypes
-import errno
 import os
-import shutil
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +17,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from balancer.client.claim import Grant
+from balancer.scripts import through_shell
 
 TOKEN_VARIABLE = "BALANCER_FENCING_TOKEN"
 KEY_VARIABLE = "BALANCER_LOCK_KEY"
@@ -93,22 +92,10 @@ async def _start(words: Sequence[str], environ: Mapping[str, str], terminal: int
     # the fork. Other threads may be looking up host names now, so the function must not use the resolver's locks.
     prepare = _prepare(os.getpid(), terminal)
     start = partial(asyncio.create_subprocess_exec, env=environ, process_group=0, preexec_fn=prepare)
-    path = shutil.which(words[0])
     try:
         return await start(*words)
     except OSError as error:
-        if path is not None and error.errno == errno.ENOENT:
-            reason = "the interpreter in its line `#!` does not exist, or this line ends with a carriage return"
-            raise OSError(error.errno, reason) from None
-        if path is None or error.errno != errno.ENOEXEC or _is_binary(path):
-            raise
-    return await start("/bin/sh", "--", path, *words[1:])
-
-
-def _is_binary(path: str) -> bool:
-    """Such a file may be a program for another processor. The shell would take its bytes for commands."""
-    with open(path, "rb") as file:
-        return b"\0" in file.readline(256)
+        return await start(*through_shell(words, error))
 
 
 def _exists(group: int) -> bool:

@@ -28,6 +28,7 @@ from requests.adapters import HTTPAdapter
 from balancer import __version__
 from balancer.daemon.acme.messages import Account, Advice, Authority, Challenge, Failed, Issued, Order, WhenToRenew
 from balancer.daemon.acme.ordering.keys import new_key, validation_certificate
+from balancer.scripts import through_shell
 from balancer.transport.memory_file import memory_file
 
 _ANSWER_WITHIN: Final = 30
@@ -276,16 +277,20 @@ def _meet(
 def _run(program: str | None, action: str, record: str, value: str, *, needed: bool = True) -> None:
     """Run `dns_program`. If `needed` is true, a failure of the program ends the order."""
     assert program is not None
+    words = [program, action, record, value]
+    run = partial(
+        subprocess.run,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        timeout=_PROGRAM_WITHIN,
+    )
     try:
-        done = subprocess.run(
-            [program, action, record, value],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=_PROGRAM_WITHIN,
-            check=False,
-        )
+        try:
+            done = run(words)
+        except OSError as error:
+            done = run(through_shell(words, error))
     except (OSError, subprocess.TimeoutExpired) as error:
         if needed:
             raise _OrderError(f"{program} failed: {getattr(error, 'strerror', None) or error}") from None

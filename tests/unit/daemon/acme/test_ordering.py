@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import ClassVar
 
 import msgspec
@@ -173,3 +174,15 @@ def test_an_encrypted_key_can_be_decrypted_only_with_the_same_purpose_and_secret
     for secret, purpose, text in (("other", "a", sealed), ("secret", "b", sealed), ("secret", "a", "?")):
         with pytest.raises(ValueError, match="same shared_secret_file"):
             keys.unseal(secret, purpose, text)
+
+
+@pytest.mark.parametrize(
+    ("first_line", "said"),
+    [("", "exit code 3: present a b"), ("#!/bin/sh\r\n", "carriage return"), ("\0", "Exec format error")],
+)
+def test_a_dns_program_starts_as_in_a_shell(tmp_path: Path, first_line: str, said: str) -> None:
+    program = tmp_path / "record"
+    program.write_text(f'{first_line}echo "$@"; exit 3\n')
+    program.chmod(0o755)
+    with pytest.raises(orders._OrderError, match=said):
+        orders._run(str(program), "present", "a", "b")
