@@ -135,7 +135,7 @@ async def measure(checks: dict[int, Check], seconds: float) -> list[Phase]:
     first_round = asyncio.Event()
     probes = failed = 0
 
-    def result(slot: int, passed: bool, evidence: str) -> None:
+    def result(slot: int, passed: bool, evidence: str, unanswered: bool, seconds: float) -> None:
         nonlocal probes, failed
         probes += 1
         if not passed:
@@ -146,6 +146,9 @@ async def measure(checks: dict[int, Check], seconds: float) -> list[Phase]:
         if len(seen) == len(checks):
             first_round.set()
 
+    def unable(slot: int, evidence: str) -> None:
+        result(slot, False, evidence, False, 0.0)
+
     async def phase(name: str, wait: Callable[[], object]) -> Phase:
         nonlocal probes, failed
         began, cpu = time.monotonic(), time.thread_time()
@@ -155,7 +158,7 @@ async def measure(checks: dict[int, Check], seconds: float) -> list[Phase]:
         used = time.thread_time() - cpu
         return Phase(name, time.monotonic() - began, probes, failed, used, stalls.worst, stalls.own)
 
-    schedule = HealthSchedule(result=result, rng=Random(1))
+    schedule = HealthSchedule(result=result, unable=unable, rng=Random(1))
     running = asyncio.ensure_future(schedule.run())
     await asyncio.sleep(0)
 
