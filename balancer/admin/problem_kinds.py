@@ -366,7 +366,7 @@ STORE_FULL = _kind(
     "store_full",
     "cluster",
     "The cluster refuses new keys.",
-    "Delete keys, and compact the history. An etcd also needs `etcdctl alarm disarm`.",
+    "Delete keys. An etcd also needs `etcdctl compaction`, `defrag` and `alarm disarm`.",
 )
 CUT_OFF = _kind(
     "cut_off",

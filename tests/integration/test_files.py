@@ -54,6 +54,8 @@ def scene(site: Path, origin: Origin, tmp_path_factory: pytest.TempPathFactory) 
                     "internal_files": given,
                     "internal_deny": "/internal/denied/.*",
                 },
+                # Each route logs only a few missing files per minute, so tests that cause more have their own route.
+                {"name": "cors", "match": {"path_prefix": "/cors"}, "pool": "app", "internal_files": given},
                 {"name": "hidden", "match": {"path_prefix": "/hidden"}, "pool": "app"},
                 {
                     "name": "all",
@@ -272,8 +274,8 @@ def test_cors_and_security_fields_of_the_application_stay(scene: Scene, origin: 
         ("app.js", ["If-None-Match: *"], 304, every),
         ("missing", [], 404, cors),
     ):
-        names(origin, "/given/cors", field.format(site=site) + file, *lines)
-        answer = scene.ask("web", "/given/cors", *asked)
+        names(origin, "/cors", field.format(site=site) + file, *lines)
+        answer = scene.ask("web", "/cors", *asked)
         assert answer.status == status
         assert [name for name, value in kept.items() if value not in ", ".join(answer.all(name))] == []
 

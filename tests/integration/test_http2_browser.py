@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.browser import title_of
 from tests.support.certificates import issued
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, wait_until
 from tests.support.reloads import by_request
 from tests.support.scripted import PATIENCE, Message, Origin, Talk, ok
 from tests.support.websocket_origin import running_websocket_origins
@@ -75,5 +75,7 @@ def test_a_browser_uses_http2_through_a_reload(tmp_path: Path) -> None:
             origin.on(path, script)
         daemon = stack.enter_context(Daemon(configuration(head="64KiB"), tmp_path))
         found = json.loads(title_of(daemon.listening["web"][0], tmp_path / "profile"))
-        assert reloads == [True]
+        # If the reload is slow, the balancer repeats the request that waits for it, and the page may be complete first.
+        assert wait_until(lambda: reloads, PATIENCE)
+        assert all(reloads)
         assert found == {"loaded": FILES + 1, "entries": FILES + 2, "protocols": ["h2"]}

@@ -9,6 +9,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -415,8 +416,8 @@ def poor(origin: Origin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
 
 def test_without_free_descriptors_idle_clients_are_closed_and_new_ones_get_503(poor: Scene) -> None:
     talks = [talk for _ in range(BUDGET + 40) for talk in idle_connections(poor, "plain", 1)]
-    closed = poor.metric("balancer_idle_connections_closed_total", limit="descriptors")
-    assert 40 <= closed <= 40 + BUDGET // 8
+    closed = partial(poor.metric, "balancer_idle_connections_closed_total", limit="descriptors")
+    assert eventually(lambda: 40 <= closed() <= 40 + BUDGET // 8)
     assert poor.metric("balancer_limit_rejections_total", limit="descriptors") == 0
     close_all(talks)
     assert eventually(lambda: poor.metric("balancer_downstream_connections") == 0)
@@ -426,7 +427,7 @@ def test_without_free_descriptors_idle_clients_are_closed_and_new_ones_get_503(p
         answer = talk.response()
         assert (answer.status, answer.field("retry-after")) == (503, "1")
     assert talks[0].send(REST).response().status == 200
-    assert poor.metric("balancer_limit_rejections_total", limit="descriptors") == 40
+    assert eventually(lambda: poor.metric("balancer_limit_rejections_total", limit="descriptors") == 40)
     events = poor.daemon.events("listener.connections_full")
     assert [(event["limit"], event["refused"]) for event in events] == [("descriptors", False), ("descriptors", True)]
     with urllib.request.urlopen(f"{poor.daemon.admin}/readyz", timeout=PATIENCE) as ready:

@@ -47,7 +47,7 @@ class Daemon:
         environ: Mapping[str, str] | None = None,
         current_folder: Path | None = None,
         launcher: Sequence[str] = (),
-        program: Sequence[str] = (sys.executable, "-m", "balancer"),
+        program: Sequence[str] = (),
         descriptors: Collection[int] = (),
         output: int | None = None,
         ready_within: float = READY_SECONDS,
@@ -61,7 +61,7 @@ class Daemon:
         with self._out.open("ab") as out, self._err.open("ab") as err:
             self._said_before = out.tell()
             self.process = subprocess.Popen(
-                [*launcher, *program, "run", str(self.config_path)],
+                [*launcher, *(program or (sys.executable, "-m", "balancer")), "run", str(self.config_path)],
                 pass_fds=descriptors,
                 stdin=subprocess.DEVNULL,
                 stdout=out if output is None else output,

@@ -24,6 +24,7 @@ from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, IdentityError
+from tests.support.ports import free_ports
 
 DEADLINE = 15.0
 SECURITY = Security(b"a secret of some length")
@@ -264,8 +265,7 @@ class Town:
         self.tasks: dict[str, asyncio.Task[Begin]] = {}
 
     def settle(self, name: str) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as sock:
-            self.places[name] = f"127.0.0.1:{sock.getsockname()[1]}"
+        self.places[name] = f"127.0.0.1:{free_ports(1)[0]}"
 
     def disk(self, name: str) -> OsDisk:
         return OsDisk(str(self.folder / name))
