@@ -76,6 +76,7 @@ _POOL, _BACKEND, _LISTENER = ("pool",), ("pool", "backend"), ("listener",)
 # The first rule that applies decides. The rules must not form a cycle between different kinds.
 _RULES = (
     _Rule(_names(kinds.DESCRIPTORS_SHORT), ATTEMPTS_FAIL, fits=_has(errors.NOT_CONNECTED)),
+    _Rule(_names(kinds.DESCRIPTORS_SHORT, kinds.CONNECTIONS_FULL), REQUESTS_FAIL, fits=_has(errors.CONNECTIONS)),
     _Rule(_names(kinds.NOT_SAVED), REQUESTS_FAIL, fits=_has(errors.UPLOAD_NOT_STORED)),
     _Rule(_names(kinds.INTERNAL_ERROR), REQUESTS_FAIL, fits=_has(errors.INTERNAL_ERROR)),
     _Rule(POOL_FAILS, BACKEND_FAILS, _POOL, _same_symptom),
