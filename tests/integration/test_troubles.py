@@ -106,7 +106,10 @@ def flapping(folder: Path) -> Staged:
 def full_with_queue(folder: Path) -> Staged:
     with Application(0.1) as backend, shop(folder, [{"address": backend.address, "max_connections": 1}]) as daemon:
         with load(daemon, 4):
-            yield daemon, ["pool shop", "full", "waited in the queue", "raise `max_connections`"]
+            yield (
+                daemon,
+                ["pool shop", "full", "their `max_connections`", "waited in the queue", "Add backends"],
+            )
 
 
 def unresolved(folder: Path) -> Staged:

@@ -6,6 +6,7 @@ from tests.support.browser_page import Page
 _FIRST_PROBLEM = """(() => {
     const problem = document.querySelector(".problem");
     if (!problem) return document.getElementById("problems").innerText;
+    if (/`.+`/.test(problem.textContent)) return "backticks are visible: " + problem.textContent.match(/`.+`/);
     const copy = problem.cloneNode(true);
     for (const code of copy.querySelectorAll("code")) code.replaceWith("`" + code.textContent + "`");
     problem.after(copy);

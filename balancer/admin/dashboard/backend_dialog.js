@@ -5,7 +5,7 @@
 
 import { change, outcomeOf } from "./api.js";
 import { byId, element, show } from "./elements.js";
-import { failure, nameOf, number } from "./texts.js";
+import { failure, nameOf, number, withCode } from "./texts.js";
 
 const ALL = "all";
 
@@ -84,7 +84,7 @@ export class BackendDialog {
         break;
       }
       const sentence = `${backend.name} ${done} in pool ${pool}${body.cluster ? ", at all balancers" : ""}.`;
-      lines.push([sentence, ...(answer.notes ?? [])].map((text) => element("p", {}, text)));
+      lines.push([sentence, ...(answer.notes ?? [])].map((text) => element("p", {}, withCode(text))));
     }
     show(byId("backend-result"), lines);
     this.#busy = false;

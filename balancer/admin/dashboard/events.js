@@ -1,7 +1,7 @@
 // Puts the events of the last hour into words, decides which of them are changes, and shows them as a list.
 
 import { byId, element, show } from "./elements.js";
-import { capitalized, clock, counted, duration, failure, number, shortVersion } from "./texts.js";
+import { capitalized, clock, counted, duration, failure, number, shortVersion, withCode } from "./texts.js";
 
 // The name of an event is `subject.verb`. Events with these subjects count as changes that may explain a curve.
 const CHANGING = new Set([
@@ -71,11 +71,11 @@ function item(event) {
     element(
       "div",
       {},
-      element("b", { title: event.meaning }, event.title),
+      element("b", { title: event.meaning.replaceAll("`", "") }, event.title),
       event.tone !== "plain" && element("span", { class: "spoken" }, event.tone === "bad" ? " (error)" : " (warning)"),
       ` ${event.place}`,
       event.count > 1 && element("p", { class: "repeats" }, repeats),
-      element("p", { class: "quiet" }, details(event.fields).join(" · ") || event.meaning),
+      element("p", { class: "quiet" }, details(event.fields).join(" · ") || withCode(event.meaning)),
     ),
   );
 }

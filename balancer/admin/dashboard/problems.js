@@ -45,7 +45,7 @@ export function showProblems({ problems, problems_total: total, time, last_minut
   );
 }
 
-const detail = (text) => element("li", {}, text);
+const detail = (text) => element("li", {}, withCode(text));
 
 function item(problem, now) {
   const place = placeOf(problem);
@@ -63,7 +63,7 @@ function item(problem, now) {
     element(
       "div",
       {},
-      element("p", {}, problem.text),
+      element("p", {}, withCode(problem.text)),
       problem.details.length > 0 && element("ul", { class: "details" }, problem.details.map(detail)),
       element("p", { class: "remedy" }, element("b", {}, "Remedy: "), withCode(problem.remedy)),
     ),

@@ -35,8 +35,9 @@ export const clock = (time) => SECONDS.format(time);
 export const minute = (time) => MINUTES.format(time);
 export const moment = (time, now) => (now - time < DAY_MS ? SECONDS : DAYS).format(time);
 
-/** Show the words between backticks as code. Use this only for the balancer's own sentences. */
-export const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? element("code", {}, part) : part));
+/** Show the words between two backticks as code. A single backtick stays, because texts can quote backends. */
+export const withCode = (text) =>
+  text.split(/`([^`]+)`/).map((part, place) => (place % 2 ? element("code", {}, part) : part));
 
 /** Describe a state as a word with a coloured sign. `tone` is "good", "unknown", "warning", "bad" or "plain". */
 export const badge = (text, tone) => element("span", { class: `badge ${tone}` }, text);
