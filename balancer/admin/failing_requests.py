@@ -6,7 +6,7 @@ without this module, the status would not show such problems. Errors of clients 
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from balancer import errors
 from balancer.admin import problem_kinds
@@ -43,7 +43,9 @@ class _Counts:
 
 
 class FailingRequests:
-    """The requests and errors of the last minute. The caller must keep `counts` and `requests` up to date."""
+    """The requests and errors of the last minute. The caller must keep `counts`, `requests` and `tcp_listeners` up
+    to date.
+    """
 
     def __init__(self, counted: Aggregate, now: float, requests: LastMinute) -> None:
         self._requests = requests
@@ -51,6 +53,7 @@ class FailingRequests:
         self._retries = LastMinute(counted, now, RETRIES)
         self._queued = LastMinute(counted, now, QUEUED)
         self.counts = (self._errors, self._retries, self._queued)
+        self.tcp_listeners: Collection[str] = ()
 
     async def problems(self) -> list[Problem]:
         """Return the problems of all pools and routes. O(series)."""
@@ -83,10 +86,11 @@ class FailingRequests:
             if cells:
                 by_pool[pool].waited += round(cells[0])
             yield
-        for (_, route, pool), cells in self._requests.each():
+        for (listener, route, pool), cells in self._requests.each():
             if cells:
                 by_pool[pool].requests[route] += round(sum(cells))
-                by_pool[pool].given_up += round(cells[_NO_STATUS])
+                if listener not in self.tcp_listeners:  # a TCP connection has no status if no backend accepts it
+                    by_pool[pool].given_up += round(cells[_NO_STATUS])
             yield
 
 

@@ -56,8 +56,9 @@ def _listed(records: Sequence[RequestRecord]) -> Iterator[str]:
     """Yield one line for each request. Ids are never cut or wrapped, because users copy them."""
     rows = [("time (UTC)", "id", "result", "took", "request")]
     for each in records:
-        result = f"{each.status or '-'} {each.kept_as if each.reason == COMPLETED.reason else each.reason}"
-        asked = f"{each.method} {each.host}{each.path}"
+        status = each.status if each.scheme else 0  # TCP has no statuses
+        result = f"{status or '-'} {each.kept_as if each.reason == COMPLETED.reason else each.reason}"
+        asked = f"{each.method} {each.host}{each.path}" if each.scheme else f"TCP {each.host or each.listener}"
         rows.append((f"{each.time:%m-%d %H:%M:%S}", each.id, result, _span(each.duration_ms), asked))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
@@ -76,7 +77,8 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     if record.trace is not None:
         yield f"trace {record.trace.trace_id}"
     steps = [(each.at_ms, [f"waited {_span(each.duration_ms)} {_WAITS.get(each.kind, '')}"]) for each in record.waits]
-    steps += [(each.at_ms, _attempt(number, each)) for number, each in enumerate(record.attempts, start=1)]
+    attempts = enumerate(record.attempts, start=1)
+    steps += [(each.at_ms, _attempt(number, each, is_http=bool(record.scheme))) for number, each in attempts]
     if record.head_ms is not None:
         steps.append((record.head_ms, ["the stream began; the time after this does not count as a duration"]))
     steps.sort(key=lambda step: step[0])
@@ -86,9 +88,9 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
         yield from (f"{'':{_TIME_WIDTH}}  {line}" for line in rest if line)
 
 
-def _attempt(number: int, attempt: AttemptRecord) -> list[str]:
+def _attempt(number: int, attempt: AttemptRecord, *, is_http: bool) -> list[str]:
     address = "" if attempt.address == attempt.backend else f" ({attempt.address})"
-    results = [f"status {attempt.status}"] if attempt.status else []
+    results = [f"status {attempt.status}" if is_http else "connected"] if attempt.status else []
     results += [] if attempt.reason == COMPLETED.reason else [attempt.reason]
     times = {"new connection": attempt.connect_ms, "first byte": attempt.first_byte_ms}
     return [

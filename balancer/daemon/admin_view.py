@@ -160,6 +160,7 @@ class AdminView:
         self._without_role = pools_without_role(config)
         self._needed = needed_pools(config)
         self.problem_view.configure(config)
+        self._failing.tcp_listeners = {listener.name for listener in config.listeners if listener.tcp is not None}
         self.traffic.use_addresses(
             {(pool.name, one.name): address_of(one) for pool in config.pools for one in pool.backends}
         )
