@@ -398,3 +398,19 @@ def test_websockets_on_both_sides_exchange_messages_through_a_slow_reader(scene:
 async def _send_all(client: ClientConnection, messages: list[bytes]) -> None:
     for message in messages:
         await client.send(message)
+
+
+@pytest.mark.parametrize("ending", ["reset", "fin", "reset-after-client"])
+def test_only_an_unprovoked_reset_of_the_backend_is_a_failed_request(scene: Scene, origin: Origin, ending: str) -> None:
+    def failures() -> float:
+        return scene.metric("balancer_request_errors_total", pool="web", reason="reset_by_backend")
+
+    before, path = failures(), f"/ending-{ending}"
+    with Ends(scene, origin, path) as ends:
+        if ending == "reset-after-client":
+            ends.client.finish()
+            assert ends.backend.rest() == (b"", "fin")
+        (ends.backend.finish if ending == "fin" else ends.backend.reset)()
+        assert ends.client.rest()[0] == b""
+    assert scene.logged(target=path)["reason"] == ("reset_by_backend" if ending == "reset" else "tunnel_closed")
+    assert eventually(lambda: failures() == before + (ending == "reset"))

@@ -25,6 +25,7 @@ from balancer.errors import (
     COMPLETED,
     CONNECTION_LOGIN,
     EXCHANGE_TIMEOUT,
+    RESET_BY_BACKEND,
     TUNNEL_CLOSED,
     UPSTREAM_TRUNCATED,
     Outcome,
@@ -614,7 +615,9 @@ class Exchange:
         upstream = self.attempt.upstream
         self.attempt.lost()
         if self.tunnel is not None:
-            self.tunnel.end(TUNNEL_CLOSED)
+            # After a FIN of either side, a reset only means that the backend has not read the last bytes.
+            is_reset = upstream is not None and upstream.error is not None and not self.tunnel.is_ending
+            self.tunnel.end(RESET_BY_BACKEND if is_reset else TUNNEL_CLOSED)
         else:
             outcome, detail = lost_sides.without_backend(self, None if upstream is None else upstream.error)
             self.fail(outcome, detail)
