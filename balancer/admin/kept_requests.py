@@ -90,10 +90,13 @@ class KeptRequests:
             if count := len(records) - bisect_left(records, since, key=lambda each: each.time.timestamp()):
                 yield records[-1], count
 
+    def latest(self) -> list[RequestRecord]:
+        """Return the newest requests of each kind."""
+        return [each for kind in self._by_kind.values() for each in islice(reversed(kind), _LATEST)]
+
     def latest_attempts(self) -> list[AttemptRecord]:
         """Return the attempts of the newest requests of each kind, the oldest first."""
-        records = [each for kind in self._by_kind.values() for each in islice(reversed(kind), _LATEST)]
-        return [attempt for each in sorted(records, key=attrgetter("time")) for attempt in each.attempts]
+        return [attempt for each in sorted(self.latest(), key=attrgetter("time")) for attempt in each.attempts]
 
     def why_unknown(self) -> str:
         """Return a text for a user who has asked for a request that is not kept."""

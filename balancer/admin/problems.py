@@ -20,8 +20,10 @@ from balancer.admin.effects import ATTEMPTS_FAIL, BACKEND_FAILS, Links, fold
 from balancer.admin.problem_kinds import (
     BACKEND_FAILING,
     BACKEND_FLAPPING,
+    BACKEND_HANGS,
     BACKEND_KEPT,
     BACKEND_REJECTS,
+    BACKEND_RESTS,
     BACKEND_SLOW,
     BY_STATE,
     KINDS,
@@ -60,6 +62,7 @@ MOST = 0.8  # if one backend has more than this share of its pool's errors, the 
 EXCLUSIVE_ROLES = ("primary", "master", "leader", "writer")  # only one server may have such a role
 _PER_TURN = 300  # after this many backends or problems (about 2 ms), other tasks can run
 
+_OF_EVENTS = (BACKEND_HANGS.name, BACKEND_RESTS.name)  # their events outlast a drain or removal of the backend
 _RANKS = {name: rank for rank, name in enumerate(KINDS)}
 
 
@@ -95,6 +98,8 @@ def find(
             yield
     by_name = {pool.name: pool for pool in pools}
     for problem in own:
+        if problem.kind in _OF_EVENTS and not _is_wanted(problem.backend, by_name.get(problem.pool or "")):
+            continue
         of = by_name.get(problem.pool or "") if problem.kind in ATTEMPTS_FAIL else None
         into.append(problem if of is None else _with_backend(problem, of, addresses))
         work += 1 if of is None else len(of.backends)
@@ -102,6 +107,11 @@ def find(
             work = 0
             yield
     into.sort(key=lambda problem: _RANKS.get(problem.kind, _RANKS[STOPPING.name]))  # other versions have other kinds
+
+
+def _is_wanted(name: str | None, pool: PoolStatus | None) -> bool:
+    """Whether the pool still has this backend, and no operator has taken it out of use."""
+    return pool is not None and any(each.name == name and each.weight and not each.drained for each in pool.backends)
 
 
 def _with_backend(problem: Problem, pool: PoolStatus, failing: Collection[tuple[str | None, str | None]]) -> Problem:
@@ -225,7 +235,8 @@ def _fails(backend: BackendStatus) -> bool:
     faults = backend.faults
     least = ERRORS_MIN if faults.last_failure.startswith(STATUS) else UNANSWERED_MIN
     is_kept = backend.kept_in_use and (backend.last_minute.errors or faults.failures_in_a_row)
-    return bool(is_kept) or (faults.failures_in_a_row >= least and backend.health != UP)
+    works = backend.health == UP or backend.state == PARTLY  # `faults` are those of its worst address
+    return bool(is_kept) or (faults.failures_in_a_row >= least and not works)
 
 
 def _role_conflict(pool: PoolStatus, backends: Sequence[BackendStatus]) -> list[Problem]:

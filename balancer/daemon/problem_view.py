@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 
 from balancer.admin import problems
+from balancer.admin.aftermath import Aftermath
 from balancer.admin.effects import POOL_FAILS, REQUESTS_FAIL, Links, fold
 from balancer.admin.failing_requests import NO_POOL
 from balancer.admin.kept_requests import KeptRequests
@@ -31,6 +32,7 @@ class ProblemView:
         self.onsets = Onsets()
         self._counted = counted
         self._kept = kept
+        self._aftermath = Aftermath(kept)
         self._logins: Mapping[str, Sequence[str]] = {}
         self._series: set[tuple[str, tuple[str, ...]]] = set()
         self._due = 0.0
@@ -58,6 +60,7 @@ class ProblemView:
             self._add_evidence(found),
             self.onsets.stamp(found, wall()),
             fold(found, links, folded),
+            self._aftermath.drop(found, folded, wall()),
         )
         for _ in chain(*steps):
             await asyncio.sleep(0)

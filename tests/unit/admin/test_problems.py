@@ -146,3 +146,16 @@ def test_a_backend_that_alone_answers_4xx_is_reported_unless_sessions_are_sticky
     assert kinds(bad, good, affinity=True) == []
     assert kinds(bad, backend("b", last_minute=taking(5), rejected=10)) == []
     assert kinds(bad, backend("b", last_minute=taking(5, requests=3))) == []
+
+
+def test_a_hang_or_rest_ends_when_its_backend_is_drained_or_removed() -> None:
+    for kind in (problem_kinds.BACKEND_HANGS, problem_kinds.BACKEND_RESTS):
+        own = (kind.problem("text", pool="shop", backend="a"),)
+        assert kinds(backend(), backend("b"), own=own) == [kind.name]
+        assert kinds(backend(state="draining", drained=True), backend("b"), own=own) == []
+        assert kinds(backend("b"), own=own) == []
+        assert current(own, []) == []
+
+
+def test_a_pool_does_not_fail_while_one_address_of_its_only_backend_works() -> None:
+    assert kinds(backend(state="partly", faults=REFUSED, last_minute=ERRORS)) == ["backend_partly"]
