@@ -93,6 +93,7 @@ _RULES = (
     ),
     _Rule(BACKEND_FAILS, _names(kinds.LOOK_UPS_FAIL), fits=lambda cause, _: cause.reason == Symptom.UNRESOLVED),
     _Rule(_RESTS, _names(kinds.BACKEND_REJECTS), _BACKEND),
+    _Rule(_RESTS, _names(kinds.POOL_ONLY_REFUSES), _POOL),
     _Rule(_RESTS, ATTEMPTS_FAIL, _POOL, _shows(Symptom.ERROR_STATUS, Symptom.NO_BACKEND)),
     _Rule(_HANGS, _names(kinds.BACKEND_SLOW), _BACKEND),
     _Rule(_names(kinds.POOL_SLOW), _names(kinds.POOL_SLOW), _POOL),

@@ -130,6 +130,13 @@ _ROWS = (
         HOUR,
         "the upgrade failed, and the previous version still runs: {error}",
     ),
+    _Row(
+        events.REDIRECT_LOOP,
+        problem_kinds.REDIRECT_LOOP,
+        SHORT,
+        "its backends redirect requests to their own URL, so browsers never get the page: status {status} for {url}",
+        by=("pool",),
+    ),
     _Row(events.FILE_NOT_SENT, problem_kinds.FILE_NOT_SENT, REPEATED, "{path} was not sent: {detail}"),
     _Row(
         events.REGISTRATION_REFUSED,

@@ -171,6 +171,21 @@ POOL_REJECTS = _kind(
     "If the backends expect HTTPS at this port, give the pool `tls`. If they serve only certain names, check the Host "
     "that they get (`host` of the pool). Their log has the reason.",
 )
+POOL_ONLY_REFUSES = _kind(
+    "pool_only_refuses",
+    "pool",
+    "The backends answered at least 20 requests in the last minute, all with 403, all with 404 or all with 429. No "
+    "request to the pool has succeeded since the start.",
+    "Check the Host that the backends get (`host` of the pool), the path (`rewrite` of the route), and whether they "
+    "admit the address of the balancer. `balancer why` lists the requests. If only scanners came, ignore this.",
+)
+REDIRECT_LOOP = _kind(
+    "redirect_loop",
+    "requests",
+    "Within 20 s, backends redirected 5 GET requests of a worker to their own URL, without setting a cookie.",
+    "If the application redirects to HTTPS, let it trust X-Forwarded-Proto, or give the pool `tls`. Otherwise check "
+    "the Host that it gets (`host` of the pool), and `rewrite` of the route.",
+)
 LOGIN_BROKEN = _kind(
     "login_broken",
     "requests",

@@ -1,7 +1,8 @@
 """Finds the pools and login services that answer nearly all requests with a 4xx that points to a wrong setting.
 
 Metrics count only classes of statuses, so the exact statuses come from the requests that `balancer why` keeps.
-Statuses that clients cause in a working site, such as 401, 403 and 404 of a pool, are never a problem here.
+Clients cause 403, 404 and 429 also in a working site. So these are a problem only if the pool has never served a
+request.
 """
 
 import asyncio
@@ -10,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 from balancer.admin.causes import STATUS
 from balancer.admin.kept_requests import KeptRequests
-from balancer.admin.problem_kinds import LOGIN_BROKEN, POOL_REJECTS, Problem
+from balancer.admin.problem_kinds import LOGIN_BROKEN, POOL_ONLY_REFUSES, POOL_REJECTS, Problem
 from balancer.errors import AUTH_REFUSED, COMPLETED
 from balancer.telemetry.last_minute import LastMinute
 from balancer.telemetry.metrics import CODES
@@ -20,8 +21,10 @@ SHARE = 0.9  # of all requests
 POOL_MIN = 20  # fewer requests with 400 may come from one scanner
 LOGIN_MIN = 5  # clients cannot make a login service send such statuses, so a few are enough
 _MISDIRECTED = (400, 421, 426)  # what servers answer to plain HTTP at a TLS port, or to an unknown host
+_REFUSING = (403, 404, 429)  # what servers answer to a wrong host or path, or to an unknown proxy
 _OF_LOGINS = (401, 403, 407, 429)
 _CLIENT_ERROR = CODES.index("4xx")
+_SERVED = slice(CODES.index("1xx"), _CLIENT_ERROR)
 _PER_TURN = 500  # after this many metric series (about 4 ms), other tasks can run
 
 
@@ -31,6 +34,12 @@ class _Answers:
     def __init__(self) -> None:
         self.requests = self.rejected = 0
         self.sample = Counter[int]()
+        self.has_served = False  # at any time since the start
+
+    def only_status(self) -> int:
+        """Return the status of a large sample that has only one of _REFUSING, and otherwise 0."""
+        [(status, count), *others] = self.sample.most_common()
+        return status if status in _REFUSING and count >= POOL_MIN and not others else 0
 
     def mostly(self, is_wrong: Callable[[int], bool], least: int) -> int:
         """Return the most frequent wrong status if nearly all requests got a wrong one, and otherwise 0."""
@@ -51,9 +60,12 @@ async def rejected_requests(requests: LastMinute, kept: KeptRequests, now: float
             pools[record.pool].sample[record.status if record.reason == COMPLETED.reason else 0] += count
         if place % _PER_TURN == 0:
             await asyncio.sleep(0)
-    if not logins and not any(status in each.sample for each in pools.values() for status in _MISDIRECTED):
+    is_suspect = (each.only_status() or not each.sample.keys().isdisjoint(_MISDIRECTED) for each in pools.values())
+    if not logins and not any(is_suspect):
         return []
-    for place, ((_, route, pool), cells) in enumerate(requests.each(), start=1):
+    for place, ((listener, route, pool), cells) in enumerate(requests.each(), start=1):
+        if pool in pools and any(requests.since_start(listener, route, pool)[_SERVED]):
+            pools[pool].has_served = True
         for answers in (pools.get(pool), logins.get(route)):
             if cells and answers is not None:
                 answers.requests += round(sum(cells))
@@ -68,6 +80,9 @@ def _problems(pools: dict[str, _Answers], logins: dict[str, _Answers]) -> Iterat
         if status := answers.mostly(_MISDIRECTED.__contains__, POOL_MIN):
             text = f"its backends reject nearly all requests with the status {status}: {_count(answers)}"
             yield POOL_REJECTS.problem(text, pool=pool, reason=f"{STATUS}{status}")
+        elif (status := answers.only_status()) and not answers.has_served and answers.rejected >= POOL_MIN:
+            text = f"its backends answer only with the status {status}, and no request has succeeded since the start"
+            yield POOL_ONLY_REFUSES.problem(f"{text}: {_count(answers)}", pool=pool, reason=f"{STATUS}{status}")
     for route, answers in logins.items():
         if status := answers.mostly(lambda status: status not in _OF_LOGINS, LOGIN_MIN):
             text = f"the login service answers {status}, which neither admits a client nor asks for a login"

@@ -329,7 +329,12 @@ POOL_WENT_DOWN = _event(
     "evidence",
     "role",
 )
-POOL_CAME_BACK = _event("pool.came_back", "The pool has usable backends again.", "pool", "evidence")
+POOL_CAME_BACK = _event(
+    "pool.came_back",
+    "The pool is no longer down. It has usable backends again, or its failing backends were drained or removed.",
+    "pool",
+    "evidence",
+)
 
 EVENT_LOG_RECOVERED = _event(
     "event_log.write_recovered",
@@ -391,6 +396,12 @@ RATE_LIMIT_EXCEEDED = _event(
     "client is logged at most once a minute; `unlogged` counts the requests in between. `proxied` is true if the "
     "client looks like a proxy that is missing in `trusted_proxies`.",
     *("listener", "client", "rate_limit", "result", "unlogged", "proxied"),
+)
+REDIRECT_LOOP = _event(
+    "request.redirect_loop",
+    "Backends redirect GET requests to their own URL, and set no cookie. So browsers repeat the request until they "
+    "give up. `url` is an example, without its query. Each worker logs a pool at most once in 20 s.",
+    *("pool", "status", "url"),
 )
 FILE_NOT_SENT = _event(
     "file.not_sent",

@@ -85,6 +85,10 @@ class LastMinute:
             cells = list(map(add, cells, part))
         return cells
 
+    def since_start(self, *labels: str) -> list[float]:
+        """Like the method `of`, for the whole time since the start."""
+        return self._now(labels)
+
     def newest(self, least: int, *labels: str) -> list[float]:
         """Like the method `of`, but go back only as many periods as the first family needs to reach `least` counts."""
         cells = list(map(sub, self._now(labels), self._totals.get(labels, self._nothing)))

@@ -31,7 +31,7 @@ from tests.support.programs import require_program
 from tests.support.queries import get
 from tests.support.reloads import by_request
 from tests.support.scripted import Message, Talk, ok
-from tests.support.situations import CHECK, Application, Client, Stage
+from tests.support.situations import CHECK, REQUESTS_MAX, Application, Client, Stage
 
 pytestmark = [pytest.mark.ci, pytest.mark.real_part("promtool")]
 
@@ -71,6 +71,9 @@ TROUBLES = {
     "plain-server": Expected("pool_failing", ("TLS handshake", "WRONG_VERSION_NUMBER")),
     "unknown-authority": Expected("pool_failing", ("TLS handshake", "CERTIFICATE_VERIFY_FAILED")),
     "only-400": Expected("pool_rejects", ("status 400", "`tls`", "Host")),
+    "only-404": Expected("pool_only_refuses", ("status 404", "`rewrite`")),
+    "only-403": Expected("pool_only_refuses", ("status 403", "address of the balancer")),
+    "own-url": Expected("redirect_loop", ("301 for http://own-url.test/", "X-Forwarded-Proto")),
     "check-redirects": Expected("pool_failing", ("status 500", "passes on a redirect", "302")),
     "check-gets-400": Expected("pool_down|pool_panic", ("status 400", "health_check.host")),
     "one-broken-route": Expected("error_responses", ("status 500", "log of the application")),
@@ -134,6 +137,11 @@ def _stage_wrong_answers(stage: Stage) -> None:
     stage.site("plain-server", plain.address, tls={"verify": False})
     stage.site("unknown-authority", stage.application(tls=context).address, tls={"server_name": "backend.test"})
     stage.site("only-400", stage.application(statuses=[400]).address)
+    stage.site("only-404", stage.application(statuses=[404]).address)
+    stage.site("only-403", stage.application(statuses=[403]).address)
+    looping = stage.application()
+    looping.fallback = lambda talk, _: bool(talk.send(ok(b"", "Location: http://own-url.test/", status="301 Moved")))
+    stage.site("own-url", looping.address)
     stage.site("check-redirects", stage.application(statuses=[500]).answers("/health", 302).address, health_check=CHECK)
     stage.site("check-gets-400", stage.application().answers("/health", 400).address, health_check=CHECK)
     stage.route("one-broken-route-cart", pool="one-broken-route", match={"path": "/cart"})
@@ -181,6 +189,7 @@ def _stage_health(stage: Stage) -> list[Application]:
     stage.site("never-used", stage.dead(), clients=[])
     stage.site("idle", good, clients=[Client(requests=10)])
     stage.site("scanner", stage.application(statuses=[404] * 4 + [400]).address)
+    stage.site("missing-pages", stage.application(statuses=[200] + [404] * REQUESTS_MAX).address)
     stage.site("api", stage.application(statuses=[401, 404, 403, 422]).address)
     stage.site("long-polls", stage.application(1.5).address, clients=[Client()] * 6)
     stage.site("websockets", chat.address, clients=[])

@@ -10,6 +10,7 @@ from balancer.proxy.backend.local_source import LocalSource
 from balancer.proxy.backend.login_connections import asks_for_login
 from balancer.proxy.backend.retrying import replace_response
 from balancer.proxy.exchange import local_replies
+from balancer.proxy.exchange.redirect_loops import RedirectLoops
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 log: Final = get_logger()
 PATH_BYTES: Final = 300
 _unlogged: Final = LineLimit(5)
+_loops: Final = RedirectLoops()
 
 
 def take_over(exchange: "Exchange", upstream: "Upstream", head: ResponseHead, data: bytes, end: int) -> bool:
@@ -34,6 +36,7 @@ def take_over(exchange: "Exchange", upstream: "Upstream", head: ResponseHead, da
         cache.passes(exchange, head)
     if head.status < 400 and (head.status >= 300 or request.rare.login or head.names_file):
         _translate_redirect(exchange, head)
+        _loops.watch(exchange, head)
     if request.rare.login:
         upstream.reserve_for(downstream.begin_login(request))
     if exchange.route is not None and asks_for_login(head):  # requests of the balancer itself never log in
