@@ -175,9 +175,9 @@ POOL_ONLY_REFUSES = _kind(
     "pool_only_refuses",
     "pool",
     "The backends answered at least 20 requests in the last minute, all with 403, all with 404 or all with 429. No "
-    "request to the pool has succeeded since the start.",
+    "request to the pool has succeeded since the start. With 404, one of them must have asked for `/`.",
     "Check the Host that the backends get (`host` of the pool), the path (`rewrite` of the route), and whether they "
-    "admit the address of the balancer. `balancer why` lists the requests. If only scanners came, ignore this.",
+    "admit the address of the balancer. `balancer why` lists the requests.",
 )
 REDIRECT_LOOP = _kind(
     "redirect_loop",

@@ -2,7 +2,7 @@
 
 Metrics count only classes of statuses, so the exact statuses come from the requests that `balancer why` keeps.
 Clients cause 403, 404 and 429 also in a working site. So these are a problem only if the pool has never served a
-request.
+request. Scanners alone cause nothing but 404, so this status also needs a missing home page.
 """
 
 import asyncio
@@ -35,10 +35,13 @@ class _Answers:
         self.requests = self.rejected = 0
         self.sample = Counter[int]()
         self.has_served = False  # at any time since the start
+        self.lacks_home_page = False
 
     def only_status(self) -> int:
         """Return the status of a large sample that has only one of _REFUSING, and otherwise 0."""
         [(status, count), *others] = self.sample.most_common()
+        if status == 404 and not self.lacks_home_page:
+            return 0
         return status if status in _REFUSING and count >= POOL_MIN and not others else 0
 
     def mostly(self, is_wrong: Callable[[int], bool], least: int) -> int:
@@ -60,6 +63,8 @@ async def rejected_requests(requests: LastMinute, kept: KeptRequests, now: float
             pools[record.pool].sample[record.status if record.reason == COMPLETED.reason else 0] += count
         if place % _PER_TURN == 0:
             await asyncio.sleep(0)
+    for pool in {each.pool for each in kept if each.status == 404 and each.path == "/"} & pools.keys():
+        pools[pool].lacks_home_page = True
     is_suspect = (each.only_status() or not each.sample.keys().isdisjoint(_MISDIRECTED) for each in pools.values())
     if not logins and not any(is_suspect):
         return []

@@ -189,6 +189,8 @@ def _stage_health(stage: Stage) -> list[Application]:
     stage.site("never-used", stage.dead(), clients=[])
     stage.site("idle", good, clients=[Client(requests=10)])
     stage.site("scanner", stage.application(statuses=[404] * 4 + [400]).address)
+    probes = Client(paths=("/wp-login.php", "/.env"))
+    stage.site("only-scanned", stage.application(statuses=[404]).address, clients=[probes])
     stage.site("missing-pages", stage.application(statuses=[200] + [404] * REQUESTS_MAX).address)
     stage.site("api", stage.application(statuses=[401, 404, 403, 422]).address)
     stage.site("long-polls", stage.application(1.5).address, clients=[Client()] * 6)
