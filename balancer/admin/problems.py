@@ -207,6 +207,7 @@ def _of_backend(pool: PoolStatus, backend: BackendStatus) -> Problem | None:
     elif _fails(backend):
         kind, text = BACKEND_KEPT if backend.kept_in_use else BACKEND_FAILING, f"in use although it fails{because}"
         evidence = backend.kept_in_use or f"{faults.failures_in_a_row:,} failures in a row, last {faults.last_failure}"
+        evidence = _with_streak(evidence, faults.failures_in_a_row)
         since = faults.failing_since or None
     else:
         return None
@@ -228,6 +229,12 @@ def _blind_check(backend: BackendStatus) -> tuple[str, ...]:
         return ()
     remedy = "check a path that needs no login, or set `health_check.expect_status: 200`"
     return (f"the health check passes on a redirect ({check.result}), so it cannot notice this; {remedy}",)
+
+
+def _with_streak(evidence: str, failures: int) -> str:
+    """Outlier detection wrote its evidence when it spared the backend. The failures have gone on since then."""
+    count, words, rest = evidence.partition(" failures in a row")
+    return f"{max(int(count), failures):,}{words}{rest}" if words and count.isdecimal() else evidence
 
 
 def _fails(backend: BackendStatus) -> bool:

@@ -159,3 +159,10 @@ def test_a_hang_or_rest_ends_when_its_backend_is_drained_or_removed() -> None:
 
 def test_a_pool_does_not_fail_while_one_address_of_its_only_backend_works() -> None:
     assert kinds(backend(state="partly", faults=REFUSED, last_minute=ERRORS)) == ["backend_partly"]
+
+
+def test_a_backend_that_is_kept_in_use_shows_its_present_number_of_failures() -> None:
+    faults = Faults(failures_in_a_row=1200, last_failure="connect_failed")
+    kept = backend(faults=faults, kept_in_use="5 failures in a row, last connect_failed")
+    [problem] = found(kept, backend("b"))
+    assert problem.text.endswith(": 1,200 failures in a row, last connect_failed")
