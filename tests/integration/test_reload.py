@@ -102,9 +102,9 @@ def served(daemon: Daemon) -> set[str]:
 
 
 def named(daemon: Daemon, label: str) -> set[str]:
-    """All values of a label in the metrics."""
+    """All values of a label in the metrics. Problems that concern no such part have an empty value."""
     _, text = get(daemon.admin_address, "/metrics")
-    return {part.partition('"')[0] for part in text.decode().split(f'{label}="')[1:]}
+    return {part.partition('"')[0] for part in text.decode().split(f'{label}="')[1:]} - {""}
 
 
 # ---- backends and routes
