@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from statistics import fmean
+from statistics import median
 
 from loadtest.benchmarks.records import Row
 from loadtest.statistics import Estimate, mean, ratio
@@ -34,12 +34,12 @@ class Comparison:
 
     @property
     def best_peer(self) -> str:
-        """The peer with the best mean."""
-        return (max if self.measure.more_is_better else min)(self.peers, key=self.mean)
+        """The peer with the best median."""
+        return (max if self.measure.more_is_better else min)(self.peers, key=self.median)
 
-    def mean(self, contestant: str) -> float:
-        """The mean of the rounds."""
-        return fmean(self.row[contestant])
+    def median(self, contestant: str) -> float:
+        """A single stall of the machine would dominate a mean of percentiles."""
+        return median(self.row[contestant])
 
     def ratio(self) -> Estimate:
         """The balancer divided by the best peer."""

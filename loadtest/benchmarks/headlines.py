@@ -25,7 +25,7 @@ def _example(record: Record, measures: Mapping[str, Measure], key: str, case: st
     one = compared(record, measures).get(key)
     if one is None:
         return ""
-    ours, best = number(one.mean(one.ours)), number(one.mean(one.best_peer))
+    ours, best = number(one.median(one.ours)), number(one.median(one.best_peer))
     return f" If {case}, {ours} % of the requests fail, compared with {best} % behind the best peer."
 
 
@@ -47,6 +47,6 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
         f"{_ratios(cpu, rows.CPU, _SMALL)}.",
         "large": f"**Large bodies.** A response of 1 MiB costs {_ratios(cpu, rows.CPU, _LARGE)}.",
         "cluster": f"**The cluster.** Compared with etcd, it writes {_ratios(cluster, rows.CLUSTER, _CLUSTER)}"
-        f". After the leader is killed, writes resume in {number(fail_over.mean('raft'))} ms, and with etcd in "
-        f"{number(fail_over.mean('etcd'))} ms.",
+        f". After the leader is killed, writes resume in {number(fail_over.median('raft'))} ms, and with etcd in "
+        f"{number(fail_over.median('etcd'))} ms.",
     }

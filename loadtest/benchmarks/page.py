@@ -6,7 +6,7 @@ Invariant: they depend only on the stored records, so no sentence can disagree w
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from statistics import fmean
+from statistics import median
 from string import Template
 
 from loadtest.benchmarks import rows
@@ -71,7 +71,7 @@ def page(records: Records) -> str:
         "uneven": _table("Workload", compared(uneven, rows.UNEVEN), (*NAMES, "envoy"), units=True),
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
-        "scrape_total": number(fmean(scrape["total"][OURS])),
+        "scrape_total": number(median(scrape["total"][OURS])),
         "scrape_longest": number(max(scrape["longest turn"][OURS])),
     }
     for name, record in records.items():
@@ -131,9 +131,9 @@ def _verdict(one: Comparison) -> str:
     return f"**{WORSE}**" if one.verdict() == WORSE else one.verdict()
 
 
-def _means(one: Comparison, products: Sequence[str]) -> list[str]:
-    means = {product_of(name): number(one.mean(name)) for name in (one.ours, *one.peers)}
-    return [means.get(product, "-") for product in products]
+def _medians(one: Comparison, products: Sequence[str]) -> list[str]:
+    medians = {product_of(name): number(one.median(name)) for name in (one.ours, *one.peers)}
+    return [medians.get(product, "-") for product in products]
 
 
 def _table(
@@ -142,12 +142,12 @@ def _table(
     lines = []
     for one in found.values():
         title = f"{one.measure.title} ({one.measure.unit})" if units else one.measure.title
-        lines.append([title, *_means(one, products), *([shown(one.ratio(), 2)] if ratios else []), _verdict(one)])
+        lines.append([title, *_medians(one, products), *([shown(one.ratio(), 2)] if ratios else []), _verdict(one)])
     return _markdown([head, *(PRODUCTS[one] for one in products), *(["Ratio"] if ratios else []), "Result"], lines)
 
 
 def _idle(record: Record) -> str:
-    lines = [[one.measure.title, *_means(one, NAMES)] for one in compared(record, rows.IDLE).values()]
+    lines = [[one.measure.title, *_medians(one, NAMES)] for one in compared(record, rows.IDLE).values()]
     return _markdown(["Bytes per idle connection", *(PRODUCTS[name] for name in NAMES)], lines)
 
 
@@ -167,8 +167,8 @@ def _attempts(record: Record) -> str:
     }
     text = f"POST requests that backends processed twice: {_by_product(repeated)}."
     if attempts := found.get("all_half_500 attempts"):
-        means = {name: fmean(attempts[name]) for name in NAMES}
-        text += f" Attempts per request while all backends answer 500 half of the time: {_by_product(means)}."
+        medians = {name: median(attempts[name]) for name in NAMES}
+        text += f" Attempts per request while all backends answer 500 half of the time: {_by_product(medians)}."
     return text
 
 
@@ -181,14 +181,14 @@ def _predictions(record: Record) -> str:
     for name in sorted(key.split()[0] for key in found if key.endswith(" p50 simulated")):
         for strategy in found[f"{name} p50 simulated"]:
             keys = [f"{name} {figure}{kind}" for figure in ("p50", "p99") for kind in ("", " simulated")]
-            lines.append([f"{name}, `{strategy}`", *(number(fmean(found[key][strategy])) for key in keys)])
+            lines.append([f"{name}, `{strategy}`", *(number(median(found[key][strategy])) for key in keys)])
     return _markdown(["ms", "p50 measured", "predicted", "p99 measured", "predicted"], lines)
 
 
 def _cluster(record: Record) -> str:
     lines = []
     for one in compared(record, rows.CLUSTER).values():
-        means = [number(one.mean(name)) for name in ("raft", "paxos", "etcd")]
+        medians = [number(one.median(name)) for name in ("raft", "paxos", "etcd")]
         paxos = Comparison(one.measure, one.row, "paxos", ["raft"])
-        lines.append([f"{one.measure.title} ({one.measure.unit})", *means, _verdict(one), _verdict(paxos)])
+        lines.append([f"{one.measure.title} ({one.measure.unit})", *medians, _verdict(one), _verdict(paxos)])
     return _markdown(["Figure", "Raft", "Paxos", "etcd", "Raft to etcd", "Paxos to Raft"], lines)

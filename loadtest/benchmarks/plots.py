@@ -9,7 +9,6 @@ from html import escape
 from loadtest.benchmarks.comparisons import Comparison, number
 from loadtest.benchmarks.rows import PRODUCTS, product_of
 from loadtest.proxies import OURS
-from loadtest.statistics import mean
 
 _COLUMNS = 2
 _PANEL, _NAMES, _BARS = 400, 165, 175  # widths in pixels
@@ -35,20 +34,20 @@ def plot(comparisons: Sequence[Comparison]) -> str:
 def _panel(one: Comparison) -> Iterator[str]:
     title, unit = escape(one.measure.title), escape(one.measure.unit)
     yield f'<text y="28"><tspan font-weight="bold">{title}</tspan> ({unit})</text>'
-    longest = max(map(one.mean, one.row)) or 1.0
+    longest = max(map(one.median, one.row)) or 1.0
 
     def place(value: float) -> float:
         return round(_BARS * min(max(value / longest, 0.0), 1.08), 1)
 
     products = list(PRODUCTS)
     for index, name in enumerate(sorted(one.row, key=lambda name: (products.index(product_of(name)), name))):
-        bar = mean(one.row[name])
+        value, low, high = one.median(name), min(one.row[name]), max(one.row[name])
         colour = _OURS if name == one.ours else _OTHER_OF_OURS if product_of(name) == OURS else _PEER
-        end = place(bar.value)
+        end = place(value)
         yield f'<g transform="translate({_NAMES} {_HEAD + index * _ROW})">'
         yield f'<text x="-6" y="10" text-anchor="end">{escape(PRODUCTS.get(name, name))}</text>'
         yield f'<rect width="{max(end, 1)}" height="12" fill="{colour}"/>'
-        if bar.low < bar.high:
-            end = place(bar.high)
-            yield f'<path d="M{place(bar.low)} 6H{end}" stroke="#222"/>'
-        yield f'<text x="{end + 5:.1f}" y="10">{number(bar.value)}</text></g>'
+        if low < high:
+            end = place(high)
+            yield f'<path d="M{place(low)} 6H{end}" stroke="#222"/>'
+        yield f'<text x="{end + 5:.1f}" y="10">{number(value)}</text></g>'

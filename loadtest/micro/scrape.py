@@ -20,7 +20,7 @@ from balancer.telemetry.metrics import FAMILIES, SHOWN_BOUNDS
 from balancer.telemetry.registry import CELL_COUNTS, Sample
 
 RUNS = 5
-_FURTHER_LABELS = {"state": ("active", "idle"), "result": ("ok", "failed")}
+_VALUES = ("active", "failed")  # labels such as `state`, `result` and `direction` have about two values
 
 
 def busy_balancer(backends: int, pools: int) -> Aggregate:
@@ -30,7 +30,7 @@ def busy_balancer(backends: int, pools: int) -> Aggregate:
         backend = f"pool-{number % pools}", f"10.0.{number // 250}.{number % 250}:8080"
         for name, family in FAMILIES.items():
             if family.labels[:2] == ("pool", "backend"):
-                further = [(value,) for label in family.labels[2:] for value in _FURTHER_LABELS[label]] or [()]
+                further = [(value,) for _ in family.labels[2:] for value in _VALUES] or [()]
                 values = [12345.0] * CELL_COUNTS[family.kind]
                 aggregate.add(0, [Sample(name, (*backend, *more), values) for more in further])
         for bound in SHOWN_BOUNDS:
