@@ -7,11 +7,14 @@ from xml.etree import ElementTree
 import pytest
 from click.testing import CliRunner
 
+from balancer.telemetry.exposition import Selection, pieces
+from balancer.telemetry.metrics import FAMILIES
 from loadtest.benchmarks import command, rows
 from loadtest.benchmarks.comparisons import Comparison, Measure, number
 from loadtest.benchmarks.page import PAGE, PROJECT, RESULTS, doubts, page, published_files, with_headlines
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, read_record
+from loadtest.micro.scrape import busy_balancer
 from loadtest.processes import RunError
 from tests.integration.faults.scenarios import SCENARIOS
 
@@ -112,3 +115,9 @@ def test_a_failed_part_loses_no_other_part_and_a_quick_run_publishes_nothing(
     assert "1.40 with `round_robin`" in next(tmp_path.glob(f"*/{PAGE}")).read_text(encoding="utf-8")
     assert published_files(RESULTS) == before
     assert (PROJECT / PAGE).read_text(encoding="utf-8") == before[PAGE]
+
+
+def test_the_scraped_balancer_has_every_metric_of_a_backend() -> None:
+    text = b"".join(pieces(busy_balancer(2, pools=1), Selection())).decode()
+    of_backends = [name for name, family in FAMILIES.items() if family.labels[:2] == ("pool", "backend")]
+    assert [name for name in of_backends if f"\n{name}" not in text] == []
