@@ -3,7 +3,7 @@
 - `keys`: whether a request may use the cache, and under which key.
 - `meaning`: the part of a key that stands for the settings of the route.
 - `logins`: which names of fields, cookies and parameters count as a login.
-- `storing`: whether a response may be stored, and for how long. `directives` and `dates` read its fields.
+- `storing`: whether a response may be stored, and for how long. `directives` reads its fields.
 - `redirects`: whether a URL in a response repeats a part of the request that the key lacks.
 - `stored`: the head of a stored response, and when clients may get it.
 - `variants`: which of the responses under one key fits a request (Vary).

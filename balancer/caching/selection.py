@@ -3,11 +3,11 @@
 import re
 from typing import Final, NamedTuple
 
-from balancer.caching.dates import seconds_of
 from balancer.caching.stored import Stored
 from balancer.files.conditions import Verdict, judge, range_is_current
 from balancer.files.ranges import UnsatisfiableError, content_range, requested
 from balancer.http1.answers import STATUS_LINE
+from balancer.http1.dates import seconds_of
 from balancer.http1.message import RequestHead
 
 _SELECTS: Final = re.compile(rb"\n(?:if-|range:)", re.IGNORECASE)

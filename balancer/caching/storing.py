@@ -13,7 +13,6 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from balancer.caching.dates import seconds_of
 from balancer.caching.directives import SECONDS_MAX, Directives, general, seconds, targeted
 from balancer.caching.keys import ANONYMOUS, LOGGED_IN, Keys, audience_of
 from balancer.caching.logins import issues_login
@@ -21,6 +20,7 @@ from balancer.caching.redirects import repeats_request
 from balancer.caching.stored import BY_ROUTE, Stored
 from balancer.config import model
 from balancer.http1.answers import REASONS
+from balancer.http1.dates import seconds_of
 from balancer.http1.forwarding import remaining_lines
 from balancer.http1.message import TOKEN, RequestHead, ResponseHead
 from balancer.http1.proxy_fields import is_proxy_field
@@ -213,7 +213,8 @@ def _lifetime(directives: Directives, expires: Sequence[bytes], sent: bytes, rec
             return float(seconds(directives[name]))
     if not expires:
         return None
-    end, start = seconds_of(expires[0]), seconds_of(sent) or seconds_of(received)
+    # An invalid Expires means "expired". A date read from it could keep a response against the backend's wish.
+    end, start = seconds_of(expires[0], strict=True), seconds_of(sent) or seconds_of(received)
     return 0.0 if end is None or start is None or len(expires) > 1 else float(max(end - start, 0))
 
 

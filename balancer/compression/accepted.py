@@ -1,15 +1,11 @@
 """The choice of a content coding by the client's Accept-Encoding (RFC 9110 section 12.5.3)."""
 
-import re
 from collections.abc import Sequence
 
 from balancer.compression.response_fields import field
+from balancer.http1.accept_encoding import weights_of
 from balancer.http1.message import RequestHead
 
-_ELEMENT = re.compile(
-    rb"[ \t]*([!#$%&'*+\-.^_`|~0-9a-z]+)[ \t]*(?:;[ \t]*q[ \t]*=[ \t]*(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)[ \t]*)?"
-).fullmatch
-_OLD_NAMES = {b"x-gzip": b"gzip"}  # RFC 9110 section 8.4.1.3
 _START = b"\r\naccept-encoding:"
 
 
@@ -34,7 +30,7 @@ def choose(accepted: bytes, names: Sequence[bytes]) -> bytes | None:
     `accepted` is the value of Accept-Encoding in lower case, or b"" if there is none. If several codings have the same
     weight, the first in `names` wins. Invalid elements are ignored. O(accepted).
     """
-    weights = _weights(accepted)
+    weights = weights_of(accepted)
     # Only a coding that the client names is certainly supported. `*` comes from simple programs, which may decode only
     # gzip.
     known = [name for name in names if weights.get(name)]
@@ -49,14 +45,3 @@ def choose(accepted: bytes, names: Sequence[bytes]) -> bytes | None:
 
 def _weight(weights: dict[bytes, float], name: bytes) -> float:
     return weights[name] if name in weights else weights[b"*"]
-
-
-def _weights(accepted: bytes) -> dict[bytes, float]:
-    """Return the weight of each element, from 0.0 (not acceptable) to 1.0."""
-    weights = {}
-    for element in accepted.split(b","):
-        match = _ELEMENT(element)
-        if match is not None:
-            name, weight = match.groups()
-            weights[_OLD_NAMES.get(name, name)] = 1.0 if weight is None else float(weight)
-    return weights

@@ -19,7 +19,7 @@ from balancer.client.http import Server
 from balancer.client.tls import Tls
 from balancer.clock import monotonic, wall
 from balancer.config.model import Tracing
-from balancer.files.conditions import date_of
+from balancer.http1.dates import date_of
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import MINUTE
 from balancer.telemetry.logs import get_logger

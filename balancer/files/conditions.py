@@ -8,22 +8,13 @@ under two conditions, so that a client never keeps an old version:
 - The date is `reliable` (see `StoredFile`). Many build and deployment tools give all versions of a file the same date.
 """
 
-import calendar
 import re
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import Final
 
+from balancer.http1.dates import date_of
 from balancer.http1.message import RequestHead
 
-_MONTHS: Final = b"JanFebMarAprMayJunJulAugSepOctNovDec"
-_MONTH: Final = rb"(?P<month>Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
-_TIME: Final = rb"(?P<hour>[0-9]{2}):(?P<minute>[0-9]{2}):(?P<second>[0-9]{2})"
-# The forms of RFC 9110 section 5.6.7. All but the first one are obsolete.
-_DATES: Final = (
-    re.compile(rb"[A-Za-z]+, (?P<day>[0-9]{2})[ -]" + _MONTH + rb"[ -](?P<year>[0-9]{4}|[0-9]{2}) " + _TIME + rb" GMT"),
-    re.compile(rb"[A-Za-z]+ " + _MONTH + rb" (?P<day>[ 0-9][0-9]) " + _TIME + rb" (?P<year>[0-9]{4})"),
-)
 _ENTITY_TAG = re.compile(rb'(?:(?P<weak>W/)?(?P<tag>"[^"]*"))')
 
 
@@ -70,18 +61,3 @@ def _lists(values: Sequence[bytes], etag: bytes, *, weak: bool) -> bool:
         etag = etag.removeprefix(b"W/")
     tags = _ENTITY_TAG.finditer(b",".join(values))
     return any(found["tag"] == etag and (weak or not found["weak"]) for found in tags)
-
-
-def date_of(values: Sequence[bytes]) -> int | None:
-    """Return the date in `values` as seconds since 1970, or None if the date is missing or invalid."""
-    if not values:
-        return None
-    found = _DATES[0].fullmatch(values[0]) or _DATES[1].fullmatch(values[0])
-    if found is None:
-        return None
-    year = int(found["year"])
-    if year < 100:  # nginx finds the century in the same way
-        year += 2000 if year < 70 else 1900
-    month = _MONTHS.index(found["month"]) // 3 + 1
-    day, hour, minute, second = (int(found[name]) for name in ("day", "hour", "minute", "second"))
-    return calendar.timegm((year, month, day, hour, minute, second))

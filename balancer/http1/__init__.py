@@ -6,5 +6,6 @@
 - `forwarding` decides which fields are passed on.
 - `client_view`, `client_fields`, `host_fields` and `proxy_fields` find the address of a client behind other proxies.
 - `trusted_proxies` and `mapped_addresses` read addresses.
+- `dates` and `accept_encoding` read the values of fields.
 - `loop_mark` detects loops.
 """

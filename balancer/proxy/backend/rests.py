@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from balancer.balancing.backend import BackendState
 from balancer.balancing.queue_tables import QueueTables
 from balancer.clock import monotonic, wall
-from balancer.files.conditions import date_of
+from balancer.http1.dates import date_of
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.transport.timers import Deadline, Deadlines
