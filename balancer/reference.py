@@ -148,7 +148,7 @@ def _description(command: click.Command) -> Iterator[str]:
 
 
 def commands() -> str:
-    contexts = list(_contexts(click.Context(main, info_name="balancer")))
+    contexts = list(_contexts(click.Context(main, info_name="balancer", **main.context_settings)))
     uses = Counter(option for context in contexts for option in _options(context))
     shared = [option for option, count in uses.items() if count >= _SHARED_BY]
     parts = ["# Commands\n", "Each command prints its part of this page with `--help`.\n", "## Shared options\n"]

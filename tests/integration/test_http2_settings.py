@@ -9,7 +9,7 @@ import h2.settings
 import pytest
 
 from tests.support.certificates import authority, issued
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, wait_until
 from tests.support.frames import PREFACE
 from tests.support.http2_talk import Http2Client
 from tests.support.reloads import by_request
@@ -82,6 +82,7 @@ def test_a_listener_without_tls_refuses_http2_by_default(daemon: Daemon) -> None
     talk = Talk(socket.create_connection(daemon.address("plain"), PATIENCE))
     with talk.sock:
         assert talk.send(PREFACE).response().status == 505
+    assert wait_until(lambda: daemon.events("request.refused"), PATIENCE)  # it is logged after the response
     (event,) = daemon.events("request.refused")
     assert "`http2` of the listener" in event["detail"]
 

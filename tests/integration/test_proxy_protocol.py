@@ -173,8 +173,11 @@ def test_a_proxy_header_from_an_unknown_peer_is_refused(scene: Scene, version: V
     assert scene.ask(listener, "/who").body == b"unknown"
     with scene.connect(listener) as client:
         assert client.send(header_for(version, CLIENT) + request("/who")).response().status == 400
-    refused = scene.daemon.events("request.refused")
-    assert any(each["listener"] == listener and "`proxy_protocol`" in each["detail"] for each in refused), refused
+
+    def details() -> list[str]:
+        return [each["detail"] for each in scene.daemon.events("request.refused") if each["listener"] == listener]
+
+    assert eventually(lambda: any("`proxy_protocol`" in detail for detail in details())), details()
 
 
 def test_an_address_from_a_proxy_header_can_be_a_trusted_proxy(scene: Scene) -> None:
