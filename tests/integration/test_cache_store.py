@@ -6,7 +6,7 @@ import os
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -84,11 +84,12 @@ def changing(origin: Origin, prefix: str = "") -> Page:
 
 def memory_of(pid: int) -> list[int]:
     """Return the bytes in use of each store that a process has open."""
-    links = [link for link in Path(f"/proc/{pid}/fd").iterdir() if "balancer-cache" in os.path.realpath(link)]
-    try:
-        return [link.stat().st_blocks * 512 for link in links]
-    except FileNotFoundError:  # the process has just closed one
-        return memory_of(pid)
+    sizes = []
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):  # the process has just closed it
+            if "balancer-cache" in str(link.readlink()):
+                sizes.append(link.stat().st_blocks * 512)
+    return sizes
 
 
 def test_purges_remove_a_url_a_prefix_or_everything_at_all_workers(daemon: Daemon, origin: Origin) -> None:
