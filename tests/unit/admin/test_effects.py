@@ -37,7 +37,8 @@ def test_the_rules_have_no_cycle() -> None:
     for rule in effects._RULES:
         for effect in rule.effects:
             graph.add(effect, *(rule.causes - {effect}))
-    graph.prepare()
+    order = list(graph.static_order())  # raises CycleError
+    assert order.index("pool_failing") < order.index("backend_failing") < order.index("requests_fail")
 
 
 def test_the_only_backend_of_a_pool_is_one_problem_that_names_both() -> None:
