@@ -165,6 +165,7 @@ def test_rapid_resets_end_the_connection(scene: Scene, origin: Origin, neighbour
         assert client.flood(pairs, 1) == ENHANCE_YOUR_CALM
     assert scene.ended("web", "reset_flood") == before + 1
     assert len(origin.seen("/silent")) - seen < 100, "a request that was reset at once needs no backend"
+    assert eventually(lambda: scene.daemon.events("listener.flood_stopped"))
     line = scene.daemon.events("listener.flood_stopped")[-1]
     assert (line["listener"], line["client"], line["reason"]) == ("web", "127.0.0.1", "reset_flood")
     assert eventually(lambda: scene.metric("balancer_backend_in_flight") == 0)

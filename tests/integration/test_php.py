@@ -154,7 +154,7 @@ def test_scripts_behind_links_run_only_if_the_route_allows_it(scene: Scene, php:
     seen = server(scene, "/linked/a.php")
     assert (seen["SCRIPT_NAME"], seen["SCRIPT_FILENAME"]) == ("/linked/a.php", f"{php.root}/linked/a.php")
     assert scene.ask("web", "/closed/a.php").status == 404
-    assert eventually(lambda: "links: owner" in scene.daemon.events("file.not_sent")[-1]["detail"])
+    assert eventually(lambda: any("links: owner" in event["detail"] for event in scene.daemon.events("file.not_sent")))
 
 
 def test_forms_and_files_arrive(scene: Scene, php: PhpFpm) -> None:
