@@ -23,23 +23,24 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))  # an isolated build do
 from balancer.version import COMMIT, commit, version
 
 DATA_PATH = """
-clock transport/timers transport/turns
-http1: client_fields client_view forwarding framing host_fields loop_mark message partial plain_heads proxy_fields
-       request request_fields response trusted_proxies
+clock
+transport/scheduling: timers turns
+protocols/http1: client_fields client_view forwarding framing host_fields loop_mark message partial plain_heads
+       proxy_fields request request_fields response trusted_proxies
 routing: condition table
-caching: cache_status keys logins selection stored urls variants
-cache_store: entry store
+cache/rules: cache_status keys logins selection stored urls variants
+cache/store: entry store
 balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice response_times room
        round_robin strategy track_record weighted weighted_random
 proxy: server worker_context
-proxy/client: client_connection connection_server downstream http2_connection http2_ending http2_stream
+proxy/downstream: client_connection connection_server downstream http2_connection http2_ending http2_stream
        protocol_choice request_turns response_writer tcp_connection tcp_exchange unread_responses
 proxy/plans: snapshot
 proxy/files: file_source
 proxy/cache: answers cached_response cached_route entry_source fetch follower lookup results
 proxy/exchange: body client_side encoded_body exchange gate_passage hedge held_response own_request rare_requests
        recorder report special_responses streams tracer tunnel
-proxy/backend: attempt backend_counters buffering_attempt connections fastcgi_upstream journal judging
+proxy/upstream: attempt backend_counters buffering_attempt connections fastcgi_upstream journal judging
        local_source picking pool_plan replay stopwatch tcp_upstream upstream wait_queue
 """
 """The modules that mypyc compiles: all that a usual request runs through, and the classes that inherit from those.
@@ -97,7 +98,7 @@ class BuildModules(build_py):
                 self.mkpath(str(Path(target).parent))
                 self.copy_file(source, target)
             for source, name in libnghttp2().items():
-                self.copy_file(source, str(Path(self.build_lib, "balancer", "http2", name)))
+                self.copy_file(source, str(Path(self.build_lib, "balancer", "protocols", "http2", name)))
 
     def get_source_files(self) -> list[str]:
         """What belongs into an archive of the sources."""
@@ -187,15 +188,21 @@ with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
     setup(
         version=version(),
         ext_modules=[
-            Extension("balancer.http1._plain_heads", ["balancer/http1/_plain_heads.c"], optional=True),
             Extension(
-                "balancer.http2._session",
-                ["balancer/http2/_session.c"],
-                depends=sorted(map(str, Path("balancer/http2").glob("*.h"))),
+                "balancer.protocols.http1._plain_heads", ["balancer/protocols/http1/_plain_heads.c"], optional=True
+            ),
+            Extension(
+                "balancer.protocols.http2._session",
+                ["balancer/protocols/http2/_session.c"],
+                depends=sorted(map(str, Path("balancer/protocols/http2").glob("*.h"))),
                 libraries=["dl"] if sys.platform == "linux" else [],
                 optional=True,
             ),
-            Extension("balancer.limiting._shared_counts", ["balancer/limiting/_shared_counts.c"], optional=True),
+            Extension(
+                "balancer.routing.rate_limits._shared_counts",
+                ["balancer/routing/rate_limits/_shared_counts.c"],
+                optional=True,
+            ),
             Extension("balancer.telemetry._access_line", ["balancer/telemetry/_access_line.c"], optional=True),
         ],
         cmdclass={"build_py": BuildModules, "build_ext": BuildExtensions, "sdist": SourceArchive},

@@ -12,27 +12,24 @@ import _thread
 import os
 import sys
 
+FOLDERS = ("protocols/http1", "protocols/http2", "routing/rate_limits", "telemetry")
+"""The folders with C sources. A search for them would delay the start of each process."""
 _WARNING_SECONDS = 0.5
 
 
-def leave_out(package: str) -> None:
-    """Block the import of each outdated extension in the folder `package`, and write a warning."""
-    for folder in os.scandir(package):
-        names = (
-            [name for name in os.listdir(folder) if name[0] == "_" and name.endswith((".c", ".h", ".so"))]
-            if folder.is_dir()
-            else []
-        )
+def leave_out(package: str, folders: tuple[str, ...] = FOLDERS) -> None:
+    """Block the import of each outdated extension in these `folders` of `package`, and write a warning."""
+    for folder in folders:
+        path = os.path.join(package, folder)
+        names = [name for name in os.listdir(path) if name[0] == "_" and name.endswith((".c", ".h", ".so"))]
         sources = [name for name in names if name.endswith(".c")]
-        if not sources:
-            continue
-        changed = {name: os.stat(os.path.join(folder, name)).st_mtime for name in names}
+        changed = {name: os.stat(os.path.join(path, name)).st_mtime for name in names}
         headers = [name for name in names if name.endswith(".h")]
         for source in sources:
             stem = source.removesuffix("c")  # the result ends with a dot
             built = [changed[name] for name in names if name.startswith(stem) and name.endswith(".so")]
             if built and max(built) < max(changed[name] for name in (source, *headers)):
-                name = f"{os.path.basename(package)}.{folder.name}.{stem[:-1]}"
+                name = f"{os.path.basename(package)}.{folder.replace('/', '.')}.{stem[:-1]}"
                 sys.modules[name] = None  # type: ignore[assignment]  # an import then raises ImportError
                 again = f"pip install -e {os.path.dirname(package)}"
                 _warn(f"{name} is not used, because its sources have changed. To build it: {again}\n")

@@ -27,10 +27,10 @@ from balancer.balancing.least_connections import LeastConnections
 from balancer.balancing.response_times import Question, ResponseTimes
 from balancer.balancing.round_robin import RoundRobin
 from balancer.balancing.track_record import TrackRecord
-from balancer.simulation.described_load import read_load
-from balancer.simulation.described_scenario import pool_of, scenario_of
-from balancer.simulation.engine import MakeStrategy, simulate
-from balancer.simulation.result import Result
+from balancer.diagnosis.simulation.described_load import read_load
+from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
+from balancer.diagnosis.simulation.engine import MakeStrategy, simulate
+from balancer.diagnosis.simulation.result import Result
 
 WORKLOADS = Path(__file__).parent / "workloads_uneven"
 DECAY = 10.0  # seconds; the default of peak EWMA in Finagle and Linkerd

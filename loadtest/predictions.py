@@ -17,8 +17,8 @@ from msgspec import DecodeError
 from msgspec.structs import replace
 
 from balancer.config.model import StrategyName
-from balancer.simulation.described_scenario import pool_of, scenario_of
-from balancer.simulation.engine import simulate
+from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
+from balancer.diagnosis.simulation.engine import simulate
 from loadtest.uneven.program import PATIENCE
 from loadtest.uneven.results import Rounds, read_results
 from loadtest.uneven.runs import WARM_UP_SECONDS

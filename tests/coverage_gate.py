@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parent.parent
-PACKAGES = ("balancer/http1", "balancer/routing", "balancer/balancing", "balancer/config")
+PACKAGES = ("balancer/protocols/http1", "balancer/routing", "balancer/balancing", "balancer/config")
 TESTS = ("tests/unit", "tests/property")
 LIMIT = 95.0  # percent of branches
 

@@ -34,8 +34,8 @@ from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.compiled_parts import COMPILED_PARTS
-from balancer.transport.host_check import HostCheck
-from balancer.transport.http_server import Request, Response, error_response
+from balancer.transport.api.host_check import HostCheck
+from balancer.transport.api.http_server import Request, Response, error_response
 
 READ = ("GET", "HEAD")
 _BACKENDS = "/api/v1/pools/{pool}/backends"

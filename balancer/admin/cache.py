@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from balancer.caching import urls
+from balancer.cache.rules import urls
 
 RESULTS = ("hit", "collapsed", "stale", "revalidated", "miss", "bypass")
 URL_MAX = 16 * 1024  # bytes; few servers accept longer URLs, and each purge may have to be stored in the cluster

@@ -15,7 +15,7 @@ from balancer import __version__
 from balancer.admin.changes import LiveWeight, NewBackend, SupervisorChanges
 from balancer.config.schema.scalars import shown
 from balancer.errors import BalancerError
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 BODY_MAX = 64 * 1024  # bytes; a change has about a hundred bytes
 _MESSAGE_MAX = 300

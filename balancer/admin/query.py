@@ -5,7 +5,7 @@ from typing import TypeVar
 from urllib.parse import parse_qs
 
 from balancer.admin.change_requests import BadRequestError
-from balancer.transport.http_server import Request
+from balancer.transport.api.http_server import Request
 
 T = TypeVar("T", bound=str)
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry import exposition
 from balancer.telemetry.aggregate import Aggregate
-from balancer.transport.http_server import Request, Response, error_response
+from balancer.transport.api.http_server import Request, Response, error_response
 
 _GZIP = 16 + zlib.MAX_WBITS
 _LEVEL = 1  # the lines repeat so much that the fastest level is enough

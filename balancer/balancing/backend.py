@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 if TYPE_CHECKING:
     from random import Random
 
-    from balancer.resilience.standing import Standing
+    from balancer.health.standing import Standing
 
 # The number of tries to reserve capacity at a backend, if other workers compete for it at the same moment.
 CLAIMS_MAX: Final = 2

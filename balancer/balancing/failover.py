@@ -28,10 +28,10 @@ from balancer.errors import (
     Outcome,
     Retryable,
 )
-from balancer.resilience.page_faults import page_of
-from balancer.resilience.recent_failures import url_id
-from balancer.resilience.retry import RetryRule, failure_reason
-from balancer.resilience.retry_budget import RetryBudget
+from balancer.health.page_faults import page_of
+from balancer.health.recent_failures import url_id
+from balancer.health.retry import RetryRule, failure_reason
+from balancer.health.retry_budget import RetryBudget
 
 if TYPE_CHECKING:
     from random import Random

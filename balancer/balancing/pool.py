@@ -18,9 +18,9 @@ from balancer.balancing.weighted import Weighted
 from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.config.model import StrategyName
-from balancer.resilience.page_faults import PageFaults
-from balancer.resilience.recent_failures import RecentFailures
-from balancer.resilience.slow_start import lifted
+from balancer.health.page_faults import PageFaults
+from balancer.health.recent_failures import RecentFailures
+from balancer.health.slow_start import lifted
 
 if TYPE_CHECKING:
     from random import Random

@@ -10,10 +10,10 @@ import math
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.config import model
-from balancer.resilience.headroom import Headroom, Sample
-from balancer.resilience.recent_failures import PAUSE
-from balancer.resilience.silence import Silence
-from balancer.resilience.standing import TRIAL_PATIENCE
+from balancer.health.headroom import Headroom, Sample
+from balancer.health.recent_failures import PAUSE
+from balancer.health.silence import Silence
+from balancer.health.standing import TRIAL_PATIENCE
 
 EVERY = 0.025  # seconds between two looks
 SAMPLE_EVERY = 0.1  # seconds between two samples for `Headroom`

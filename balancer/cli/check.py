@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
-from balancer.daemon.start_checks import StartChecks
+from balancer.daemon.starting.start_checks import StartChecks
 from balancer.errors import ConfigError, Problem
 
 BAD = 1

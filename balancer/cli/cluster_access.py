@@ -16,7 +16,7 @@ import click
 from balancer.client import TIMEOUT, Coordination
 from balancer.client.tls import Tls
 from balancer.text_encoding import EncodingError, decoded
-from balancer.transport.x509 import read_certificates
+from balancer.transport.tls.x509 import read_certificates
 
 ENDPOINTS: Final = "BALANCER_ENDPOINTS"
 DEFAULT: Final = "127.0.0.1:2379"

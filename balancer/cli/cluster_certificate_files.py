@@ -20,7 +20,7 @@ from balancer.config.model import Config, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
 from balancer.errors import ConfigError, Problem
-from balancer.transport.certificate_authority import COMMON_NAME_MAX, Authority, AuthorityError, Issued, end_of
+from balancer.transport.tls.certificate_authority import COMMON_NAME_MAX, Authority, AuthorityError, Issued, end_of
 
 FOLDER: Final = "certificates"
 CA: Final = "ca"

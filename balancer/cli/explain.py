@@ -8,9 +8,9 @@ import msgspec
 
 from balancer.cli.explanation_lines import lines_of
 from balancer.cli.running_daemon import admin_option, daemon_at, token_option
+from balancer.diagnosis.explaining.explanation import Explanation
+from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
 from balancer.errors import ConfigError
-from balancer.explaining.explanation import Explanation
-from balancer.explaining.question import Asked, Question, QuestionError, checked
 
 _TIMEOUT: Final = 60.0  # seconds; the daemon tests every route, and answers only one question at a time
 
@@ -67,7 +67,7 @@ def _from_file(asked: Asked, file: str) -> Explanation:
     """Explain the request from the file and its included files alone. Keys and passwords are not read."""
     # These imports take most of the command's time, and they are not needed when the command asks the daemon.
     from balancer.daemon.loading.config_file import UnusableFileError, read_config
-    from balancer.explaining.way import explain
+    from balancer.diagnosis.explaining.way import explain
 
     try:
         config = read_config(file).config

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from balancer.cli.terminal import printable
-from balancer.explaining.explanation import Action, Client, Explanation, FieldChange, PoolShares
-from balancer.explaining.secrecy import HIDDEN
+from balancer.diagnosis.explaining.explanation import Action, Client, Explanation, FieldChange, PoolShares
+from balancer.diagnosis.explaining.secrecy import HIDDEN
 
 WIDTH: Final = 80
 _LABEL: Final = 13  # columns for the label of a section

@@ -80,7 +80,7 @@ class LazyGroup(click.Group):
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:
     if wanted:
         from balancer import __version__
-        from balancer.http2.session import MISSING
+        from balancer.protocols.http2.session import MISSING
         from balancer.telemetry.compiled_parts import COMPILED_PARTS, in_words
 
         click.echo(f"balancer, version {__version__} ({in_words(COMPILED_PARTS)})")

@@ -18,7 +18,7 @@ from balancer.client.http import Server
 from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LOCK, SYSTEM, is_guarded
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
-from balancer.transport.http_client import HttpClientError, Response
+from balancer.transport.api.http_client import HttpClientError, Response
 
 REFUSED = click.ClickException.exit_code
 NOT_REACHED = 2

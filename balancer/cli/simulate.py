@@ -9,12 +9,12 @@ import click
 from balancer.config import model
 from balancer.config.model import StrategyName
 from balancer.config.schema import scalars
+from balancer.diagnosis.simulation.what_if import WhatIf, listed
 from balancer.errors import BalancerError, ConfigError
-from balancer.simulation.what_if import WhatIf, listed
 
 if TYPE_CHECKING:
-    from balancer.simulation.access_log import Log
-    from balancer.simulation.load import Load
+    from balancer.diagnosis.simulation.access_log import Log
+    from balancer.diagnosis.simulation.load import Load
 
 WEIGHT_MAX = 65535  # as in the configuration
 LIMIT_MAX = 1_000_000
@@ -126,8 +126,8 @@ def command(
     """
     # These imports load the data path, which `balancer --help` does not need.
     from balancer.cli.simulate_output import as_object, print_comparison
-    from balancer.simulation.comparison import Comparison
-    from balancer.simulation.input_file import read_input
+    from balancer.diagnosis.simulation.comparison import Comparison
+    from balancer.diagnosis.simulation.input_file import read_input
 
     settings = None if config is None else _settings(config)
     if pool is None and settings is not None and len(settings.pools) == 1:

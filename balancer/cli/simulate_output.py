@@ -10,9 +10,9 @@ from rich.table import Table
 from rich.text import Text
 
 from balancer.cli.terminal import printable, table_console
-from balancer.simulation.comparison import Comparison, Row
-from balancer.simulation.logged_scenario import LoggedBackend
-from balancer.simulation.result import Result
+from balancer.diagnosis.simulation.comparison import Comparison, Row
+from balancer.diagnosis.simulation.logged_scenario import LoggedBackend
+from balancer.diagnosis.simulation.result import Result
 
 PERCENTILES: Final = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999}
 BACKENDS_SHOWN: Final = 20  # more lines would push the times off the screen

@@ -9,7 +9,7 @@ from balancer import __version__, python_process
 from balancer.config.model import Config
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
 from balancer.errors import ConfigError
-from balancer.transport.sockets import url
+from balancer.transport.sockets.listening import url
 
 _CONFIG = "/etc/balancer/balancer.yaml"
 _SOCKETS = 256 * 256  # enough for 256 workers with 256 addresses: each worker has one socket per address

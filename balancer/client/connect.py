@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from balancer.client.tls import Tls
 from balancer.client.tls_failures import explained
-from balancer.transport.http_client import address_of, reason_of
+from balancer.transport.api.http_client import address_of, reason_of
 
 STAGGER = 0.25
 """Seconds between two attempts, as RFC 8305 section 5 recommends.

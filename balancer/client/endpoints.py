@@ -20,7 +20,7 @@ from balancer.client.login import Login, is_old, without_user
 from balancer.client.tls import Tls
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, UNHEALTHY, UNKNOWN_SESSION
-from balancer.transport.http_client import HttpClientError
+from balancer.transport.api.http_client import HttpClientError
 
 # Seconds to wait after a round in which no server answered. The wait doubles with each round, up to _BACK_OFF_MOST.
 _BACK_OFF = 0.02

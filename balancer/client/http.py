@@ -16,8 +16,8 @@ import httptools
 
 from balancer.client.connect import Connector, OpenSocket, reason
 from balancer.client.tls import Tls
-from balancer.transport.http_client import BODY_MAX, HEAD_MAX, HttpClientError, Response, host_field, request_head
-from balancer.transport.tls import hold_unread
+from balancer.transport.api.http_client import BODY_MAX, HEAD_MAX, HttpClientError, Response, host_field, request_head
+from balancer.transport.tls.contexts import hold_unread
 
 # The client stops reading from the socket if the caller has more than this many unread bytes. TCP then makes the server
 # wait.

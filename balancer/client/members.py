@@ -26,7 +26,7 @@ from balancer.cluster.store.responses import (
     ResponseHeader,
     StatusResponse,
 )
-from balancer.transport.http_client import HttpClientError
+from balancer.transport.api.http_client import HttpClientError
 
 _STATUS = "/v3/maintenance/status"
 _CHECK_SECONDS = 1.0

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from balancer.config.model import PoolTls
-from balancer.transport.tls import client_context
+from balancer.transport.tls.contexts import client_context
 
 
 class Tls:

@@ -1,7 +1,7 @@
 """Supervisor: starts workers and keeps them running, answers at the admin address, and stops or hands over cleanly.
 
-`balancer.daemon.startup` opens the sockets and files, and creates the supervisor with them. The other modules of this
-package are its parts. Invariant: the supervisor never carries traffic.
+`balancer.daemon.starting.startup` opens the sockets and files, and creates the supervisor with them. The other modules
+of this package are its parts. Invariant: the supervisor never carries traffic.
 """
 
 import asyncio
@@ -20,14 +20,14 @@ from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.admin_view import AdminView
-from balancer.daemon.announcement import print_addresses
-from balancer.daemon.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.admin.explanations import Explanations
+from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.request_view import RequestView
+from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
 from balancer.daemon.containers.container_routes import ContainerRoutes
-from balancer.daemon.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
-from balancer.daemon.explanations import Explanations
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Predecessor, TakeoverError
 from balancer.daemon.handover.takeover_messages import Past
@@ -41,18 +41,18 @@ from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.daemon.names.saved_names import SavedNames
-from balancer.daemon.opened import Opened
-from balancer.daemon.operator import Operator
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.privileges.privileges import PrivilegeError
-from balancer.daemon.process_setup import settle_memory
-from balancer.daemon.reload import Reloader
-from balancer.daemon.reload_plan import NotUsableError
-from balancer.daemon.request_view import RequestView
-from balancer.daemon.session_secret import SessionSecret
-from balancer.daemon.stop_request import SIGNALS, StopRequest
+from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
+from balancer.daemon.processes.process_setup import settle_memory
+from balancer.daemon.processes.stop_request import SIGNALS, StopRequest
+from balancer.daemon.reloading.plan import NotUsableError
+from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.starting.announcement import print_addresses
+from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
-from balancer.daemon.traffic_view import TrafficView
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.in_flight_report import InFlightReport
 from balancer.daemon.workers.messages import (
@@ -78,8 +78,8 @@ from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import BOUNDS, FAMILIES
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
-from balancer.transport import connection_balancing
-from balancer.transport.http_server import HttpServer
+from balancer.transport.api.http_server import HttpServer
+from balancer.transport.sockets import connection_balancing
 
 log = get_logger()
 

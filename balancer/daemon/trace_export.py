@@ -19,13 +19,13 @@ from balancer.client.http import Server
 from balancer.client.tls import Tls
 from balancer.clock import monotonic, wall
 from balancer.config.model import Tracing
-from balancer.http1.dates import date_of
+from balancer.protocols.http1.dates import date_of
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import MINUTE
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.request_record import Recorded, RequestRecord
 from balancer.telemetry.spans import export_request
-from balancer.transport.http_client import HttpClientError, Response
+from balancer.transport.api.http_client import HttpClientError, Response
 
 log = get_logger()
 

@@ -14,34 +14,34 @@ from balancer.balancing.queue_tables import QueueTables
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.errors import SHUTDOWN, TUNNEL_CLOSED
-from balancer.fastcgi.parameters import Parameters
-from balancer.http1.host_fields import host_fields
-from balancer.http1.loop_mark import LoopMark
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.connections import BackendConnections, Tls
-from balancer.proxy.backend.fastcgi_upstream import FastCgiUpstream
-from balancer.proxy.backend.former_roles import leave_former_role
-from balancer.proxy.backend.retrying import leave_unhealthy
-from balancer.proxy.backend.script_errors import ScriptErrors
-from balancer.proxy.backend.silence_watch import SilenceWatch
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.client.client_connection import ClientConnection
-from balancer.proxy.client.connection_server import ConnectionServer
-from balancer.proxy.client.listeners import WorkerListeners
-from balancer.proxy.client.retired_generations import RetiredGenerations
+from balancer.health.standing import Standing
+from balancer.health.streak import Streak
+from balancer.protocols.http1.host_fields import host_fields
+from balancer.protocols.http1.loop_mark import LoopMark
+from balancer.proxy.downstream.client_connection import ClientConnection
+from balancer.proxy.downstream.connection_server import ConnectionServer
+from balancer.proxy.downstream.listeners import WorkerListeners
+from balancer.proxy.downstream.retired_generations import RetiredGenerations
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.tracer import Tracer
 from balancer.proxy.plans.challenges import Challenges
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
-from balancer.resilience.standing import Standing
-from balancer.resilience.streak import Streak
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.connections import BackendConnections, Tls
+from balancer.proxy.upstream.fastcgi_parameters import Parameters
+from balancer.proxy.upstream.fastcgi_upstream import FastCgiUpstream
+from balancer.proxy.upstream.former_roles import leave_former_role
+from balancer.proxy.upstream.retrying import leave_unhealthy
+from balancer.proxy.upstream.script_errors import ScriptErrors
+from balancer.proxy.upstream.silence_watch import SilenceWatch
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
-from balancer.transport.session_tickets import TicketSecret
+from balancer.transport.tls.session_tickets import TicketSecret
 
 log: Final = get_logger()
 

@@ -7,24 +7,24 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState, LoadTable
-from balancer.cache_store.store import Store
+from balancer.cache.store.store import Store
 from balancer.clock import DateField
 from balancer.errors import Outcome
-from balancer.files.cache import FileCache
-from balancer.http1.host_fields import host_fields
-from balancer.http1.loop_mark import LoopMark
-from balancer.proxy.backend.outcome_reports import OutcomeReports
+from balancer.protocols.http1.host_fields import host_fields
+from balancer.protocols.http1.loop_mark import LoopMark
 from balancer.proxy.exchange.encoded_turns import EncodingTurns
 from balancer.proxy.exchange.recorder import Recorder
 from balancer.proxy.exchange.refusals import Refusals
 from balancer.proxy.exchange.tracer import Tracer
+from balancer.proxy.files.disk.cache import FileCache
 from balancer.proxy.gates.password_checks import PasswordChecks
 from balancer.proxy.gates.rate_limits import RateLimits
+from balancer.proxy.upstream.outcome_reports import OutcomeReports
 from balancer.telemetry import events, metrics
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
-from balancer.transport.timers import Deadlines, TimerWheel
+from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange

@@ -5,5 +5,6 @@
 - `edits` and `host_edits` change header fields, and `cors` decides which pages of other origins may read responses.
 - `backend_urls` translates redirects and cookies of backends.
 - `error_pages` chooses pages for errors.
+- `rate_limits` decides whether a request may pass.
 - `networks` tests addresses, and `sign_in` writes the redirect to a login service.
 """

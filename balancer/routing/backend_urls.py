@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, Literal, NamedTuple
 
 from balancer.config.model import Rewrite
-from balancer.http1.client_view import ClientView
+from balancer.protocols.http1.client_view import ClientView
 from balancer.routing.rewrite import normal_prefixes, rest_after
 from balancer.routing.values import RequestValues
 

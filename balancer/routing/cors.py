@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from balancer.config.model import Cors
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.message import RequestHead
 from balancer.routing.edits import lines_of, without_lines
 from balancer.routing.values import for_header
 

@@ -10,8 +10,8 @@ from typing import Protocol
 
 from balancer.config.model import SET_ONLY_FIELDS, UNEDITABLE_FIELDS, HeaderEdits, RouteHeaders
 from balancer.config.model.value_names import is_known
-from balancer.http1.forwarding import Edit, RequestEdit
-from balancer.http1.proxy_fields import is_proxy_field
+from balancer.protocols.http1.forwarding import Edit, RequestEdit
+from balancer.protocols.http1.proxy_fields import is_proxy_field
 from balancer.routing.values import RequestValues, Text, for_header
 
 _name = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch  # a token (RFC 9110 section 5.6.2)

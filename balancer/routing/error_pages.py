@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from balancer.config.model.errors import BUILT_IN
 from balancer.config.model.errors import ErrorPages as Settings
-from balancer.http1.answers import JSON, json_error, prefers_json
+from balancer.protocols.http1.answers import JSON, json_error, prefers_json
 from balancer.routing.built_in_page import BUILT_IN_PAGE
 from balancer.routing.page_template import Template, for_json, readable
 from balancer.routing.values import RequestValues

@@ -7,7 +7,7 @@ URL needs no translation, and the CORS fields depend only on the origin.
 from collections.abc import Collection
 from typing import Protocol
 
-from balancer.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.routing.backend_urls import BackendUrls
 from balancer.routing.cors import CorsLines
 from balancer.routing.edits import RouteEdits, one_after_the_other

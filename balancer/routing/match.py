@@ -11,7 +11,7 @@ import msgspec
 
 from balancer.config.model import Match
 from balancer.config.schema.path_pattern import compile_path_pattern
-from balancer.http1.target import normalise_path
+from balancer.protocols.http1.target import normalise_path
 from balancer.routing.condition import Condition, Request
 from balancer.routing.named_parts import (
     cookies_have,

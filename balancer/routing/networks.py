@@ -8,7 +8,7 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Final
 
-from balancer.http1.mapped_addresses import plain_address, plain_network
+from balancer.protocols.http1.mapped_addresses import plain_address, plain_network
 
 # This many parsed addresses are kept, of about 200 bytes each, because many requests come from the same clients.
 CLIENTS_REMEMBERED: Final = 1024

@@ -4,7 +4,7 @@ import functools
 
 from balancer.config.model import Rewrite
 from balancer.errors import BAD_REQUEST, ProtocolError
-from balancer.http1.target import normalise_path, other_readings, split_query, without_parameters
+from balancer.protocols.http1.target import normalise_path, other_readings, split_query, without_parameters
 from balancer.routing.match import normal_pattern
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.

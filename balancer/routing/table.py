@@ -6,7 +6,7 @@ from typing import Final, Generic, TypeVar
 
 from balancer.config.model import Match
 from balancer.errors import BAD_REQUEST, ProtocolError
-from balancer.http1.message import ALLOW
+from balancer.protocols.http1.message import ALLOW
 from balancer.routing.condition import Condition, Request
 from balancer.routing.match import compile_conditions, compile_methods, needs_values, parts_of
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings

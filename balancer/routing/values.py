@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer.config.model.value_names import PLACEHOLDER, VALUES, is_known
-from balancer.http1.client_view import UNKNOWN, ClientView
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.client_view import UNKNOWN, ClientView
+from balancer.protocols.http1.message import RequestHead
 from balancer.routing.named_parts import query_values
 
 if TYPE_CHECKING:

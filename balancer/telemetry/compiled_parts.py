@@ -6,9 +6,9 @@ only use HTTP/1.1. If another module is missing, Python code does the same work 
 """
 
 from balancer import clock
-from balancer.http1 import plain_heads
-from balancer.http2 import session
-from balancer.limiting import shared_counts
+from balancer.protocols.http1 import plain_heads
+from balancer.protocols.http2 import session
+from balancer.routing.rate_limits import shared_counts
 from balancer.telemetry import access_line
 
 COMPILED_PARTS = {

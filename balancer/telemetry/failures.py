@@ -10,7 +10,7 @@ Not every failed attempt leads to an ejection: `resilience.retry.failure_reason`
 
 from balancer import errors
 from balancer.errors import Outcome, Source
-from balancer.resilience.retry import NOT_A_FAULT
+from balancer.health.retry import NOT_A_FAULT
 from balancer.telemetry.metrics import ERROR_RESPONSE
 
 BREAKING = frozenset(

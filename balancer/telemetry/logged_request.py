@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from balancer.balancing.backend import Address
 from balancer.errors import OUTCOMES, ProtocolError
-from balancer.http1.message import RequestHead
-from balancer.http1.trace_context import parent_of
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.trace_context import parent_of
 from balancer.routing.values import RequestValues, getter
 from balancer.telemetry.request_record import Trace
 

@@ -17,7 +17,7 @@ from typing import TypeVar
 import click
 
 from balancer.admin.scrape import compressed
-from balancer.daemon.process_setup import settle_memory
+from balancer.daemon.processes.process_setup import settle_memory
 from balancer.telemetry import exposition
 from loadtest import cache, coordination, engines, files, latency, predictions, workers
 from loadtest.benchmarks.records import Samples

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from balancer.balancing import pool as pools
 from balancer.balancing.failover import Failover
 from balancer.config import model
-from balancer.resilience import headroom, latency_outliers, pool_standings
-from balancer.resilience.ejection import Ejections
-from balancer.resilience.failure_rate import FailureRates
-from balancer.resilience.outliers import OutlierDetector
-from balancer.resilience.page_faults import PageFaults
-from balancer.resilience.pool_standings import PoolStandings
-from balancer.resilience.recent_failures import RecentFailures
+from balancer.health import headroom, latency_outliers, pool_standings
+from balancer.health.ejection import Ejections
+from balancer.health.failure_rate import FailureRates
+from balancer.health.outliers import OutlierDetector
+from balancer.health.page_faults import PageFaults
+from balancer.health.pool_standings import PoolStandings
+from balancer.health.recent_failures import RecentFailures
 
 
 class Switch(NamedTuple):

@@ -8,12 +8,12 @@ from random import Random
 from statistics import NormalDist
 
 from balancer.config import model
+from balancer.diagnosis.simulation.engine import simulate
+from balancer.diagnosis.simulation.result import Result
+from balancer.diagnosis.simulation.scenario import CHECK, Job, Request, Scenario
+from balancer.diagnosis.simulation.slots import Slots, Work
+from balancer.diagnosis.simulation.timeline import Timeline
 from balancer.errors import COMPLETED, CONNECT_FAILED, UPSTREAM_RESET, Outcome
-from balancer.simulation.engine import simulate
-from balancer.simulation.result import Result
-from balancer.simulation.scenario import CHECK, Job, Request, Scenario
-from balancer.simulation.slots import Slots, Work
-from balancer.simulation.timeline import Timeline
 
 START, END = 5.0, 60.0  # earlier requests only warm the balancer up
 SESSION = 60.0  # then another client takes the place

@@ -93,12 +93,13 @@ def counted_worker(
     A version without HTTP/2 has no listener `http2`. With `traced`, one request in a hundred is traced. No trace is
     sent, because the supervisor is stopped.
     """
-    names = ("plain", "secure", "limited", *(("http2",) if (source / "balancer" / "http2").exists() else ()))
+    package = source / "balancer"
+    names = ("plain", "secure", "limited", *(("http2",) if any(package.rglob("http2/session.py")) else ()))
     listeners = {name: free_port() for name in names}
     values: dict[str, object] = {f"PORT{number + 1}": port for number, port in enumerate(ports)}
     values |= {name.upper(): port for name, port in listeners.items()}
     values |= {"CERT": certificate[0], "KEY": certificate[1], "RUNTIME": folder / "run"}
-    has_limits = (source / "balancer" / "limiting").exists()
+    has_limits = any(package.rglob("shared_counts.py"))
     values["LIMITS"] = "rate_limits: {many: {requests: 1000000/s}}" if has_limits else ""
     values["USELIMITS"] = "rate_limits: many" if has_limits else ""
     values["TRACING"] = f'tracing: {{collector: "http://127.0.0.1:{ports[0]}", sample: 1%}}' if traced else ""

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from balancer.balancing.backend import Address
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.message import RequestHead
 from balancer.telemetry.access_line import COMPILED, ENDINGS, escape, format_line, head_of
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.line_formats import compile_format

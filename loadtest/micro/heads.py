@@ -13,7 +13,7 @@ from collections.abc import Callable
 from httptools import HttpRequestParser, HttpResponseParser
 
 from balancer.config.model import ListenerLimits
-from balancer.http1 import plain_heads, request, response
+from balancer.protocols.http1 import plain_heads, request, response
 from tests.support.plain_heads_twins import plain_request_twin, plain_response_twin
 
 GATE = 1 / 3
@@ -74,7 +74,9 @@ def cases() -> dict[str, dict[str, Callable[[], object]]]:
 def main() -> int:
     """Print one row per kind of head; 1 when the gate is missed or nothing is compiled."""
     if not plain_heads.COMPILED:
-        print("balancer.http1._plain_heads is not built; with a compiler and Python's headers: pip install -e .")
+        print(
+            "balancer.protocols.http1._plain_heads is not built; with a compiler and Python's headers: pip install -e ."
+        )
         return 1
     missed = False
     for kind, readers in cases().items():

@@ -28,7 +28,7 @@ import uvloop
 
 from balancer.config.model import HealthCheck
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
-from balancer.transport.probe import Target, Tls
+from balancer.transport.probes.probe import Target, Tls
 
 LISTENERS = 4
 GATE_MS = 50.0

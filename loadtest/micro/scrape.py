@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from statistics import median
 
 from balancer.admin.scrape import compressed
-from balancer.daemon.process_setup import settle_memory
+from balancer.daemon.processes.process_setup import settle_memory
 from balancer.telemetry import exposition, metrics
 from balancer.telemetry.aggregate import Aggregate, Exemplar
 from balancer.telemetry.exposition import OPENMETRICS, TEXT, Selection

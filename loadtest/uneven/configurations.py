@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from balancer.simulation.load import Backend, Load
+from balancer.diagnosis.simulation.load import Backend, Load
 from loadtest.origin import nginx_user
 from loadtest.proxies import OURS
 from loadtest.templates import fill

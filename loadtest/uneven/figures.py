@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from balancer.simulation.load import Load
+from balancer.diagnosis.simulation.load import Load
 from loadtest.open_loop import quantile
 from loadtest.uneven.program import PATIENCE, Arrival, Ending
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from balancer.simulation.load import Backend, Load, Rate, Route
+from balancer.diagnosis.simulation.load import Backend, Load, Rate, Route
 from loadtest.open_loop import compile_program
 from loadtest.processes import RunError, running, said
 

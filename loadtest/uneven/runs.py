@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 
-from balancer.simulation.load import Load
+from balancer.diagnosis.simulation.load import Load
 from loadtest.processes import RunError, prefer, reserved_port, running, said, wait_listening
 from loadtest.proxies import OURS, announced_ports
 from loadtest.uneven.configurations import Commands, Setup, configure

@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from balancer.simulation.described_load import read_load
-from balancer.simulation.load import Load
+from balancer.diagnosis.simulation.described_load import read_load
+from balancer.diagnosis.simulation.load import Load
 from loadtest.templates import HERE
 
 ROUNDS: Final = 3

@@ -23,10 +23,10 @@ def test_imports_follow_the_contracts(project: Path) -> None:
 @pytest.mark.parametrize(
     ("module", "line"),
     [
-        ("http1/__init__.py", "import socket"),
+        ("protocols/http1/__init__.py", "import socket"),
         ("balancing/__init__.py", "import random"),
         ("balancing/strategy.py", "import balancer.telemetry.metrics"),
-        ("errors.py", "import balancer.http1"),
+        ("errors.py", "import balancer.protocols.http1"),
         ("misc.py", ""),
     ],
     ids=["pure layer reads a socket", "pure layer draws randomness", "upward", "from the bottom up", "no layer"],
@@ -41,7 +41,7 @@ def test_an_import_that_breaks_a_contract_is_reported(project: Path, tmp_path: P
 
 
 CHECKING = ("pydantic", "yaml", "balancer.config.schema.file", "balancer.config.load")
-SUPERVISING = ("asyncio", "uvloop", "structlog", "balancer.daemon.supervisor", "balancer.proxy")
+SUPERVISING = ("asyncio", "uvloop", "structlog", "balancer.daemon.supervisor", "balancer.proxy.exchange")
 UNUSED_AT_FIRST = ("click", "prometheus_client", "balancer.cluster.peers", "balancer.cluster.member", "ctypes")
 FOR_SOME_USERS = ("acme", "bcrypt", "brotli", "crossplane", "josepy", "passlib", "requests", "zstandard")
 
@@ -51,7 +51,7 @@ FOR_SOME_USERS = ("acme", "bcrypt", "brotli", "crossplane", "josepy", "passlib",
     [
         ("balancer.daemon.workers.worker_main", (*CHECKING, *UNUSED_AT_FIRST, "email", "balancer.daemon.supervisor")),
         ("balancer.daemon.load_config", (*SUPERVISING, *UNUSED_AT_FIRST)),
-        ("balancer.daemon.startup", (*UNUSED_AT_FIRST, "balancer.proxy")),
+        ("balancer.daemon.starting.startup", (*UNUSED_AT_FIRST, "balancer.proxy.exchange")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
         ("balancer.cli.status", CHECKING),
     ],

@@ -13,7 +13,7 @@ import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from balancer.http2 import session
+from balancer.protocols.http2 import session
 from tests.support.scripted import Origin
 
 
@@ -54,9 +54,9 @@ def test_the_library_for_http_2_is_installed_with_its_licence(project: Path, tmp
     pytest.importorskip("setuptools")
     build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
     subprocess.run(build, cwd=project, check=True, timeout=60, capture_output=True)
-    folder = tmp_path / "balancer" / "http2"
+    folder = tmp_path / "balancer" / "protocols" / "http2"
     assert "Permission is hereby granted" in (folder / "libnghttp2.LICENCE").read_text()
-    code = f"from balancer.http2 import _session; print(_session.load({str(folder / 'libnghttp2.so.14')!r}))"
+    code = f"from balancer.protocols.http2 import _session; print(_session.load({str(folder / 'libnghttp2.so.14')!r}))"
     done = subprocess.run([sys.executable, "-c", code], cwd=project, check=True, capture_output=True, text=True)
     assert done.stdout == f"{session.VERSION}\n"
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.http2.session import MISSING, VERSION
+from balancer.protocols.http2.session import MISSING, VERSION
 from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.http2.model import Http2Case
 from tests.conformance.session import Modes, Session, all_modes, by_rule, further_modes, plain_mode, report

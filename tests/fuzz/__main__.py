@@ -5,7 +5,7 @@ import sys
 import time
 from typing import get_args
 
-from balancer.http1.plain_heads import COMPILED
+from balancer.protocols.http1.plain_heads import COMPILED
 from tests.fuzz import gateway_campaign
 from tests.fuzz.campaign import VALID_SHARE, CampaignError, Kind, Range, replay, run
 from tests.fuzz.findings import FindingError

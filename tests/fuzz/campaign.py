@@ -15,8 +15,8 @@ from pathlib import Path
 from random import Random
 from typing import Literal
 
-from balancer.http1.plain_heads import COMPILED, plain_request, plain_response
-from balancer.proxy.client.downstream import Downstream
+from balancer.protocols.http1.plain_heads import COMPILED, plain_request, plain_response
+from balancer.proxy.downstream.downstream import Downstream
 from tests.fuzz.findings import Judged, check
 from tests.fuzz.grammar import Grammar, pieces
 from tests.fuzz.in_memory import HEADER_COUNT, URI_BYTES, InMemoryLoop, Proxy

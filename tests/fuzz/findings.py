@@ -4,7 +4,7 @@ answers.
 
 from dataclasses import dataclass
 
-from balancer.proxy.client.downstream import Downstream
+from balancer.proxy.downstream.downstream import Downstream
 
 
 class FindingError(AssertionError):

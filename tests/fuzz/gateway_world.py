@@ -22,7 +22,7 @@ from balancer.cluster.store.command import Request as Asked
 from balancer.cluster.store.command import encode as encode_command
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import MEMBER_USER, ROOT
-from balancer.transport.http_server import BodyStream, Request, Response
+from balancer.transport.api.http_server import BodyStream, Request, Response
 from tests.fuzz.findings import check
 from tests.fuzz.gateway_grammar import LEASES, PASSWORD, SESSION, USER
 from tests.fuzz.gateway_requests import Given

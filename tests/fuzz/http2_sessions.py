@@ -15,7 +15,7 @@ import sys
 from functools import lru_cache
 from random import Random
 
-from balancer.http2.session import CLOSED, DATA, MALFORMED, REQUEST, TOO_LARGE, Session
+from balancer.protocols.http2.session import CLOSED, DATA, MALFORMED, REQUEST, TOO_LARGE, Session
 from tests.fuzz.findings import check
 from tests.fuzz.http2_frames import Conversation, converse, damage, pick
 from tests.fuzz.numbered import Campaign

@@ -38,9 +38,9 @@ from balancer.config.model import (
     RespondAction,
     Route,
 )
-from balancer.proxy.backend.upstream import AWAITING_HEAD, IN_BODY, Upstream
-from balancer.proxy.client.http2_connection import Http2Connection
-from balancer.proxy.client.protocol_choice import PriorKnowledge
+from balancer.proxy.downstream.http2_connection import Http2Connection
+from balancer.proxy.downstream.protocol_choice import PriorKnowledge
+from balancer.proxy.upstream.upstream import AWAITING_HEAD, IN_BODY, Upstream
 from tests.fuzz.findings import check
 from tests.fuzz.in_memory import InMemoryLoop, Proxy, Wire, end_wire, wire_of
 from tests.fuzz.numbered import Campaign

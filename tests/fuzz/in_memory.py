@@ -30,10 +30,10 @@ from balancer.config.model import (
     ResolvedBackend,
     Route,
 )
-from balancer.proxy.backend.connections import BackendConnections
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.client.downstream import AWAITING_HEAD, Downstream
+from balancer.proxy.downstream.downstream import AWAITING_HEAD, Downstream
 from balancer.proxy.server import ProxyServer
+from balancer.proxy.upstream.connections import BackendConnections
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry.registry import Registry
 from tests.fuzz.forwarding_model import EXTRA_METHODS
 from tests.fuzz.forwarding_model import Listener as ModelListener

@@ -1,7 +1,7 @@
 """A simple and strict parser for field lines, chunked bodies and trailers, which both models use.
 
 The fuzzer compares the balancer with the models. They follow RFC 9110, RFC 9112 and the decisions in the list of
-conformance rows, and use nothing of `balancer.http1`. If a model and the code differ, one of them is wrong.
+conformance rows, and use nothing of `balancer.protocols.http1`. If a model and the code differ, one of them is wrong.
 """
 
 import re

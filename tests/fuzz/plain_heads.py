@@ -12,8 +12,8 @@ from typing import Final
 
 from httptools import HttpRequestParser, HttpResponseParser
 
-from balancer.http1.message import CHUNKED
-from balancer.http1.plain_heads import plain_request, plain_response
+from balancer.protocols.http1.message import CHUNKED
+from balancer.protocols.http1.plain_heads import plain_request, plain_response
 from tests.fuzz.drafts import one
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign

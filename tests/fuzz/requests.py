@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 import h11
 
-from balancer.proxy.client.downstream import BUSY, LINGERING, Downstream
+from balancer.proxy.downstream.downstream import BUSY, LINGERING, Downstream
 from tests.fuzz.findings import FindingError, Judged, check, read_own_answer
 from tests.fuzz.forwarding_model import MADE_ID
 from tests.fuzz.in_memory import LISTENERS, Proxy, awaits_request, end_wire, wire_of

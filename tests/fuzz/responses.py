@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 import h11
 
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.client.downstream import BUSY, Downstream
+from balancer.proxy.downstream.downstream import BUSY, Downstream
+from balancer.proxy.upstream.upstream import Upstream
 from tests.fuzz.findings import FindingError, Judged, check, read_own_answer
 from tests.fuzz.in_memory import Proxy, awaits_request, end_wire, wire_of
 from tests.fuzz.model import Pairs

@@ -1,8 +1,8 @@
 """`python -m tests.fuzz.sanitized`: fuzz sessions of HTTP/2 with the sanitizers for addresses and undefined behaviour.
 
-This compiles `balancer/http2/_session.c` with the sanitizers, and runs `tests.fuzz.http2_sessions` with it in another
-process, which also checks that no memory is lost. The library of the system has no sanitizers. To check it too, compile
-its sources as below, and name the result with `--library`:
+This compiles `balancer/protocols/http2/_session.c` with the sanitizers, and runs `tests.fuzz.http2_sessions` with it in
+another process, which also checks that no memory is lost. The library of the system has no sanitizers. To check it too,
+compile its sources as below, and name the result with `--library`:
 
     gcc -g -O1 -fsanitize=address,undefined -fPIC -shared lib/*.c -o libnghttp2.so.14 ...
 """
@@ -24,9 +24,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from tests.fuzz.numbered import Campaign
 
-SOURCE = Path(__file__).parents[2] / "balancer" / "http2" / "_session.c"
+SOURCE = Path(__file__).parents[2] / "balancer" / "protocols" / "http2" / "_session.c"
 GROWTH = 100_000  # bytes that Python may keep in its caches
-MODULE = "balancer.http2._session"
+MODULE = "balancer.protocols.http2._session"
 _FLAGS = ("-g", "-O1", "-fsanitize=address,undefined", "-fno-sanitize-recover=undefined", "-fPIC", "-shared")
 
 
@@ -81,7 +81,9 @@ def _run_measured(campaign: "Campaign", arguments: argparse.Namespace) -> tuple[
 
 def _run_here(arguments: argparse.Namespace) -> int:
     """Run the campaign in this process, which has loaded the sanitizer's library."""
-    assert "balancer.http2" not in sys.modules  # otherwise it may already use the extension without sanitizers
+    assert (
+        "balancer.protocols.http2" not in sys.modules
+    )  # otherwise it may already use the extension without sanitizers
     spec = importlib.util.spec_from_file_location(MODULE, arguments.compiled)
     assert spec is not None
     assert spec.loader is not None

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 import pytest
 
 from balancer.clock import monotonic
-from balancer.http1.forwarding import request_head
-from balancer.http1.message import RequestHead, ResponseHead
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.connections import POLL_AFTER
+from balancer.protocols.http1.forwarding import request_head
+from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.exchange import exchange as exchange_module
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.connections import POLL_AFTER
 from tests.fuzz.campaign import VALID_SHARE, CampaignError, Kind, Range, corpus, judge, make_grammar, make_input, run
 from tests.fuzz.findings import FindingError
 from tests.fuzz.in_memory import LISTENERS, InMemoryLoop, Proxy
@@ -182,5 +182,5 @@ def test_the_fuzzer_finds_a_forwarded_request_that_should_be_refused(monkeypatch
         line_end = raw.find(b"\r\n")
         return RequestHead(raw, line_end, b"GET", b"/", 1, host_field=b"a.example", host=b"a.example")
 
-    monkeypatch.setattr("balancer.proxy.client.downstream.parse_request_head", parse)
+    monkeypatch.setattr("balancer.proxy.downstream.downstream.parse_request_head", parse)
     _fails("requests", "should be refused|h11|is|are")

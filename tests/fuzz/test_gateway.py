@@ -31,8 +31,8 @@ from balancer.cluster.store.requests import LeaseGrantRequest, PutRequest, Range
 from balancer.cluster.store.responses import LeaseGrantResponse, PutResponse, RangeResponse
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import Users
-from balancer.transport.host_check import HostCheck
-from balancer.transport.http_server import BodyStream, Request, Response
+from balancer.transport.api.host_check import HostCheck
+from balancer.transport.api.http_server import BodyStream, Request, Response
 from tests.fuzz.findings import FindingError
 from tests.fuzz.gateway_campaign import ACCEPTED_SHARE, Tally, input_of, run
 from tests.fuzz.gateway_messages import METHODS, STREAMS

@@ -6,8 +6,8 @@ One test plants faults, to show that the fuzzer finds them.
 import pytest
 
 from balancer.errors import Outcome
-from balancer.proxy.client.http2_connection import Http2Connection
-from balancer.proxy.client.http2_stream import Http2Stream
+from balancer.proxy.downstream.http2_connection import Http2Connection
+from balancer.proxy.downstream.http2_stream import Http2Stream
 from tests.fuzz.findings import FindingError
 from tests.fuzz.http2_traffic import CAMPAIGN
 

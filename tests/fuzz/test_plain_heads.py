@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from balancer.http1.plain_heads import COMPILED
+from balancer.protocols.http1.plain_heads import COMPILED
 from tests.fuzz import plain_heads
 from tests.fuzz.findings import FindingError
 from tests.fuzz.plain_heads import CAMPAIGN
 
 SEED = 20261221
-pytestmark = pytest.mark.skipif(not COMPILED, reason="balancer.http1._plain_heads is not built")
+pytestmark = pytest.mark.skipif(not COMPILED, reason="balancer.protocols.http1._plain_heads is not built")
 
 
 @pytest.mark.parametrize("count", [30_000, pytest.param(10_000_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])

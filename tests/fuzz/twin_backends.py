@@ -6,7 +6,7 @@ import struct
 import zlib
 from typing import Protocol
 
-from balancer.fastcgi.records import END_REQUEST, STDIN, STDOUT
+from balancer.protocols.fastcgi.records import END_REQUEST, STDIN, STDOUT
 from tests.fuzz.twin_streams import END, Responses
 
 PAUSE = 0.001  # seconds between two parts, so that the balancer reads them one by one

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.http1.framing import encode_chunk
+from balancer.protocols.http1.framing import encode_chunk
 from tests.support.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
 
 CONTENT = random.Random(1).randbytes(1_000_000)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.http1.answers import answer
+from balancer.protocols.http1.answers import answer
 from tests.support.scripted import Message, Origin, Scene, Talk, eventually, ok, request
 
 PAGE = "<h1>{status}</h1><a title={path}>{request_id}</a>"

@@ -19,11 +19,11 @@ import pytest
 
 from balancer.config.model import Config
 from balancer.daemon.loading.config_file import read_config
-from balancer.explaining.explanation import Explanation, FieldChange
-from balancer.explaining.field_changes import NEW_ID
-from balancer.explaining.messages import BACKEND_NAME, CORS_OF_BACKEND, OF_SERVICE
-from balancer.explaining.question import Question, checked
-from balancer.explaining.way import explain
+from balancer.diagnosis.explaining.explanation import Explanation, FieldChange
+from balancer.diagnosis.explaining.field_changes import NEW_ID
+from balancer.diagnosis.explaining.messages import BACKEND_NAME, CORS_OF_BACKEND, OF_SERVICE
+from balancer.diagnosis.explaining.question import Question, checked
+from balancer.diagnosis.explaining.way import explain
 from tests.support.certificates import issued
 from tests.support.daemon import Daemon, wait_until
 from tests.support.explained_origins import PATIENCE, RESPONSE_FIELDS, Fields, LoginService, Origin, Received, send

@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 import pytest
 
-from balancer.files.media_types import BEYOND_NGINX
+from balancer.proxy.files.disk.media_types import BEYOND_NGINX
 from tests.support.programs import require_program
 from tests.support.scripted import Message, Origin, Scene, Talk, eventually, ok, request
 from tests.support.tiers import others_in_ci
@@ -376,7 +376,7 @@ def test_only_known_differences_from_nginx_remain(
 
 def test_media_types_are_those_of_nginx() -> None:
     """The balancer knows all types of the installed nginx. The test lists the additional types."""
-    from balancer.files.media_types import UNKNOWN, media_type
+    from balancer.proxy.files.disk.media_types import UNKNOWN, media_type
 
     listed = Path("/etc/nginx/mime.types").read_text()
     for kind, extensions in re.findall(r"^\s+([\w.+-]+/[\w.+-]+)\s+([\w\s]+);", listed, re.MULTILINE):

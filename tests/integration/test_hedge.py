@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from balancer.balancing.hedge_delay import FIRST_TIMES
 from balancer.cli import why
-from balancer.resilience.hedge_delay import FIRST_TIMES
 from tests.support.http2_talk import Http2Client
 from tests.support.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from balancer.proxy.client.http2_stream import HOLD
+from balancer.proxy.downstream.http2_stream import HOLD
 from tests.support.frame_client import FrameClient, reset
 from tests.support.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, frame
 from tests.support.scripted import Message, Origin, Scene, Talk, elapsed_since, ok

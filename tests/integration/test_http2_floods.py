@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.http2.misuse import PATIENT
+from balancer.protocols.http2.misuse import PATIENT
 from tests.support.certificates import authority, issued
 from tests.support.frame_client import ENHANCE_YOUR_CALM, FrameClient, credit, reset
 from tests.support.frames import (

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from balancer.http2.session import MISSING
+from balancer.protocols.http2.session import MISSING
 from tests.conformance.http2.frames import data, get, headers, post, pseudo, settings
 from tests.support.frames import PREFACE, frame
 from tests.support.scripted import Origin, Scene, eventually

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from balancer.http1.framing import encode_chunk
+from balancer.protocols.http1.framing import encode_chunk
 from tests.support.http2_talk import Http2Client
 from tests.support.php_fpm import CHILDREN, PhpFpm
 from tests.support.scripted import PATIENCE, CutError, Origin, Scene, eventually, request

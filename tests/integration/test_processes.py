@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.stop_request import ONE_STOP
+from balancer.daemon.processes.stop_request import ONE_STOP
 from tests.support.certificates import issued
 from tests.support.daemon import Daemon, is_alive, wait_until
 from tests.support.echo_origin import running_origins

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from balancer.transport.proxy_protocol import (
+from balancer.transport.sockets.proxy_protocol import (
     OWN_CONNECTION,
     ConnectionEnds,
     Version,

@@ -20,10 +20,10 @@ import yaml
 from balancer.balancing.backend import LoadTable
 from balancer.config.load import load
 from balancer.config.model import ResolvedBackend
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.client.downstream import Downstream
+from balancer.proxy.downstream.downstream import Downstream
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.server import ProxyServer
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry.registry import Registry
 from tests.support.daemon import Daemon, wait_until
 from tests.support.echo_origin import pattern, running_origins

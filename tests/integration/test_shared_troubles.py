@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from balancer.resilience.pool_standings import SESSION_GRACE
+from balancer.health.pool_standings import SESSION_GRACE
 from tests.support.queries import get
 from tests.support.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
 from tests.support.tiers import others_in_ci

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from balancer.simulation.access_log import Log, LogError
-from balancer.simulation.input_file import read_input
+from balancer.diagnosis.simulation.access_log import Log, LogError
+from balancer.diagnosis.simulation.input_file import read_input
 from tests.support.daemon import wait_until
 from tests.support.ports import free_ports
 from tests.support.programs import require_program

@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.top import command
-from balancer.transport.http_server import Request, Response, error_response
+from balancer.transport.api.http_server import Request, Response, error_response
 from tests.support.admin_address import served
 from tests.support.daemon import Daemon, wait_until
 from tests.support.ports import free_ports

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from balancer.transport.sockets import accept_all
+from balancer.transport.sockets.listening import accept_all
 from tests.support.certificates import issued
 from tests.support.daemon import Daemon, children_of, is_alive, wait_until
 from tests.support.echo_origin import running_origins

@@ -4,8 +4,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from balancer.config.model import ListenerLimits, Rewrite
-from balancer.http1.client_view import ClientView
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.rewrite import rewrite_target
 from balancer.routing.values import RequestValues

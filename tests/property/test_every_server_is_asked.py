@@ -44,12 +44,12 @@ from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.wait_queue import WaitQueue
+from balancer.health.recent_failures import KEPT, TRUSTED
+from balancer.health.retry import ATTEMPTS_MAX
+from balancer.health.retry_budget import LIFETIME, TOKEN
 from balancer.proxy.server import ProxyServer
-from balancer.resilience.recent_failures import KEPT, TRUSTED
-from balancer.resilience.retry import ATTEMPTS_MAX
-from balancer.resilience.retry_budget import LIFETIME, TOKEN
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Registry
 from tests.simulation.virtual_time import Timeline, WorkerLoop, virtual_clock

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.errors import ProtocolError
-from balancer.http1.framing import LAST_CHUNK, ChunkedDecoder, encode_chunk, forwardable_trailers, last_chunk
+from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder, encode_chunk, forwardable_trailers, last_chunk
 
 Verdict = tuple[str, bytes, bytes, int]
 """The result ("end", "more" or "refused"), the payload, the trailers or error, and the bytes read (0 if refused)."""

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.config.model import OutlierDetection
-from balancer.resilience.ejection import Decision, Verdict
-from balancer.resilience.latency_outliers import AnswerTimes
-from balancer.resilience.outliers import OutlierDetector
+from balancer.health.ejection import Decision, Verdict
+from balancer.health.latency_outliers import AnswerTimes
+from balancer.health.outliers import OutlierDetector
 
 UNTIMED = settings(deadline=None)  # the duration of an example depends only on the machine
 SLOTS = 7

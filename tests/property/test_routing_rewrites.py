@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from balancer.config.model import HeaderEdits, Rewrite
 from balancer.errors import ProtocolError
-from balancer.http1.target import normalise_path
+from balancer.protocols.http1.target import normalise_path
 from balancer.routing.edits import HeaderEditor
 from balancer.routing.redirect import Location
 from balancer.routing.rewrite import rewrite_target

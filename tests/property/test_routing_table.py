@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from balancer.config.model import Match
 from balancer.errors import ProtocolError
-from balancer.http1.target import normalise_path
+from balancer.protocols.http1.target import normalise_path
 from balancer.routing import table as table_module
 from balancer.routing.table import RoutingTable
 from tests.support.requests import FakeRequest

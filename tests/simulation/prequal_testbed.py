@@ -18,11 +18,11 @@ from balancer.balancing.round_robin import RoundRobin
 from balancer.balancing.strategy import Strategy
 from balancer.balancing.weighted import Weighted
 from balancer.config import model
+from balancer.diagnosis.simulation.engine import simulate
+from balancer.diagnosis.simulation.result import Result
+from balancer.diagnosis.simulation.scenario import Job, Request, Scenario
+from balancer.diagnosis.simulation.timeline import Timeline
 from balancer.errors import COMPLETED, Outcome
-from balancer.simulation.engine import simulate
-from balancer.simulation.result import Result
-from balancer.simulation.scenario import Job, Request, Scenario
-from balancer.simulation.timeline import Timeline
 
 TIMEOUT = 5.0  # (5.1)
 

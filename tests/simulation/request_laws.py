@@ -26,11 +26,11 @@ from typing import TYPE_CHECKING, cast
 from balancer.balancing.backend import BackendState
 from balancer.config.model import ResolvedBackend
 from balancer.daemon.workers.shared_memory import Area
-from balancer.proxy.backend import wait_queue
-from balancer.resilience.standing import Standing
+from balancer.health.standing import Standing
+from balancer.proxy.upstream import wait_queue
 
 if TYPE_CHECKING:
-    from balancer.proxy.client.downstream import Downstream
+    from balancer.proxy.downstream.downstream import Downstream
     from balancer.proxy.exchange.exchange import Exchange
     from tests.simulation.wires import Client
     from tests.simulation.worker import SimulatedWorker

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from balancer.config.model import Pool
-from balancer.resilience.ejection import OTHERS_FAIL
-from balancer.resilience.known_backend import Happening, What
-from balancer.resilience.pool_standings import PoolStandings
-from balancer.resilience.retry import RetryRule
+from balancer.health.ejection import OTHERS_FAIL
+from balancer.health.known_backend import Happening, What
+from balancer.health.pool_standings import PoolStandings
+from balancer.health.retry import RetryRule
 from tests.simulation.servers import Server
 
 if TYPE_CHECKING:

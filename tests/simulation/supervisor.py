@@ -14,8 +14,8 @@ from balancer.config import model
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.workers.messages import Abort, BackendStates, Commit, Done, Outcomes, Prepare, Prepared
 from balancer.daemon.workers.shared_memory import Allocator, Area
-from balancer.resilience.known_backend import Happening
-from balancer.resilience.pool_standings import PoolStandings
+from balancer.health.known_backend import Happening
+from balancer.health.pool_standings import PoolStandings
 from balancer.telemetry.aggregate import Aggregate
 from tests.simulation.request_laws import ROUTE_TIMEOUT
 from tests.simulation.servers import Server, resolved

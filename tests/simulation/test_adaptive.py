@@ -12,11 +12,11 @@ import pytest
 from msgspec.structs import replace
 
 from balancer.config.model import StrategyName
-from balancer.simulation.described_load import parse_load, read_load
-from balancer.simulation.described_scenario import pool_of, scenario_of
-from balancer.simulation.engine import simulate
-from balancer.simulation.load import Load
-from balancer.simulation.result import Result
+from balancer.diagnosis.simulation.described_load import parse_load, read_load
+from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
+from balancer.diagnosis.simulation.engine import simulate
+from balancer.diagnosis.simulation.load import Load
+from balancer.diagnosis.simulation.result import Result
 
 WORKLOADS = Path(__file__).parents[2] / "loadtest" / "workloads_uneven"
 TIME = "time: {median: 50ms, p99: 200ms}"  # the mean is 60 ms

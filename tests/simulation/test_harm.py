@@ -5,9 +5,9 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from balancer.simulation.described_load import read_load
-from balancer.simulation.described_scenario import pool_of, scenario_of
-from balancer.simulation.engine import simulate
+from balancer.diagnosis.simulation.described_load import read_load
+from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
+from balancer.diagnosis.simulation.engine import simulate
 from loadtest.ablation import WORKLOADS
 from loadtest.harm.campaign import HARM, compare
 from loadtest.harm.draws import described, draw

@@ -19,11 +19,11 @@ import pytest
 
 from balancer.balancing.least_connections import EXACT_MAX
 from balancer.config import model
+from balancer.diagnosis.simulation.engine import simulate
+from balancer.diagnosis.simulation.scenario import Request, Scenario
+from balancer.diagnosis.simulation.slots import Slots
+from balancer.diagnosis.simulation.timeline import Timeline
 from balancer.errors import COMPLETED
-from balancer.simulation.engine import simulate
-from balancer.simulation.scenario import Request, Scenario
-from balancer.simulation.slots import Slots
-from balancer.simulation.timeline import Timeline
 
 SERVERS = 200
 GROUP = 100

@@ -12,13 +12,13 @@ from balancer.balancing.pool import PoolState
 from balancer.balancing.strategy import Strategy
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.errors import CLIENT_GONE, COMPLETED, QUEUE_TIMEOUT, UPSTREAM_RESET, Outcome
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.pool_plan import Destination, PoolPlan
-from balancer.proxy.backend.wait_queue import WaitQueue
-from balancer.proxy.client.retired_generations import RetiredGenerations
+from balancer.health.standing import Standing
+from balancer.proxy.downstream.retired_generations import RetiredGenerations
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import LiveStates
-from balancer.resilience.standing import Standing
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.pool_plan import Destination, PoolPlan
+from balancer.proxy.upstream.wait_queue import WaitQueue
 from tests.simulation.finding import found
 from tests.simulation.worker import DelayedRow
 

@@ -12,10 +12,10 @@ from functools import cache
 import pytest
 
 from balancer.daemon.health.standings import Standings
-from balancer.resilience import eligibility, pool_standings, slow_start
-from balancer.resilience.eligibility import Ruling, Tally, Use
-from balancer.resilience.known_backend import What
-from balancer.resilience.outliers import OutlierDetector
+from balancer.health import eligibility, pool_standings, slow_start
+from balancer.health.eligibility import Ruling, Tally, Use
+from balancer.health.known_backend import What
+from balancer.health.outliers import OutlierDetector
 from tests.simulation.finding import found
 from tests.simulation.standings import run
 
@@ -150,7 +150,7 @@ def test_the_simulation_finds_a_worker_that_starts_without_all_standings(monkeyp
 
 def ejecting(monkeypatch: pytest.MonkeyPatch, allowed: Callable[[int], int]) -> None:
     monkeypatch.setattr(
-        "balancer.resilience.ejection.Ejections._allowed", lambda ejections: allowed(len(ejections._breakers))
+        "balancer.health.ejection.Ejections._allowed", lambda ejections: allowed(len(ejections._breakers))
     )
 
 

@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.client.downstream import Downstream
+from balancer.proxy.downstream.downstream import Downstream
+from balancer.proxy.upstream.upstream import Upstream
 
 if TYPE_CHECKING:
     from tests.simulation.worker import SimulatedWorker

@@ -18,11 +18,11 @@ from balancer.daemon.workers.messages import (
     Successes,
 )
 from balancer.daemon.workers.shared_memory import Area
-from balancer.proxy.backend.outcome_reports import FailureReport, SuccessReport
-from balancer.proxy.backend.upstream import Upstream
+from balancer.health.standing import Standing
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
-from balancer.resilience.standing import Standing
+from balancer.proxy.upstream.outcome_reports import FailureReport, SuccessReport
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry.registry import Registry
 from tests.simulation.request_laws import RequestLaws
 from tests.simulation.servers import CONNECT_MAX, Manner

@@ -12,9 +12,9 @@ from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current
 from balancer.admin.status import CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.config import model
-from balancer.daemon.live_changes import LiveChanges
+from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.telemetry.aggregate import Aggregate
-from balancer.transport.http_server import HttpServer, Request, Response
+from balancer.transport.api.http_server import HttpServer, Request, Response
 
 
 def backend(name: str, *, weight: int = 1, host: str = "127.0.0.1", port: int = 9001) -> model.Backend:

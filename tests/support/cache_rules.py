@@ -1,11 +1,11 @@
 """Makes the rules of a cache, and the heads of messages for them, from short texts."""
 
-from balancer.caching.storing import CacheRules
+from balancer.cache.rules.storing import CacheRules
 from balancer.config.load import load
 from balancer.config.model import ListenerLimits
-from balancer.http1.message import RequestHead, ResponseHead
-from balancer.http1.request import parse_request_head
-from balancer.http1.response import parse_response_head
+from balancer.protocols.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.request import parse_request_head
+from balancer.protocols.http1.response import parse_response_head
 
 DATE = "Wed, 01 Jan 2020 00:00:00 GMT"
 _FILE = """

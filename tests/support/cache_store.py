@@ -5,10 +5,10 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.fill import Fill
-from balancer.cache_store.memory import Memory
-from balancer.cache_store.store import Store
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.fill import Fill
+from balancer.cache.store.memory import Memory
+from balancer.cache.store.store import Store
 from balancer.config import model
 from balancer.daemon.cache.open_store import OpenStore
 

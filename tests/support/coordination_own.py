@@ -16,7 +16,7 @@ from typing import Self
 import uvloop
 
 from balancer.cluster.member.member import MemberSettings, RunningMember
-from balancer.daemon.process_setup import collect_in_short_steps, settle_memory
+from balancer.daemon.processes.process_setup import collect_in_short_steps, settle_memory
 from tests.support.engines import chosen_engine
 from tests.support.pausing import pause, resume
 

@@ -16,7 +16,7 @@ from balancer.cluster.store.command import ANYONE, Caller, Command, Request, Tic
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.lessor import Lessor, Renewal
 from balancer.cluster.store.state_machine import StateMachine
-from balancer.transport.http_server import HttpServer
+from balancer.transport.api.http_server import HttpServer
 
 IDENTITY = 0x1234_5678_9ABC_DEF0
 LEAST_TTL = 1  # seconds

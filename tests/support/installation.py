@@ -27,7 +27,7 @@ class Installation:
         with (self.package / "__init__.py").open("a") as file:
             file.write(f"\n__version__ = {version!r}\n")
         if broken:
-            path = self.package / "daemon" / "startup.py"
+            path = self.package / "daemon" / "starting" / "startup.py"
             path.write_text(f"{path.read_text()}\n{broken}\n")
 
     def put_commit(self, commit: str) -> None:

@@ -4,12 +4,12 @@ from typing import Any
 
 import yaml
 
+from balancer.config.labels.checked import Checker
+from balancer.config.labels.container import Container
+from balancer.config.labels.extension import extended
+from balancer.config.labels.translation import Surroundings, Translation, translate
 from balancer.config.load import load
 from balancer.config.model import Config, RespondAction
-from balancer.labels.checked import Checker
-from balancer.labels.container import Container
-from balancer.labels.extension import extended
-from balancer.labels.translation import Surroundings, Translation, translate
 
 FILE = """
 containers: {}

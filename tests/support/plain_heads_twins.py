@@ -1,15 +1,15 @@
 """Specification, in Python, of the compiled readers for plain heads.
 
-`balancer/http1/_plain_heads.c` must return the same as these functions for any bytes. They are written to be read and
-are slower than the full parsers, so the product never runs them.
+`balancer/protocols/http1/_plain_heads.c` must return the same as these functions for any bytes. They are written to be
+read and are slower than the full parsers, so the product never runs them.
 """
 
 import re
 from typing import Final
 
-from balancer.http1.message import CHUNKED, NO_BODY, PLAIN_LENGTH, TOKEN
-from balancer.http1.plain_heads import PlainRequest, PlainResponse
-from balancer.http1.proxy_fields import is_proxy_field
+from balancer.protocols.http1.message import CHUNKED, NO_BODY, PLAIN_LENGTH, TOKEN
+from balancer.protocols.http1.plain_heads import PlainRequest, PlainResponse
+from balancer.protocols.http1.proxy_fields import is_proxy_field
 
 RESPONSE_FIELDS: Final = 200
 """As HEADER_COUNT of response.py."""

@@ -4,7 +4,7 @@ import json
 import socket
 import ssl
 
-from balancer.transport.proxy_protocol import OWN_CONNECTION, ConnectionEnds, header_end, parse_header
+from balancer.transport.sockets.proxy_protocol import OWN_CONNECTION, ConnectionEnds, header_end, parse_header
 from tests.support.scripted import Message, Origin, Talk, ok
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from balancer.http1.target import normalise_path, other_readings, split_query, without_parameters
+from balancer.protocols.http1.target import normalise_path, other_readings, split_query, without_parameters
 
 
 class FakeRequest:

@@ -1,4 +1,4 @@
-"""A client of HTTP/2 in memory, for tests of `balancer.http2.session`.
+"""A client of HTTP/2 in memory, for tests of `balancer.protocols.http2.session`.
 
 `h2` is the client's state machine. It accepts only what a client may accept, so each test also checks the frames that
 the session sends.
@@ -21,14 +21,16 @@ from h2.events import (
 )
 from hyperframe.frame import Frame
 
-from balancer.http2.session import CONNECTION_CREDIT, STREAM_CREDIT, Session
+from balancer.protocols.http2.session import CONNECTION_CREDIT, STREAM_CREDIT, Session
 
 Events = list[tuple[int, int, bytes | int | None]]
 Fields = list[tuple[bytes, bytes]]
 
 GET: Fields = [(b":method", b"GET"), (b":scheme", b"https"), (b":authority", b"a.example"), (b":path", b"/")]
 POST: Fields = [(b":method", b"POST"), *GET[1:]]
-MORE_CREDIT = 8 * 1024 * 1024  # what an upload gets in addition: MORE / SHARE in balancer/http2/_upload_credit.h
+MORE_CREDIT = (
+    8 * 1024 * 1024
+)  # what an upload gets in addition: MORE / SHARE in balancer/protocols/http2/_upload_credit.h
 
 
 @dataclass(slots=True)

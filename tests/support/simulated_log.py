@@ -8,10 +8,10 @@ from random import Random
 import msgspec
 
 from balancer.config import model
+from balancer.diagnosis.simulation.engine import simulate
+from balancer.diagnosis.simulation.scenario import Job, Scenario, Server
+from balancer.diagnosis.simulation.timeline import Timeline
 from balancer.errors import Outcome
-from balancer.simulation.engine import simulate
-from balancer.simulation.scenario import Job, Scenario, Server
-from balancer.simulation.timeline import Timeline
 
 BEGIN = datetime(2026, 12, 1, tzinfo=UTC).timestamp()
 

@@ -3,7 +3,7 @@
 import ssl
 
 from balancer.config.model import ClusterTls
-from balancer.transport.member_tls import MemberTls
+from balancer.transport.tls.member_tls import MemberTls
 from tests.support.certificates import Pair, authority
 
 

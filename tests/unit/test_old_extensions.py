@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.old_extensions import leave_out
+from balancer.old_extensions import FOLDERS, leave_out
 from tests.support.daemon import wait_until
 from tests.support.stalled_output import StalledOutput
 
@@ -29,8 +29,13 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "web"
 
 
+def test_each_folder_with_c_sources_is_checked(project: Path) -> None:
+    package = project / "balancer"
+    assert {str(file.parent.relative_to(package)) for file in package.rglob("*.c")} == set(FOLDERS)
+
+
 def test_extensions_that_are_newer_than_their_sources_are_used(package: Path) -> None:
-    leave_out(str(package))
+    leave_out(str(package), ("one", "two"))
     assert not any(name.startswith("web.") for name in sys.modules)
 
 
@@ -39,7 +44,7 @@ def test_an_extension_with_newer_sources_cannot_be_imported(
     package: Path, changed: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     (package / changed).touch()
-    leave_out(str(package))
+    leave_out(str(package), ("one", "two"))
     assert wait_until(lambda: capfd.readouterr().err.endswith(f"To build it: pip install -e {package.parent}\n"), 60)
     with pytest.raises(ImportError):
         importlib.import_module("web.one._one")
@@ -49,12 +54,12 @@ def test_an_extension_with_newer_sources_cannot_be_imported(
 @pytest.mark.ci
 def test_the_warning_does_not_wait_for_a_stalled_log(package: Path) -> None:
     (package / "one" / "_one.c").touch()
-    script = f"from balancer.old_extensions import leave_out; leave_out({str(package)!r})"
+    script = f"from balancer.old_extensions import leave_out; leave_out({str(package)!r}, ('one',))"
     with StalledOutput() as output:
         subprocess.run([sys.executable, "-c", script], stderr=output.writing, timeout=60, check=True)
 
 
 def test_an_extension_is_used_if_its_sources_are_not_installed(package: Path) -> None:
     (package / "one" / "_one.c").unlink()
-    leave_out(str(package))
+    leave_out(str(package), ("one", "two"))
     assert "web.one._one" not in sys.modules

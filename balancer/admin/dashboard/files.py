@@ -8,7 +8,7 @@ Invariant: no file contains data of the daemon, so no file needs the token.
 
 from pathlib import Path
 
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 _TYPES = {
     ".html": "text/html; charset=utf-8",

@@ -18,10 +18,10 @@ from balancer.config.model import Bind, ClusterTls
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
-from balancer.transport.http_server import HttpServer
-from balancer.transport.member_tls import MemberTls
-from balancer.transport.sockets import url
-from balancer.transport.tls_server import ServerTls
+from balancer.transport.api.http_server import HttpServer
+from balancer.transport.api.tls_server import ServerTls
+from balancer.transport.sockets.listening import url
+from balancer.transport.tls.member_tls import MemberTls
 
 log = get_logger()
 

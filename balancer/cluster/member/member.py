@@ -54,8 +54,8 @@ from balancer.cluster.store.state_machine import StateMachine
 from balancer.config.model import ClusterTls
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.key_pairs import UnusableFileError
-from balancer.transport.member_tls import MemberTls
+from balancer.transport.tls.key_pairs import UnusableFileError
+from balancer.transport.tls.member_tls import MemberTls
 
 log = get_logger()
 

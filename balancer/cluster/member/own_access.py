@@ -7,7 +7,7 @@ import socket
 
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.api.service import CoordinationService
-from balancer.transport.http_server import HttpServer
+from balancer.transport.api.http_server import HttpServer
 
 
 class OwnAccess:

@@ -8,7 +8,7 @@ may have such certificates from the same authority, and could pose as members. S
 import ssl
 from typing import Final
 
-from balancer.transport.x509 import Certificate
+from balancer.transport.tls.x509 import Certificate
 
 _UNKNOWN: Final = "was not signed by an authority in `ca`"
 _EARLY: Final = "is not valid yet; compare the clocks of the two machines"

@@ -18,7 +18,7 @@ from balancer.cluster.peers.certificate_checks import explained, fault_of, is_al
 from balancer.cluster.peers.frames import FRAME_MAX, FrameError, FrameReader, frame_bytes
 from balancer.cluster.peers.hello import HELLO_MAX, Channel, Handshake, HelloError, refusal
 from balancer.errors import BalancerError
-from balancer.transport.x509 import read_der
+from balancer.transport.tls.x509 import read_der
 
 _TLS: Final = b"\x16\x03"
 """The first bytes of a TLS handshake (RFC 8446 section 5.1)."""

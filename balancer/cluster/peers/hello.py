@@ -46,7 +46,7 @@ from balancer.cluster.peers.frames import (
 )
 from balancer.config.schema.addresses import split_port
 from balancer.errors import BalancerError
-from balancer.transport.x509 import Certificate
+from balancer.transport.tls.x509 import Certificate
 
 VERSION = 1
 OLDEST = 1  # the oldest version of the handshake that this program can use

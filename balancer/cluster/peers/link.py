@@ -19,7 +19,7 @@ from balancer.cluster.peers.hello import Handshake
 from balancer.config.schema.addresses import split_port
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.member_tls import MemberTls
+from balancer.transport.tls.member_tls import MemberTls
 
 log = get_logger()
 

@@ -18,11 +18,11 @@ from balancer.cluster.peers.frames import Answer, Ask, decoder, encode
 from balancer.cluster.peers.hello import Handshake, PeerIdentity
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.last_answer import send_last
-from balancer.transport.listener_context import HandshakeError
-from balancer.transport.member_tls import MemberTls
-from balancer.transport.socket_state import hung_up
-from balancer.transport.tls_handshake_queue import TlsHandshakeQueue
+from balancer.transport.sockets.last_answer import send_last
+from balancer.transport.sockets.socket_state import hung_up
+from balancer.transport.tls.handshake_queue import TlsHandshakeQueue
+from balancer.transport.tls.listener_context import HandshakeError
+from balancer.transport.tls.member_tls import MemberTls
 
 log = get_logger()
 

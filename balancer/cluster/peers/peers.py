@@ -28,7 +28,7 @@ from balancer.cluster.peers.frames import (
 from balancer.cluster.peers.hello import NONCE_SIZE, Handshake, PeerIdentity, Purpose, check_secret
 from balancer.cluster.peers.link import Dialing, PeerCounters, PeerLink, dial
 from balancer.cluster.peers.listener import PeerListener
-from balancer.transport.member_tls import MemberTls
+from balancer.transport.tls.member_tls import MemberTls
 
 _decode_answer = decoder(Answer)
 

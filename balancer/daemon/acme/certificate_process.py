@@ -8,9 +8,9 @@ from typing import Final
 import msgspec
 
 from balancer import python_process
-from balancer.daemon import answering_process
 from balancer.daemon.acme.messages import Answer, Challenge, Failed, Question
-from balancer.daemon.answering_process import AnsweringProcess
+from balancer.daemon.processes import answering_process
+from balancer.daemon.processes.answering_process import AnsweringProcess
 
 DEADLINE: Final = 1200.0
 """The maximum number of seconds until an answer. The process itself has shorter limits. So if this limit is reached, we

@@ -9,8 +9,8 @@ from balancer.admin.status import CertificateStatus, time_text
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.schedule import HOUR, Schedule, renewal_time
 from balancer.daemon.acme.wanted import Wanted
-from balancer.transport import x509
-from balancer.transport.key_pairs import UnusableFileError, load_pair, prove
+from balancer.transport.tls import x509
+from balancer.transport.tls.key_pairs import UnusableFileError, load_pair, prove
 
 EARLY_MAX: Final = 2
 """Reloads can cause an early retry of a failed order at most this many times per hour.

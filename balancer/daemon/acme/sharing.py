@@ -25,7 +25,7 @@ from balancer.daemon.acme.messages import Challenge
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import Reached
-from balancer.daemon.saved_json import UnreadableJsonError, decode
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 if TYPE_CHECKING:
     from balancer.daemon.cluster.parts import ClusterParts

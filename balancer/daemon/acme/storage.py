@@ -19,7 +19,7 @@ from balancer.daemon.acme.messages import Account
 from balancer.daemon.acme.schedule import VERSION, Schedule
 from balancer.daemon.acme.wanted import Wanted
 from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach, make_folder
-from balancer.daemon.saved_json import UnreadableJsonError, decode
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.text_encoding import decoded
 
 

@@ -9,13 +9,13 @@ from balancer.admin.cache import RESULTS, CacheStatus, Purge, Purged
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.changes import RefusedChangeError
 from balancer.clock import monotonic
+from balancer.daemon.admin.operator import ON_ITS_OWN
 from balancer.daemon.cache.shared_cache import SharedCache
-from balancer.daemon.operator import ON_ITS_OWN
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.last_minute import LastMinute
 from balancer.telemetry.registry import Sample
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.cluster.cluster_purges import ClusterPurges

@@ -15,14 +15,14 @@ from typing import Final
 
 import msgspec
 
-from balancer.cache_store.index import Index
-from balancer.cache_store.memory import PLACE, Memory
-from balancer.cache_store.messages import Batch, Heard, Report
-from balancer.cache_store.record import Record
-from balancer.cache_store.space import Space
+from balancer.cache.store.index import Index
+from balancer.cache.store.memory import PLACE, Memory
+from balancer.cache.store.messages import Batch, Heard, Report
+from balancer.cache.store.record import Record
+from balancer.cache.store.space import Space
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.transport.message_channel import Channel, ChannelError, Received, pair
+from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
 
 TICK: Final = 0.1  # seconds; how often the index looks for slow fills that must be replaced
 _PER_TURN: Final = 1000  # the number of keys or records per turn of the event loop; they take a few milliseconds

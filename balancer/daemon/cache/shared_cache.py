@@ -10,17 +10,17 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from balancer.admin.cache import Purge
-from balancer.cache_store.memory import Memory
-from balancer.cache_store.messages import FORMAT
-from balancer.caching.meaning import meaning_of, meanings
-from balancer.caching.urls import forms_of, normal
+from balancer.cache.rules.meaning import meaning_of, meanings
+from balancer.cache.rules.urls import forms_of, normal
+from balancer.cache.store.memory import Memory
+from balancer.cache.store.messages import FORMAT
 from balancer.config import model
 from balancer.daemon.cache.open_store import OpenStore
 from balancer.daemon.handover.takeover_messages import CacheIndex, CacheMemory
 from balancer.daemon.workers.messages import UseCache
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.message_channel import ChannelError
+from balancer.transport.ipc.message_channel import ChannelError
 
 if TYPE_CHECKING:
     from balancer.daemon.workers.worker_process import WorkerProcess

@@ -40,7 +40,7 @@ from balancer.daemon.cluster.live_change_keys import (
     words,
 )
 from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
-from balancer.daemon.saved_json import UnreadableJsonError, replace_file
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

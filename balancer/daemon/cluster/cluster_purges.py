@@ -27,7 +27,7 @@ from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN, BEFORE_A
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.nodes import Nodes
-from balancer.daemon.saved_json import UnreadableJsonError, decode
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 KEY: Final = "/balancer/cache/purges"
 CONFIRMED: Final = "/balancer/cache/purged/"

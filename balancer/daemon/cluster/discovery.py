@@ -18,7 +18,7 @@ from balancer.config.model import Backend, Config, Pool, ResolvedBackend
 from balancer.daemon.cluster.link import ClusterLink, ReadAgainError
 from balancer.daemon.cluster.registrations import BACKENDS_MAX, KEYS_MAX, Registrations, from_bytes, to_bytes
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
-from balancer.daemon.saved_json import UnreadableJsonError, replace_file
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger

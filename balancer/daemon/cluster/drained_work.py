@@ -25,7 +25,7 @@ from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import CLOSE_WITHIN, ClusterLink, Reached
 from balancer.daemon.cluster.live_change_keys import Place
 from balancer.daemon.cluster.nodes import NODES_MAX, Nodes
-from balancer.daemon.saved_json import decode
+from balancer.daemon.saved_state.saved_json import decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -25,7 +25,7 @@ from balancer import python_process
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
 from balancer.daemon.cluster.member_messages import MemberStart
-from balancer.transport.sockets import BindError, bind_sockets
+from balancer.transport.sockets.listening import BindError, bind_sockets
 from balancer.version import COMMIT
 
 FILE: Final = "early-start.json"

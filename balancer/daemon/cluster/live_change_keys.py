@@ -14,7 +14,7 @@ from balancer.admin.changes import LiveWeight, Weight
 from balancer.config import model
 from balancer.config.schema.scalars import shown
 from balancer.daemon.cluster.key_mirror import KeyMirror
-from balancer.daemon.saved_json import UnreadableJsonError, decode
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 from balancer.errors import BalancerError
 
 PREFIX = "/balancer/changes/"

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from balancer.daemon.cluster.member_messages import MemberConnection, MemberMessage, MemberPrefixes, MemberReport
-from balancer.transport.message_channel import Channel, ChannelError, pair
+from balancer.transport.ipc.message_channel import Channel, ChannelError, pair
 
 
 class MemberConnections:

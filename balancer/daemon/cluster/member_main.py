@@ -35,11 +35,11 @@ from balancer.daemon.cluster.member_messages import (
     MemberStart,
     MemberStop,
 )
-from balancer.daemon.process_setup import collect_in_short_steps, ignore_signals, settle_memory
+from balancer.daemon.processes.process_setup import collect_in_short_steps, ignore_signals, settle_memory
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
-from balancer.transport.message_channel import Channel, ChannelError, Received
+from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
 
 log = get_logger()
 

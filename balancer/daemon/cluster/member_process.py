@@ -24,17 +24,17 @@ from balancer.daemon.cluster.member_messages import (
     MemberStart,
     MemberStop,
 )
-from balancer.daemon.opened import Opened
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.privileges.runtime_dir import EARLIER_MEMBER
+from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.daemon.workers.worker_process import describe_end, until_ended
 from balancer.python_process import run_urgently
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
-from balancer.transport.message_channel import Channel, ChannelError, Received, pair
-from balancer.transport.sockets import BindError, bind_sockets, bound, url
+from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
+from balancer.transport.sockets.listening import BindError, bind_sockets, bound, url
 
 log = get_logger()
 

@@ -22,7 +22,7 @@ from balancer.client.lease import Lease
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, TxnResponse
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
-from balancer.daemon.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -19,7 +19,7 @@ from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
-from balancer.daemon.session_secret import SessionSecret
+from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger

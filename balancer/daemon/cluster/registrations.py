@@ -15,7 +15,7 @@ from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Backend
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import shown
-from balancer.daemon.saved_json import decode
+from balancer.daemon.saved_state.saved_json import decode
 from balancer.daemon.workers.shared_memory import REGISTERED_MAX
 
 BACKENDS_MAX = REGISTERED_MAX

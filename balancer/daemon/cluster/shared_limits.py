@@ -6,8 +6,9 @@ limit the clients have used since the previous report:
     /balancer/limits/NAME  {"version": 1, "number": 17, "used": {"5577006791947779410": 100000000}}
 
 `used` maps the tag of each client to its use of the limit. The use is measured in nanoseconds, as in
-`balancer/limiting/shared_counts.py`. Every balancer adds these numbers to a table in its shared memory. Its workers
-read this table like the tables of other workers. So the workers decide about a request without waiting for the cluster.
+`balancer/routing/rate_limits/shared_counts.py`. Every balancer adds these numbers to a table in its shared memory. Its
+workers read this table like the tables of other workers. So the workers decide about a request without waiting for the
+cluster.
 
 The reports of other balancers arrive with a delay. During this delay, each balancer may admit as many requests as the
 limit allows. But all these requests are counted afterwards, and the clients then have to wait longer. So a client
@@ -27,12 +28,12 @@ from balancer.cluster.store.responses import Event
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.cluster.nodes import NODES_MAX, Nodes
-from balancer.daemon.saved_json import decode
+from balancer.daemon.saved_state.saved_json import decode
 from balancer.daemon.workers import limit_memory
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
-from balancer.limiting.shared_counts import opened, plan_of, tag_with, take
 from balancer.proxy.gates.shared_use import largest
+from balancer.routing.rate_limits.shared_counts import opened, plan_of, tag_with, take
 
 PREFIX: Final = "/balancer/limits/"
 VERSION: Final = 1

@@ -17,8 +17,8 @@ from balancer.client.kv import modified_at, put
 from balancer.config.model import Config
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
-from balancer.daemon.saved_json import UnreadableJsonError, decode
-from balancer.daemon.session_secret import SessionSecret, is_needed
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+from balancer.daemon.saved_state.session_secret import SessionSecret, is_needed
 
 KEY: Final = "/balancer/sessions"
 VERSION: Final = 1

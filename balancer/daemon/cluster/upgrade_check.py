@@ -20,7 +20,7 @@ from balancer.cluster.storage.errors import HUNG, IdentityError
 from balancer.config.model import EmbeddedCluster
 from balancer.daemon.cluster.earlier_member import check_founding
 from balancer.daemon.cluster.predecessor_member import PredecessorMember, member_below
-from balancer.daemon.exit_codes import BAD_CONFIGURATION, UnableError
+from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, UnableError
 
 ENDS_WITHIN = 6.0
 """A member that was just removed from its cluster ends within this many seconds. It usually needs two."""

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from balancer.labels.container import Container, State
+from balancer.config.labels.container import Container, State
 
 _STATES: Final[dict[str, State]] = {"running": "running", "paused": "paused", "stopping": "stopping"}
 _HEALTH: Final[dict[str, State]] = {"starting": "starting", "unhealthy": "unhealthy"}

@@ -10,9 +10,9 @@ from urllib.parse import quote
 import msgspec
 
 from balancer.client.http import Lines, Server
+from balancer.config.labels.container import Container
 from balancer.daemon.containers.api_answers import Event, Inspected, Listed, Version
-from balancer.labels.container import Container
-from balancer.transport.http_client import HttpClientError, Response
+from balancer.transport.api.http_client import HttpClientError, Response
 
 _TIMEOUT: Final = 10.0  # the maximum number of seconds for one answer; a busy Docker daemon may need a few seconds
 # A container can use the network of a second container, which may use the network of a third one, and so on. We follow

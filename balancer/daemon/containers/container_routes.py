@@ -16,21 +16,21 @@ import msgspec
 
 from balancer.admin.changes import ReloadResult
 from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
+from balancer.config.labels.container import Container
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.containers.open_ports import OpenPorts, Port
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
-from balancer.daemon.saved_json import UnreadableJsonError, decode, replace_file
-from balancer.labels.container import Container
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.http_client import HttpClientError
+from balancer.transport.api.http_client import HttpClientError
 
 if TYPE_CHECKING:
+    from balancer.config.labels.checked import Checker
+    from balancer.config.labels.definitions import LabelProblem
+    from balancer.config.labels.translation import Surroundings, Translation
     from balancer.daemon.containers.follower import Follower
     from balancer.daemon.containers.known_containers import KnownContainers
-    from balancer.labels.checked import Checker
-    from balancer.labels.definitions import LabelProblem
-    from balancer.labels.translation import Surroundings, Translation
 
 log = get_logger()
 
@@ -99,7 +99,7 @@ class ContainerRoutes:
         """Return `file` with the routes and pools of containers. Labels are not translated again."""
         if file.containers is None:
             return file
-        from balancer.labels.extension import extended
+        from balancer.config.labels.extension import extended
 
         made = self._translation(file, self._containers())
         starts = self._starts()
@@ -142,8 +142,8 @@ class ContainerRoutes:
         return self._known.in_use(asyncio.get_running_loop().time())
 
     def _translation(self, file: Config, containers: tuple[Container, ...]) -> "Translation":
-        from balancer.labels.checked import Checker
-        from balancer.labels.translation import Surroundings, Translation, translate
+        from balancer.config.labels.checked import Checker
+        from balancer.config.labels.translation import Surroundings, Translation, translate
 
         if self._checker is None:
             self._checker = Checker()

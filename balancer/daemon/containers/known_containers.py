@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 
+from balancer.config.labels.container import ENDING, Container
+from balancer.config.labels.definitions import is_exposed
+from balancer.config.labels.options import LabelError, truth
 from balancer.daemon.containers.api_answers import Event, Listed, signal_name
-from balancer.labels.container import ENDING, Container
-from balancer.labels.definitions import is_exposed
-from balancer.labels.options import LabelError, truth
 
 GRACE: Final = 10.0
 """The routes of an ended container stay for this many seconds, because the container may restart or be replaced.

@@ -34,7 +34,7 @@ from balancer.daemon.handover.takeover_messages import (
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.errors import BalancerError
 from balancer.telemetry.registry import Sample
-from balancer.transport.message_channel import Channel, ChannelError, Received
+from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
 
 OFFER_TIMEOUT = 10.0
 # The successor waits at most this many seconds for each step of the supervisor in charge. The longest step is the

@@ -21,7 +21,7 @@ the successor sends it.
 import msgspec
 
 from balancer.config.model import Bind
-from balancer.resilience.streak import NO_STREAK, Streak
+from balancer.health.streak import NO_STREAK, Streak
 from balancer.telemetry.recent_events import LoggedEvent
 from balancer.telemetry.registry import Sample
 from balancer.telemetry.request_record import RequestRecord

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
-from balancer.cache_store.messages import FORMAT
+from balancer.cache.store.messages import FORMAT
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover_messages import (
     Address,
@@ -36,7 +36,7 @@ from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
 from balancer.errors import BalancerError
 from balancer.telemetry.registry import Sample
-from balancer.transport.message_channel import FDS_MAX, Channel, ChannelError, Received, pair
+from balancer.transport.ipc.message_channel import FDS_MAX, Channel, ChannelError, Received, pair
 
 # The successor has this many seconds to start Python and to read the configuration, even on a busy machine.
 HELLO_TIMEOUT = 60.0

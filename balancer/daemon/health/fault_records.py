@@ -11,8 +11,8 @@ from math import exp, log
 
 from balancer.admin.status import NO_FAULTS, OUTAGES_WITHIN, Faults
 from balancer.daemon.health.latest_results import LatestResults
-from balancer.resilience.known_backend import Happening, What
-from balancer.resilience.latency_outliers import INSTANT, AnswerTimes
+from balancer.health.known_backend import Happening, What
+from balancer.health.latency_outliers import INSTANT, AnswerTimes
 
 OUTAGES_MAX = 99  # outages are counted up to this number; an operator would not act differently for more
 STABLE_AFTER = 120.0  # after this many seconds without a new outage, the earlier outages are no longer reported

@@ -12,8 +12,8 @@ from balancer.daemon.health.health_schedule import Check, HealthSchedule
 from balancer.daemon.health.standings import Standings
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.probe import Target, Tls
-from balancer.transport.tls import ClientKey, Digests, client_context, client_key, requested_name
+from balancer.transport.probes.probe import Target, Tls
+from balancer.transport.tls.contexts import ClientKey, Digests, client_context, client_key, requested_name
 
 log = get_logger()
 

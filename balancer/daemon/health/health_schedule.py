@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from balancer.clock import monotonic
 from balancer.config.model import HealthCheck
-from balancer.resilience.health import HealthTracker
-from balancer.transport.probe import ProbeResult, Target, Tls, probe
+from balancer.health.checks import HealthTracker
+from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
 
 AT_ONCE: Final = 1000
 """The maximum number of probes that run at the same time. Each probe needs a file descriptor. If a backend hangs, its

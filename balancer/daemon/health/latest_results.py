@@ -5,8 +5,8 @@ Invariant: a failure stays until something succeeds later. Neither time nor the 
 
 from balancer import errors
 from balancer.admin.status import FAILING, UNCHECKED, UP, LastCheck, time_text
-from balancer.resilience.retry import UNREACHABLE
-from balancer.resilience.streak import NO_STREAK, Streak
+from balancer.health.retry import UNREACHABLE
+from balancer.health.streak import NO_STREAK, Streak
 
 # Working applications answer some requests with 5xx, and event streams time out. So a backend that has worked before is
 # failing only after this many of them in a row.

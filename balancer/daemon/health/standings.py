@@ -26,11 +26,11 @@ from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.health.fault_records import FaultRecords
 from balancer.daemon.health.kept_sessions import KeptSessions
 from balancer.daemon.workers.messages import BackendStates, Outcomes, Results
-from balancer.resilience.health import HealthTracker
-from balancer.resilience.known_backend import Address, BackendFacts, Happening, History, What
-from balancer.resilience.pool_standings import PoolStandings
-from balancer.resilience.standing import Standing
-from balancer.resilience.trials import Trials
+from balancer.health.checks import HealthTracker
+from balancer.health.known_backend import Address, BackendFacts, Happening, History, What
+from balancer.health.pool_standings import PoolStandings
+from balancer.health.standing import Standing
+from balancer.health.trials import Trials
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.logs import get_logger

@@ -8,7 +8,7 @@ import msgspec
 
 from balancer.clock import time_left
 from balancer.daemon.loading.tls_files import Purpose
-from balancer.transport.x509 import Certificate
+from balancer.transport.tls.x509 import Certificate
 
 DAY: Final = 86400.0
 SOON: Final = 14 * DAY

@@ -12,8 +12,8 @@ from balancer.daemon.loading.tls_files import Purpose, tls_files
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
-from balancer.transport.key_pairs import misplaced
-from balancer.transport.x509 import read_certificates
+from balancer.transport.tls.key_pairs import misplaced
+from balancer.transport.tls.x509 import read_certificates
 
 log = get_logger()
 

@@ -16,7 +16,7 @@ from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
 from balancer.daemon.loading.tls_checks import Finding, check_tls_files, unreadable_because
 from balancer.errors import Problem
-from balancer.http2 import session as http2
+from balancer.protocols.http2 import session as http2
 from balancer.telemetry.log_probe import probe
 from balancer.text_encoding import EncodingError, as_utf8, decoded
 

@@ -12,8 +12,8 @@ from balancer.daemon.loading.page_files import read_page
 from balancer.daemon.loading.password_files import PREFIX, read_passwords
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.errors import BalancerError
-from balancer.transport.key_pairs import UnusableFileError, load_pair
-from balancer.transport.tls import load_authorities
+from balancer.transport.tls.contexts import load_authorities
+from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
 
 
 # The class has another name now, but daemons of version 0.1.0 only know this tag.

@@ -14,8 +14,8 @@ from balancer.config.load import Loaded
 from balancer.config.model.private_files import private_files
 from balancer.config.reading.source import Path
 from balancer.daemon.loading.tls_checks import Finding
-from balancer.files.lookup import Lookup
-from balancer.files.private_files import matching
+from balancer.proxy.files.disk.lookup import Lookup
+from balancer.proxy.files.disk.private_files import matching
 
 _ENTRIES_MAX: Final = 5000
 """The search for symbolic links checks at most this many files, in all folders together. It runs at each reload, and

@@ -17,12 +17,12 @@ from typing import cast
 import msgspec
 
 from balancer import python_process
-from balancer.daemon import answering_process
-from balancer.daemon.answering_process import AnsweringProcess
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.loader_messages import LENGTH, Answer, BadConfig, GoodConfig
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.privileges.privileges import as_starter
+from balancer.daemon.processes import answering_process
+from balancer.daemon.processes.answering_process import AnsweringProcess
 from balancer.daemon.workers.worker_process import wait_while_working
 
 # While the process reads one configuration, it may use this many seconds of CPU time. It may also be idle for this

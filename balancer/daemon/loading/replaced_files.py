@@ -22,7 +22,7 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
-    from balancer.daemon.reload import Reloader
+    from balancer.daemon.reloading.reload import Reloader
 
 log = get_logger()
 

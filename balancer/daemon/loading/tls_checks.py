@@ -14,9 +14,9 @@ from balancer.config.reading.source import Path
 from balancer.config.schema.addresses import backend_address
 from balancer.daemon.loading.certificate_ends import end_of
 from balancer.daemon.loading.tls_files import Purpose
-from balancer.transport.key_pairs import UnusableFileError, load_pair
-from balancer.transport.tls import load_authorities
-from balancer.transport.x509 import Certificate, read_certificates
+from balancer.transport.tls.contexts import load_authorities
+from balancer.transport.tls.key_pairs import UnusableFileError, load_pair
+from balancer.transport.tls.x509 import Certificate, read_certificates
 
 Finding = tuple[Path, str, bool]
 """A place in the configuration, the problem there, and whether it is only a warning."""
@@ -98,7 +98,7 @@ def _member(place: Path, embedded: EmbeddedCluster, tls: ClusterTls, user: str |
     member, and whether the account `user` may read them.
     """
     # Import this only if necessary, because this module loads the event loop, and few configurations have a cluster.
-    from balancer.transport.member_tls import MemberTls
+    from balancer.transport.tls.member_tls import MemberTls
 
     chain = yield from _pair(place, tls.cert, tls.key, Purpose.SERVER, now)
     authorities = list(check_authorities((*place, "ca"), tls.ca, Purpose.CLIENT_CA, now))

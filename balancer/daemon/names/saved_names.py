@@ -7,7 +7,7 @@ import msgspec
 
 from balancer.clock import wall
 from balancer.daemon.names.known_name import KnownName
-from balancer.daemon.saved_json import replace_file
+from balancer.daemon.saved_state.saved_json import replace_file
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 import msgspec
 
 from balancer.errors import BalancerError
-from balancer.transport.linux import set_thread_euid
+from balancer.transport.sockets.linux import set_thread_euid
 
 # Enough descriptors for half a million connections. Some systems allow a billion, but a program should not reserve
 # memory for so many.

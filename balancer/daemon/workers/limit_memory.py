@@ -5,8 +5,8 @@ worker that replaces another one continues with the table of its slot, so no cou
 that are never used need no physical memory.
 """
 
-from balancer.limiting.shared_counts import CELL, cells_for
-from balancer.transport import memfd
+from balancer.routing.rate_limits.shared_counts import CELL, cells_for
+from balancer.transport.ipc import memfd
 
 
 def create(rows: int, clients: int) -> int:

@@ -16,7 +16,7 @@ import msgspec
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
 from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach
-from balancer.transport.sockets import BindError, bind_sockets, bound, file_identity, remove_unix, url
+from balancer.transport.sockets.listening import BindError, bind_sockets, bound, file_identity, remove_unix, url
 
 _RETRY = 0.05
 

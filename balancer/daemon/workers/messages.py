@@ -11,9 +11,9 @@ from typing import Literal
 import msgspec
 
 from balancer.config.model import Bind, Config, Log, ResolvedBackend
-from balancer.resilience.latency_outliers import AnswerTimes
-from balancer.resilience.standing import Standing
-from balancer.resilience.streak import Streak
+from balancer.health.latency_outliers import AnswerTimes
+from balancer.health.standing import Standing
+from balancer.health.streak import Streak
 from balancer.telemetry.recent_events import LoggedEvent
 from balancer.telemetry.registry import EARLIER_BOUNDS, Sample
 from balancer.telemetry.request_record import Recorded

@@ -7,7 +7,7 @@ import os
 
 from balancer.balancing.queue_tables import SEED_BYTES, QueueTables, size_of
 from balancer.daemon.workers.messages import Start
-from balancer.transport import memfd
+from balancer.transport.ipc import memfd
 
 
 def create(rows: int, columns: int) -> int:

@@ -17,7 +17,7 @@ from typing import Generic, TypeVar, cast
 from balancer.balancing.backend import LoadTable
 from balancer.daemon.workers import limit_memory, queue_memory
 from balancer.errors import BalancerError
-from balancer.transport import memfd
+from balancer.transport.ipc import memfd
 
 CELL = 8
 _LINE = 64  # bytes of a cache line

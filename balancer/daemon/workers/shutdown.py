@@ -19,8 +19,8 @@ from balancer.daemon.workers.socket_assignment import COMMAND_TIMEOUT
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.message_channel import ChannelError
-from balancer.transport.sockets import refuse_new
+from balancer.transport.ipc.message_channel import ChannelError
+from balancer.transport.sockets.listening import refuse_new
 
 log = get_logger()
 

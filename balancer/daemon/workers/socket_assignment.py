@@ -18,9 +18,9 @@ from balancer.daemon.workers.messages import Listen, ListenOn, Unlisten
 from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.connection_balancing import forward
-from balancer.transport.message_channel import FDS_MAX
-from balancer.transport.sockets import refuse_new
+from balancer.transport.ipc.message_channel import FDS_MAX
+from balancer.transport.sockets.connection_balancing import forward
+from balancer.transport.sockets.listening import refuse_new
 
 log = get_logger()
 

@@ -17,14 +17,14 @@ from typing import Any
 import msgspec
 import uvloop
 
-from balancer.cache_store.memory import Memory
-from balancer.cache_store.messages import FORMAT
+from balancer.cache.store.memory import Memory
+from balancer.cache.store.messages import FORMAT
 from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import log_places
 from balancer.config.model.private_files import private_files
 from balancer.daemon.privileges.privileges import connection_budget
-from balancer.daemon.process_setup import Settling, ignore_signals, settle_memory
+from balancer.daemon.processes.process_setup import Settling, ignore_signals, settle_memory
 from balancer.daemon.workers import limit_memory, queue_memory
 from balancer.daemon.workers.messages import (
     PROTOCOL_VERSION,
@@ -60,9 +60,9 @@ from balancer.daemon.workers.messages import (
 )
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.errors import ConfigError
-from balancer.proxy.backend.outcome_reports import FailureReport, SuccessReport
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
+from balancer.proxy.upstream.outcome_reports import FailureReport, SuccessReport
 from balancer.telemetry import events, logs, metrics, standard_streams
 from balancer.telemetry.access_logs import OPEN_MAX, AccessLogs
 from balancer.telemetry.line_limit import LineLimit
@@ -70,8 +70,8 @@ from balancer.telemetry.log_writer import QUEUE_FULL
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Known, Registry, earlier_families
-from balancer.transport.connection_balancing import ConnectionBalancing, Loads
-from balancer.transport.message_channel import Channel, ChannelError, Received
+from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
+from balancer.transport.sockets.connection_balancing import ConnectionBalancing, Loads
 
 log = get_logger()
 

@@ -28,8 +28,8 @@ from balancer.daemon.workers.messages import (
     Start,
 )
 from balancer.errors import BalancerError
-from balancer.transport.linux import exit_descriptor
-from balancer.transport.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
+from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
+from balancer.transport.sockets.linux import exit_descriptor
 
 PING_EVERY = 1.0
 # If a worker uses no CPU time for this many seconds while it builds a configuration, we assume that it hangs.

@@ -28,7 +28,7 @@ from balancer.daemon.workers.ticket_secret import SharedTicketSecret
 from balancer.daemon.workers.worker_process import RefusedError, WorkerError, WorkerProcess, spawn
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.message_channel import ChannelError
+from balancer.transport.ipc.message_channel import ChannelError
 
 if TYPE_CHECKING:
     from balancer.daemon.supervisor import Supervisor

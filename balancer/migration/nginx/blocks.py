@@ -11,7 +11,7 @@ from balancer.migration.plan import Loss, MigrationError, Place, Plan
 from balancer.migration.source_files import SourceFiles, refuse_template
 from balancer.migration.variables import REFERENCE, Environment, has_reference, stand_in
 from balancer.migration.words import flag, tracked, unused, use
-from balancer.transport.memory_file import memory_file
+from balancer.transport.tls.memory_file import memory_file
 
 _DEPTH_MAX: Final = 20  # the maximum depth of nested includes and blocks
 _ESCAPE: Final = re.compile(r"\\([nrt\\\"'])")

@@ -12,9 +12,9 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from balancer.config.labels.definitions import Settings, option_name
 from balancer.config.reading.yaml_nodes import Mapping, Node, Scalar, Sequence, compose
 from balancer.errors import ConfigError
-from balancer.labels.definitions import Settings, option_name
 from balancer.migration.plan import MigrationError, Place
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.traefik.compose import Option, Service, traefik_service

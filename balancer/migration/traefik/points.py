@@ -5,9 +5,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from balancer.config.labels.definitions import Settings
+from balancer.config.labels.options import LabelError, truth
 from balancer.config.model.acme import public_names
-from balancer.labels.definitions import Settings
-from balancer.labels.options import LabelError, truth
 from balancer.migration.authorities import Authority, order_from
 from balancer.migration.http2 import choose_http2
 from balancer.migration.plan import Listener, Match, Plan, Rule, accept_proxy_protocol

@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
-from balancer.labels.draft import Draft
-from balancer.labels.middlewares import apply
-from balancer.labels.options import LabelError
+from balancer.config.labels.draft import Draft
+from balancer.config.labels.middlewares import apply
+from balancer.config.labels.options import LabelError
 from balancer.migration.layout import note_ipv6
 from balancer.migration.logins import close
 from balancer.migration.plan import Loss, Match, MigrationError, Place, Plan, Rule

@@ -6,16 +6,16 @@ from typing import Any, Final
 
 from msgspec import convert
 
+from balancer.config.labels.access_middlewares import USERS_FILE
+from balancer.config.labels.checked import Checker
+from balancer.config.labels.container import Container
+from balancer.config.labels.definitions import Definition, Definitions, LabelProblem, Settings
+from balancer.config.labels.draft import CLIENT
+from balancer.config.labels.file_names import with_file_names
+from balancer.config.labels.options import LabelError
+from balancer.config.labels.services import pool_of
+from balancer.config.labels.translation import EntryPoint, Surroundings, translate, written_routers
 from balancer.config.model.containers import Containers
-from balancer.labels.access_middlewares import USERS_FILE
-from balancer.labels.checked import Checker
-from balancer.labels.container import Container
-from balancer.labels.definitions import Definition, Definitions, LabelProblem, Settings
-from balancer.labels.draft import CLIENT
-from balancer.labels.file_names import with_file_names
-from balancer.labels.options import LabelError
-from balancer.labels.services import pool_of
-from balancer.labels.translation import EntryPoint, Surroundings, translate, written_routers
 from balancer.migration.logins import COUNTS_ALL, close, closed
 from balancer.migration.matching import apart
 from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Pool, Rule

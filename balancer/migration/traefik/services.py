@@ -5,7 +5,7 @@ from math import lcm
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from balancer.labels.definitions import Settings
+from balancer.config.labels.definitions import Settings
 from balancer.migration.http2 import HTTP1_BACKENDS
 from balancer.migration.plan import Loss, Plan, Pool
 from balancer.migration.traefik.directives import OF_POOLS, OF_TRANSPORTS, TLS_OF_POOLS

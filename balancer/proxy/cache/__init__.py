@@ -6,5 +6,5 @@ client. `answers` sends a stored response, and `entry_source` reads its body. A 
 arriving. `cached_response` has the data that a worker prepares for later hits. `results` has the words for logs and
 metrics.
 
-`balancer/caching/` makes the decisions, and `balancer/cache_store/` keeps the responses.
+`balancer/cache/rules/` makes the decisions, and `balancer/cache/store/` keeps the responses.
 """

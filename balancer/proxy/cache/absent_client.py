@@ -7,13 +7,13 @@ another client.
 from typing import TYPE_CHECKING, Final
 
 from balancer.config.model.value_names import VALUES
-from balancer.http1.client_view import ClientView
-from balancer.http1.message import RequestHead, ResponseHead
-from balancer.proxy.backend.login_connections import LoginConnections
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.message import RequestHead, ResponseHead
+from balancer.proxy.upstream.login_connections import LoginConnections
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.client_side import ClientSide
-    from balancer.transport.proxy_protocol import ConnectionEnds
+    from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 _OF_CERTIFICATE: Final = [name.removeprefix("tls.") for name in VALUES if name.startswith("tls.")]
 

@@ -6,8 +6,8 @@ apply for each client.
 
 from typing import TYPE_CHECKING
 
-from balancer.caching.selection import part_for
-from balancer.caching.stored import Stored
+from balancer.cache.rules.selection import part_for
+from balancer.cache.rules.stored import Stored
 from balancer.clock import monotonic
 from balancer.proxy.cache.cached_response import head_of
 from balancer.proxy.cache.entry_source import EntrySource

@@ -8,16 +8,16 @@ import re
 import struct
 from typing import TYPE_CHECKING, Final
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.messages import COMPLETE
-from balancer.caching import cache_status
-from balancer.caching.stored import Stored, unpacked
-from balancer.http1.forwarding import response_head
-from balancer.http1.message import UNTIL_CLOSE, ResponseHead
+from balancer.cache.rules import cache_status
+from balancer.cache.rules.stored import Stored, unpacked
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.messages import COMPLETE
+from balancer.protocols.http1.forwarding import response_head
+from balancer.protocols.http1.message import UNTIL_CLOSE, ResponseHead
 from balancer.proxy.cache.ready_hit import ReadyHit
 
 if TYPE_CHECKING:
-    from balancer.compression.codings import Coding
+    from balancer.protocols.compression.codings import Coding
     from balancer.proxy.exchange.encoded_response import ResponseEncoding
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.worker_context import WorkerContext

@@ -5,15 +5,15 @@ Hot path: a hit needs no message between processes and no asyncio task, and its 
 
 from typing import TYPE_CHECKING
 
-from balancer.cache_store.entry import Entry
-from balancer.caching import cache_status
-from balancer.caching.selection import selects
-from balancer.caching.storing import CacheRules
-from balancer.caching.urls import invalidated
+from balancer.cache.rules import cache_status
+from balancer.cache.rules.selection import selects
+from balancer.cache.rules.storing import CacheRules
+from balancer.cache.rules.urls import invalidated
+from balancer.cache.store.entry import Entry
 from balancer.clock import monotonic
-from balancer.http1.answers import STATUS_LINE
-from balancer.http1.forwarding import remaining_lines
-from balancer.http1.message import UNTIL_CLOSE, ResponseHead
+from balancer.protocols.http1.answers import STATUS_LINE
+from balancer.protocols.http1.forwarding import remaining_lines
+from balancer.protocols.http1.message import UNTIL_CLOSE, ResponseHead
 from balancer.proxy.cache import passing
 from balancer.proxy.cache.answers import send_stored
 from balancer.proxy.cache.cached_response import ONLY_FOR_CACHE, hit_lines, response_of
@@ -24,9 +24,9 @@ from balancer.proxy.cache.results import Result, Results
 from balancer.routing.backend_urls import BackendUrls
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.exchange.encoded_response import ResponseEncoding
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.pool_plan import Destination
 
 
 class CachedRoute:

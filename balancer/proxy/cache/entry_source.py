@@ -8,15 +8,15 @@ Invariant: the client gets the bytes that the backend has sent, or it can see th
 
 from typing import TYPE_CHECKING
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.messages import BROKEN, COMPLETE
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.messages import BROKEN, COMPLETE
 from balancer.errors import CACHE_BODY_LOST, COMPLETED, Outcome
-from balancer.proxy.backend.local_source import PIECE, LocalSource
-from balancer.proxy.backend.upstream import IN_BODY
 from balancer.proxy.cache.cached_response import response_of
+from balancer.proxy.upstream.local_source import PIECE, LocalSource
+from balancer.proxy.upstream.upstream import IN_BODY
 
 if TYPE_CHECKING:
-    from balancer.compression.codings import Coding
+    from balancer.protocols.compression.codings import Coding
     from balancer.proxy.cache.fetch import Fetch
     from balancer.proxy.exchange.exchange import Exchange
 

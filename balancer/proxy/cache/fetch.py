@@ -15,18 +15,16 @@ Invariant: a response that may not be stored reaches only the client whose reque
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.fill import Fill
-from balancer.caching import cache_status
-from balancer.caching.stored import Stored
-from balancer.caching.storing import ERRORS
-from balancer.caching.validation import fill_lines, fill_request, renewed
+from balancer.cache.rules import cache_status
+from balancer.cache.rules.stored import Stored
+from balancer.cache.rules.storing import ERRORS
+from balancer.cache.rules.validation import fill_lines, fill_request, renewed
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.fill import Fill
 from balancer.clock import monotonic
 from balancer.errors import BAD_RESPONSE, CLIENT_GONE, COMPLETED, Outcome, ProtocolError
-from balancer.http1.forwarding import RequestEdit, remaining_lines
-from balancer.http1.message import UNTIL_CLOSE, ResponseHead
-from balancer.proxy.backend import retrying
-from balancer.proxy.backend.upstream import IN_BODY, Upstream, deadline_after
+from balancer.protocols.http1.forwarding import RequestEdit, remaining_lines
+from balancer.protocols.http1.message import UNTIL_CLOSE, ResponseHead
 from balancer.proxy.cache import passing
 from balancer.proxy.cache.absent_client import AbsentClient
 from balancer.proxy.cache.answers import send_stored
@@ -35,13 +33,15 @@ from balancer.proxy.cache.entry_source import EntrySource
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.streams import SMALL_BYTES
+from balancer.proxy.upstream import retrying
+from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
 from balancer.routing.edits import RouteEdits, lines_of, without_lines
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.cache.cached_route import CachedRoute
     from balancer.proxy.cache.lookup import Lookup
     from balancer.proxy.exchange.client_side import ClientSide
+    from balancer.proxy.upstream.pool_plan import Destination
 
 FETCHES_MAX: Final = 1000
 """Above this number of fetches in a worker, a fetch ends when its client leaves, and no background fetch starts.

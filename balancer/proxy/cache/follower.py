@@ -9,22 +9,22 @@ that the client gets is one whole response, and never a mix of two versions.
 
 from typing import TYPE_CHECKING, Final
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.messages import ARRIVING, BROKEN
-from balancer.caching.storing import fields_of
+from balancer.cache.rules.storing import fields_of
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.messages import ARRIVING, BROKEN
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_GONE
-from balancer.http1.message import ResponseHead
-from balancer.proxy.backend.upstream import IN_BODY, Upstream, deadline_after
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.cache.cached_response import response_of
 from balancer.proxy.cache.entry_source import EntrySource
 from balancer.proxy.cache.fetch import Fetch
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.cache.cached_route import CachedRoute
+    from balancer.proxy.upstream.pool_plan import Destination
 
 _OF_VERSION: Final = (b"etag", b"last-modified", b"content-encoding", b"content-type")
 

@@ -8,15 +8,14 @@ Invariant: the request gets one answer: an entry, the response to its own fetch,
 
 from typing import TYPE_CHECKING, Final
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.fill import Fill
-from balancer.cache_store.messages import ARRIVING, BROKEN, COMPLETE
-from balancer.caching import cache_status
-from balancer.caching.selection import selects
-from balancer.caching.urls import url_of
+from balancer.cache.rules import cache_status
+from balancer.cache.rules.selection import selects
+from balancer.cache.rules.urls import url_of
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.fill import Fill
+from balancer.cache.store.messages import ARRIVING, BROKEN, COMPLETE
 from balancer.clock import monotonic
 from balancer.errors import EXCHANGE_TIMEOUT, Outcome, ProtocolError
-from balancer.proxy.backend.local_source import LocalSource
 from balancer.proxy.cache import passing
 from balancer.proxy.cache.answers import send_stored
 from balancer.proxy.cache.cached_response import age_line, response_of
@@ -24,13 +23,14 @@ from balancer.proxy.cache.entry_source import EntrySource
 from balancer.proxy.cache.fetch import Fetch
 from balancer.proxy.cache.follower import Follower
 from balancer.proxy.cache.refresh import refresh
+from balancer.proxy.upstream.local_source import LocalSource
 from balancer.telemetry.request_record import CACHE
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.cache.cached_route import CachedRoute
     from balancer.proxy.exchange.exchange import Exchange
-    from balancer.transport.timers import Deadline
+    from balancer.proxy.upstream.pool_plan import Destination
+    from balancer.transport.scheduling.timers import Deadline
 
 STALE_AFTER: Final = 2
 """If its own fetch has taken STALE_AFTER * `wait` seconds, a request with a stale entry treats the backends as failed.

@@ -6,7 +6,7 @@ a fill, so that the next response can be stored. Later they go directly to the p
 
 from typing import Final
 
-from balancer.cache_store.store import Store
+from balancer.cache.store.store import Store
 
 REMEMBERED: Final = 60.0
 """Seconds for which a key is remembered. Each response that cannot be stored restarts this time. A long poll rarely

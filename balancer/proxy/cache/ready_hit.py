@@ -1,6 +1,6 @@
 """A hit in the form in which it is sent."""
 
-from balancer.files.stored_file import JOINED_MAX
+from balancer.proxy.files.disk.stored_file import JOINED_MAX
 from balancer.proxy.files.file_responses import ReadyFile
 
 

@@ -2,17 +2,17 @@
 
 from typing import TYPE_CHECKING
 
-from balancer.cache_store.entry import Entry
-from balancer.cache_store.fill import Fill
-from balancer.caching.keys import Keys
-from balancer.caching.urls import url_of
-from balancer.http1.message import RequestHead
+from balancer.cache.rules.keys import Keys
+from balancer.cache.rules.urls import url_of
+from balancer.cache.store.entry import Entry
+from balancer.cache.store.fill import Fill
+from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.cache.fetch import FETCHES_MAX, Fetch
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.cache.cached_route import CachedRoute
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.pool_plan import Destination
 
 
 def refresh(

@@ -5,8 +5,8 @@ framing (RFC 9112 sections 6 and 7). The decoders collect no content, because th
 """
 
 from balancer.errors import BAD_BODY, BAD_RESPONSE_BODY, ProtocolError
-from balancer.http1.framing import ChunkedDecoder, forwardable_trailers
-from balancer.http1.message import CHUNKED, UNTIL_CLOSE, ResponseHead
+from balancer.protocols.http1.framing import ChunkedDecoder, forwardable_trailers
+from balancer.protocols.http1.message import CHUNKED, UNTIL_CLOSE, ResponseHead
 
 
 class RequestBody:

@@ -8,15 +8,15 @@ time, so one `Downstream` is the client side of all its exchanges.
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from balancer.http1.client_fields import Forwarder
-    from balancer.http1.client_view import ClientView
-    from balancer.http1.forwarding import Edit
-    from balancer.http1.message import RequestHead, ResponseHead
-    from balancer.proxy.backend.login_connections import LoginConnections
+    from balancer.protocols.http1.client_fields import Forwarder
+    from balancer.protocols.http1.client_view import ClientView
+    from balancer.protocols.http1.forwarding import Edit
+    from balancer.protocols.http1.message import RequestHead, ResponseHead
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.files.file_responses import ReadyFile
     from balancer.proxy.plans.snapshot import ListenerPlan
-    from balancer.transport.proxy_protocol import ConnectionEnds
+    from balancer.proxy.upstream.login_connections import LoginConnections
+    from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 
 class ClientSide(Protocol):

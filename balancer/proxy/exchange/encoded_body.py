@@ -9,11 +9,11 @@ Invariant: if the backend's body is incomplete, the client can see that its resp
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
-from balancer.compression.codings import Encoder
 from balancer.errors import COMPLETED, ENCODING_FAILED
-from balancer.http1.message import CHUNKED
-from balancer.proxy.backend.upstream import IN_BODY, Upstream, deadline_after
+from balancer.protocols.compression.codings import Encoder
+from balancer.protocols.http1.message import CHUNKED
 from balancer.proxy.exchange.report import report
+from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.encoded_response import EncodedResponse

@@ -8,21 +8,21 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic
-from balancer.compression.accepted import accepted_by, choose
-from balancer.compression.codings import EVENTS, UNKNOWN, Coding, coding
-from balancer.compression.media_types import matcher
-from balancer.compression.response_fields import ResponseFields, remaining_trailers
 from balancer.config.model import Compression
 from balancer.errors import ProtocolError
-from balancer.http1.forwarding import Edit, remaining_lines
-from balancer.http1.message import CHUNKED, RequestHead, ResponseHead
-from balancer.proxy.backend.local_source import LocalSource
+from balancer.protocols.compression.accepted import accepted_by, choose
+from balancer.protocols.compression.codings import EVENTS, UNKNOWN, Coding, coding
+from balancer.protocols.compression.media_types import matcher
+from balancer.protocols.compression.response_fields import ResponseFields, remaining_trailers
+from balancer.protocols.http1.forwarding import Edit, remaining_lines
+from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.encoded_body import send_encoded
+from balancer.proxy.upstream.local_source import LocalSource
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.upstream import Upstream
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.upstream import Upstream
 
 # The size of the caches for Accept-Encoding values and content types. Browsers send only a few different values, and
 # backends use only a few types.

@@ -31,14 +31,9 @@ from balancer.errors import (
     Outcome,
     ProtocolError,
 )
-from balancer.http1.forwarding import request_head
-from balancer.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
-from balancer.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
-from balancer.proxy.backend import retrying
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.buffering_attempt import BufferingAttempt
-from balancer.proxy.backend.journal import Journal
-from balancer.proxy.backend.upstream import IN_BODY, Upstream, deadline_after
+from balancer.protocols.http1.forwarding import request_head
+from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
+from balancer.protocols.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
 from balancer.proxy.exchange import local_replies, lost_sides, rare_requests, special_responses, streams
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.gate_passage import pass_gates
@@ -46,20 +41,25 @@ from balancer.proxy.exchange.interim import InterimResponses
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import count_request, report
 from balancer.proxy.exchange.tunnel import Tunnel
+from balancer.proxy.upstream import retrying
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.buffering_attempt import BufferingAttempt
+from balancer.proxy.upstream.journal import Journal
+from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
 from balancer.routing.values import RequestValues
 
 if TYPE_CHECKING:
-    from balancer.http1.client_view import ClientView
-    from balancer.proxy.backend.pool_plan import Destination
+    from balancer.protocols.http1.client_view import ClientView
     from balancer.proxy.cache.results import Result
     from balancer.proxy.exchange.client_side import ClientSide
     from balancer.proxy.exchange.encoded_body import EncodedBody
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.files.file_responses import ReadyFile
     from balancer.proxy.plans.snapshot import RoutePlan
+    from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
     from balancer.routing.edits import RouteEdits
-    from balancer.transport.timers import Deadline
+    from balancer.transport.scheduling.timers import Deadline
 
 
 class Exchange:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
 from balancer.errors import INTERNAL_ERROR, ProtocolError
-from balancer.limiting.shared_counts import take
 from balancer.proxy.exchange.local_replies import LocalReply
+from balancer.routing.rate_limits.shared_counts import take
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger

@@ -18,21 +18,21 @@ import math
 from typing import TYPE_CHECKING, Final, Literal
 
 from balancer.balancing.failover import GiveUp
+from balancer.balancing.hedge_delay import HedgeDelay
 from balancer.clock import monotonic
 from balancer.errors import EXCHANGE_TIMEOUT, OVERTAKEN, Outcome
-from balancer.http1.message import ResponseHead
-from balancer.proxy.backend import retrying
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.upstream import Upstream
+from balancer.health.retry import SAFE, TOO_MANY_REQUESTS
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.held_response import HeldResponse
-from balancer.resilience.hedge_delay import HedgeDelay
-from balancer.resilience.retry import SAFE, TOO_MANY_REQUESTS
+from balancer.proxy.upstream import retrying
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry import metrics
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
-    from balancer.transport.timers import Deadline
+    from balancer.proxy.upstream.pool_plan import Destination
+    from balancer.transport.scheduling.timers import Deadline
 
 _LATE: Final = "late, so another backend got a copy"
 _COPY: Final = "this was the copy of a late request"

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
 from balancer.errors import COMPLETED, UPSTREAM_TRUNCATED, Outcome, ProtocolError
-from balancer.http1.message import UNTIL_CLOSE, ResponseHead
-from balancer.proxy.backend import retrying
-from balancer.proxy.backend.local_source import LocalSource
-from balancer.proxy.backend.upstream import IN_BODY, Upstream, deadline_after
+from balancer.protocols.http1.message import UNTIL_CLOSE, ResponseHead
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream import retrying
+from balancer.proxy.upstream.local_source import LocalSource
+from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.hedge import Hedge

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic
 from balancer.errors import BAD_RESPONSE
-from balancer.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.message import RequestHead, ResponseHead
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.upstream import Upstream
     from balancer.proxy.exchange.exchange import Exchange
-    from balancer.transport.timers import Deadline
+    from balancer.proxy.upstream.upstream import Upstream
+    from balancer.transport.scheduling.timers import Deadline
 
 # A backend may ignore "Expect: 100-continue". After this number of seconds, we send the 100 response ourselves.
 CONTINUE_AFTER = 1.0

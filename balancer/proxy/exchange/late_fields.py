@@ -2,15 +2,15 @@
 
 from typing import TYPE_CHECKING
 
-from balancer.http1.message import ResponseHead
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.exchange.session_fields import SessionFields
 from balancer.routing.edits import RouteEdits, with_own_cache_fields
 from balancer.routing.late_edits import LateEdits
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.upstream import Upstream
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.upstream import Upstream
 
 
 class UncachedErrors:

@@ -19,9 +19,9 @@ from balancer.errors import (
     Outcome,
     ProtocolError,
 )
-from balancer.http1.answers import answer, prefers_json
-from balancer.http1.forwarding import Edit, remaining_lines
-from balancer.http1.message import ALLOW, RequestHead, ResponseHead
+from balancer.protocols.http1.answers import answer, prefers_json
+from balancer.protocols.http1.forwarding import Edit, remaining_lines
+from balancer.protocols.http1.message import ALLOW, RequestHead, ResponseHead
 from balancer.proxy.exchange.body import ResponseBody
 from balancer.routing.error_pages import ErrorPage, ErrorPages
 

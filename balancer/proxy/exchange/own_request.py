@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
 from balancer.errors import BAD_RESPONSE, CLIENT_GONE, COMPLETED, Outcome
-from balancer.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.routing.edits import RouteEdits
 from balancer.routing.values import RequestValues
 
 if TYPE_CHECKING:
-    from balancer.http1.forwarding import Edit
-    from balancer.proxy.backend.login_connections import LoginConnections
-    from balancer.proxy.backend.pool_plan import Destination
-    from balancer.proxy.backend.upstream import Upstream
+    from balancer.protocols.http1.forwarding import Edit
     from balancer.proxy.exchange.client_side import ClientSide
+    from balancer.proxy.upstream.login_connections import LoginConnections
+    from balancer.proxy.upstream.pool_plan import Destination
+    from balancer.proxy.upstream.upstream import Upstream
     from balancer.proxy.worker_context import WorkerContext
-    from balancer.transport.proxy_protocol import ConnectionEnds
+    from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 _NO_EDITS: Final = RouteEdits(None, None, None)
 # The maximum size of a response body in bytes. Login pages are much smaller. Each waiting client can occupy this much

@@ -5,8 +5,8 @@ this module.
 from typing import TYPE_CHECKING
 
 from balancer.errors import DESTINATION_ELSEWHERE, LOOP
-from balancer.proxy.backend.backend_heads import copies_elsewhere
 from balancer.proxy.exchange import local_replies
+from balancer.proxy.upstream.backend_heads import copies_elsewhere
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange

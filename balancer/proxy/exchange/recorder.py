@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
 from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, Phase, Source
-from balancer.proxy.backend.journal import TEXT_MAX, milliseconds, path_of
+from balancer.proxy.upstream.journal import TEXT_MAX, milliseconds, path_of
 from balancer.telemetry.logged_request import PROTOCOLS
 from balancer.telemetry.request_record import FAILED, REPEATED, SLOW, WAS_SLOW, Recorded, RequestRecord
 

@@ -7,8 +7,8 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
-from balancer.http1.message import ResponseHead
-from balancer.proxy.backend.journal import TEXT_MAX, path_of
+from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.journal import TEXT_MAX, path_of
 from balancer.routing.backend_urls import AUTHORITY, same_host
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

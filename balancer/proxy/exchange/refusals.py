@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic
 from balancer.errors import Outcome
-from balancer.http1.message import TOKEN
+from balancer.protocols.http1.message import TOKEN
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
-    from balancer.http1.message import RequestHead
+    from balancer.protocols.http1.message import RequestHead
     from balancer.proxy.exchange.client_side import ClientSide
 
 log = get_logger()

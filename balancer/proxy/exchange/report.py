@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
 from balancer.errors import COMPLETED, Outcome
-from balancer.proxy.backend.backend_counters import CODES_CELL
+from balancer.proxy.upstream.backend_counters import CODES_CELL
 from balancer.telemetry import metrics
 from balancer.telemetry.access_line import ENDINGS, format_line, with_protocol
 from balancer.telemetry.chosen_log import ChosenLog
@@ -16,9 +16,9 @@ from balancer.telemetry.registry import Registry
 from balancer.telemetry.request_record import SLOW
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.plans.snapshot import ListenerPlan, RoutePlan
+    from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
 
 _SLOW: Final[float] = SLOW  # a local copy, because compiled code looks up constants of interpreted modules at each use

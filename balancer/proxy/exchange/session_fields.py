@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING
 
-from balancer.http1.message import ResponseHead
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.routing.edits import RouteEdits, one_after_the_other
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.upstream import Upstream
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.upstream import Upstream
 
 
 class SessionFields:

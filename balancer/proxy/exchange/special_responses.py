@@ -5,19 +5,19 @@ route with a cache, all responses are special.
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
-from balancer.http1.message import ResponseHead
-from balancer.proxy.backend.local_source import LocalSource
-from balancer.proxy.backend.login_connections import asks_for_login
-from balancer.proxy.backend.retrying import replace_response
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange import local_replies
 from balancer.proxy.exchange.redirect_loops import RedirectLoops
+from balancer.proxy.upstream.local_source import LocalSource
+from balancer.proxy.upstream.login_connections import asks_for_login
+from balancer.proxy.upstream.retrying import replace_response
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.upstream import Upstream
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.upstream import Upstream
 
 log: Final = get_logger()
 PATH_BYTES: Final = 300

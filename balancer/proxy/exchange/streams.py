@@ -9,7 +9,7 @@ An application that sends its head early and then works on a short body is slow,
 import re
 from typing import Final
 
-from balancer.http1.message import ResponseHead
+from balancer.protocols.http1.message import ResponseHead
 
 # An unfinished body is examined this many seconds after its head, and then at this interval. Usual pages and answers of
 # APIs end much sooner.

@@ -9,9 +9,9 @@ from random import Random
 from typing import Final
 
 from balancer.config import model
-from balancer.http1.message import RequestHead
-from balancer.http1.trace_context import parent_of
-from balancer.proxy.backend.journal import Journal, new_id
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.trace_context import parent_of
+from balancer.proxy.upstream.journal import Journal, new_id
 from balancer.telemetry.request_record import Trace
 
 _RUN_MAX: Final = 1e18  # no worker ever serves this many requests

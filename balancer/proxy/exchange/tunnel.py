@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from balancer.errors import Outcome
-from balancer.http1.forwarding import Edit
-from balancer.http1.message import ResponseHead
-from balancer.proxy.backend.upstream import IN_TUNNEL, Upstream, deadline_after
+from balancer.protocols.http1.forwarding import Edit
+from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.upstream import IN_TUNNEL, Upstream, deadline_after
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.client_side import ClientSide

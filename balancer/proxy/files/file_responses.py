@@ -8,18 +8,18 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from balancer.errors import COMPLETED, Outcome
-from balancer.files.conditions import Verdict, judge, range_is_current
-from balancer.files.lookup import Found
-from balancer.files.precompressed import accepted
-from balancer.files.ranges import Span, UnsatisfiableError, content_range, part_heads, requested
-from balancer.files.stored_file import JOINED_MAX, StoredFile
-from balancer.http1.answers import STATUS_LINE
-from balancer.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.answers import STATUS_LINE
+from balancer.protocols.http1.conditions import Verdict, judge, range_is_current
+from balancer.protocols.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.ranges import Span, UnsatisfiableError, content_range, part_heads, requested
+from balancer.proxy.files.disk.lookup import Found
+from balancer.proxy.files.disk.precompressed import accepted
+from balancer.proxy.files.disk.stored_file import JOINED_MAX, StoredFile
 
 if TYPE_CHECKING:
     from random import Random
 
-    from balancer.http1.forwarding import Edit
+    from balancer.protocols.http1.forwarding import Edit
     from balancer.proxy.plans.snapshot import RoutePlan
 
 READING: Final = (b"GET", b"HEAD")  # the methods with which clients can read files

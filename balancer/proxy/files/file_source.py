@@ -12,11 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.errors import UPSTREAM_TRUNCATED
-from balancer.files.ranges import Span
-from balancer.files.stored_file import StoredFile
-from balancer.files.threads import FileThreads
-from balancer.proxy.backend.local_source import PIECE, LocalSource
-from balancer.proxy.backend.upstream import IN_BODY
+from balancer.protocols.http1.ranges import Span
+from balancer.proxy.files.disk.stored_file import StoredFile
+from balancer.proxy.files.disk.threads import FileThreads
+from balancer.proxy.upstream.local_source import PIECE, LocalSource
+from balancer.proxy.upstream.upstream import IN_BODY
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange

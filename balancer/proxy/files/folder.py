@@ -10,9 +10,9 @@ from urllib.parse import unquote_to_bytes
 
 from balancer.clock import monotonic
 from balancer.config.model import FilesAction
-from balancer.files.cache import Entries, Entry
-from balancer.files.lookup import Found, Look, Lookup, Nothing, Script
-from balancer.http1.target import normalise_path, split_query
+from balancer.protocols.http1.target import normalise_path, split_query
+from balancer.proxy.files.disk.cache import Entries, Entry
+from balancer.proxy.files.disk.lookup import Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.file_responses import READING, ReadyForms, Refusal, respond
 from balancer.proxy.files.file_scripts import with_script
 from balancer.proxy.files.file_source import send_file
@@ -21,8 +21,8 @@ from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import Destination
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.upstream.pool_plan import Destination
 
 log = get_logger()
 

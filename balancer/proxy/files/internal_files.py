@@ -15,13 +15,13 @@ from urllib.parse import quote, unquote_to_bytes
 
 from balancer.clock import monotonic
 from balancer.config.schema.path_pattern import compile_path_pattern
-from balancer.files.cache import Entries, Entry
-from balancer.files.lookup import Found, Lookup
-from balancer.files.stored_file import StoredFile
-from balancer.http1.dates import date_of
-from balancer.http1.forwarding import remaining_lines
-from balancer.http1.message import ResponseHead
+from balancer.protocols.http1.dates import date_of
+from balancer.protocols.http1.forwarding import remaining_lines
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange import local_replies
+from balancer.proxy.files.disk.cache import Entries, Entry
+from balancer.proxy.files.disk.lookup import Found, Lookup
+from balancer.proxy.files.disk.stored_file import StoredFile
 from balancer.proxy.files.file_responses import Refusal, respond
 from balancer.proxy.files.file_source import send_file
 from balancer.telemetry import events

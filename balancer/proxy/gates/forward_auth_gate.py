@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
 from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome
-from balancer.http1.forwarding import remaining_lines, request_head
-from balancer.http1.message import PLAIN, RequestHead
-from balancer.proxy.backend.pool_plan import AttemptTimeouts, Destination
+from balancer.protocols.http1.forwarding import remaining_lines, request_head
+from balancer.protocols.http1.message import PLAIN, RequestHead
 from balancer.proxy.exchange.local_replies import passed_on
 from balancer.proxy.exchange.own_request import OwnRequest, OwnResponse
+from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination
 from balancer.routing.edits import HeaderEditor, RouteEdits, as_private, lines_of, one_after_the_other, without_lines
 from balancer.routing.sign_in import LOCATION, SignInUrl
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from balancer.proxy.backend.pool_plan import PoolPlan
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.gates.gate import GateSources, Login
+    from balancer.proxy.upstream.pool_plan import PoolPlan
     from balancer.routing.values import RequestValues
 
 # The fields that describe the client's request to the login service. If the request already has such fields, we drop

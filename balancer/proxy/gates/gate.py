@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 if TYPE_CHECKING:
-    from balancer.proxy.backend.pool_plan import PoolPlan
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
+    from balancer.proxy.upstream.pool_plan import PoolPlan
 
 
 class Gate(Protocol):

@@ -13,7 +13,7 @@ from balancer.proxy.gates.gate import client_of
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
 
-    from balancer.http1.message import RequestHead
+    from balancer.protocols.http1.message import RequestHead
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.gates.gate import GateSources, Login

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 from balancer.config import model
 from balancer.config.model.value_names import is_known, named
 from balancer.errors import RATE_LIMITED
-from balancer.limiting.shared_counts import SECOND, take
 from balancer.proxy.gates.gate import client_of
 from balancer.proxy.gates.rate_limits import WAITING_MAX, Meter, PerClient
 from balancer.routing.networks import client_identity
+from balancer.routing.rate_limits.shared_counts import SECOND, take
 from balancer.routing.values import RequestValues, Text, getter, unescaped
 
 if TYPE_CHECKING:

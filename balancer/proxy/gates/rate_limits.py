@@ -1,7 +1,7 @@
 """The rate limits of one worker: their counts in shared memory, their metrics, and the log of clients over a limit.
 
-`balancer/limiting/shared_counts.py` has the rule and the layout of the memory. All counts are in that memory, so they
-survive a reload unless the limit itself changes.
+`balancer/routing/rate_limits/shared_counts.py` has the rule and the layout of the memory. All counts are in that
+memory, so they survive a reload unless the limit itself changes.
 """
 
 import asyncio
@@ -11,10 +11,10 @@ from weakref import WeakValueDictionary
 
 from balancer.clock import monotonic
 from balancer.config.model.rate_limits import RateLimit
-from balancer.limiting.client_tags import identity_of, tag_of
-from balancer.limiting.shared_counts import CELL, SECOND, cells_for, opened, plan_of, take
 from balancer.proxy.gates.shared_use import SharedUse
 from balancer.routing.networks import client_identity
+from balancer.routing.rate_limits.client_tags import identity_of, tag_of
+from balancer.routing.rate_limits.shared_counts import CELL, SECOND, cells_for, opened, plan_of, take
 from balancer.telemetry import events, metrics
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger

@@ -7,7 +7,7 @@ import asyncio
 import heapq
 from collections.abc import Callable, Mapping
 
-from balancer.limiting.shared_counts import number_of
+from balancer.routing.rate_limits.shared_counts import number_of
 
 SendUse = Callable[[Mapping[int, int]], None]
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.message import RequestHead
 from balancer.routing.values import RequestValues
-from balancer.transport.key_pairs import load_pair
+from balancer.transport.tls.key_pairs import load_pair
 
 if TYPE_CHECKING:
     from balancer.proxy.plans.preflights import PreflightTable

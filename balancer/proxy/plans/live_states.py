@@ -16,13 +16,13 @@ from balancer.balancing.queue_board import QueueBoard
 from balancer.balancing.queue_tables import QueueTables, size_of
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.proxy.backend.pool_plan import PoolPlan
-from balancer.proxy.backend.rests import Rests
-from balancer.proxy.backend.wait_queue import WaitQueue
+from balancer.health.retry_budget import RetryBudget
+from balancer.health.standing import Standing
 from balancer.proxy.plans.snapshot import Snapshot
-from balancer.resilience.retry_budget import RetryBudget
-from balancer.resilience.standing import Standing
-from balancer.transport.timers import Deadlines
+from balancer.proxy.upstream.pool_plan import PoolPlan
+from balancer.proxy.upstream.rests import Rests
+from balancer.proxy.upstream.wait_queue import WaitQueue
+from balancer.transport.scheduling.timers import Deadlines
 
 _T = TypeVar("_T")
 

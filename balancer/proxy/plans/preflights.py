@@ -7,7 +7,7 @@ OPTIONS. Only listeners with a CORS setting use this module.
 
 from typing import TYPE_CHECKING
 
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.message import RequestHead
 from balancer.routing.cors import requested_method
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 
 from balancer.config import model
 from balancer.errors import ProtocolError
-from balancer.proxy.backend.pool_plan import PoolPlan
+from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.cors import CorsFields, PreflightFields
 from balancer.routing.edits import RouteEdits

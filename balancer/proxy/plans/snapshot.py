@@ -13,15 +13,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from balancer.balancing.backend import Address, BackendState
-from balancer.caching.storing import CacheRules
+from balancer.cache.rules.storing import CacheRules
 from balancer.config import model
 from balancer.config.model.effective_access_log import log_of
 from balancer.config.schema.path_pattern import Groups
-from balancer.http1.message import RequestHead
-from balancer.http1.trusted_proxies import TrustedProxies
-from balancer.http2.session import MISSING
-from balancer.proxy.backend.pool_plan import AttemptTimeouts, Destination, PoolPlan
-from balancer.proxy.backend.queue_keys import key_text
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.trusted_proxies import TrustedProxies
+from balancer.protocols.http2.session import MISSING
 from balancer.proxy.cache.cached_route import CachedRoute
 from balancer.proxy.cache.results import Results
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
@@ -34,6 +32,8 @@ from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits, redirect_edits
+from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
+from balancer.proxy.upstream.queue_keys import key_text
 from balancer.routing.edits import RouteEdits, lets_caches_store
 from balancer.routing.error_pages import ErrorPages, Templates
 from balancer.routing.late_edits import LateEdits

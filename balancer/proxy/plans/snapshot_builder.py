@@ -17,31 +17,38 @@ import msgspec
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.pool import PoolState, same_strategy, strategy_of
 from balancer.balancing.strategy import Strategy
-from balancer.caching.meaning import cached_pool
-from balancer.caching.storing import CacheRules
+from balancer.cache.rules.meaning import cached_pool
+from balancer.cache.rules.storing import CacheRules
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.config.model.errors import page_files
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
-from balancer.http2.session import MISSING
-from balancer.proxy.backend.affinity import affinity_of
-from balancer.proxy.backend.backend_counters import BackendCounters
-from balancer.proxy.backend.connections import BackendConnections, Tls
-from balancer.proxy.backend.pool_plan import PoolPlan
+from balancer.protocols.http2.session import MISSING
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, slow_parts
 from balancer.proxy.plans.challenges import Challenges, uses_challenges
 from balancer.proxy.plans.snapshot import BackendKey, ListenerPlan, RoutePlan, Snapshot
+from balancer.proxy.upstream.affinity import affinity_of
+from balancer.proxy.upstream.backend_counters import BackendCounters
+from balancer.proxy.upstream.connections import BackendConnections, Tls
+from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.error_pages import Templates
 from balancer.routing.lookup_tables import LookupTables
 from balancer.routing.page_template import Template
 from balancer.routing.table import RoutingTable
 from balancer.telemetry.access_line import escape
 from balancer.telemetry.registry import Registry
-from balancer.transport.listener_context import ListenerContext, ShownCertificates
-from balancer.transport.session_tickets import TicketSecret
-from balancer.transport.tls import Contexts, Digests, client_context, client_key, server_context, shown_certificates
+from balancer.transport.tls.contexts import (
+    Contexts,
+    Digests,
+    client_context,
+    client_key,
+    server_context,
+    shown_certificates,
+)
+from balancer.transport.tls.listener_context import ListenerContext, ShownCertificates
+from balancer.transport.tls.session_tickets import TicketSecret
 
 if TYPE_CHECKING:
     from random import Random

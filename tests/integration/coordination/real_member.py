@@ -26,7 +26,7 @@ def main() -> None:
     from balancer.cluster.member import driver
     from balancer.daemon.cluster import member_main
     from balancer.daemon.cluster.member_messages import MemberStart
-    from balancer.transport.sockets import bind_sockets
+    from balancer.transport.sockets.listening import bind_sockets
 
     driver.SNAPSHOT_EVERY = int(sys.argv[3])
     orders = msgspec.json.decode(sys.argv[1], type=MemberStart)

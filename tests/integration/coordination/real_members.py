@@ -24,7 +24,7 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import PutResponse, RangeResponse, StatusResponse
 from balancer.config.model import EmbeddedCluster, Log
 from balancer.daemon.cluster.member_messages import MemberMessage, MemberReport, MemberStart
-from balancer.transport.message_channel import Channel, Received, pair
+from balancer.transport.ipc.message_channel import Channel, Received, pair
 from tests.integration.coordination.real_disks import Disk, make_disks
 from tests.integration.coordination.real_network import Namespaces, Network, NoNamespacesError
 from tests.integration.coordination.real_relays import Relays

@@ -28,7 +28,7 @@ from balancer.cluster.storage import writer
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.store.revision_log import Changes
 from balancer.telemetry import events
-from balancer.transport import http_connection
+from balancer.transport.api import http_connection
 from tests.simulation.operations.processes import Queue, Thread
 from tests.simulation.virtual_time import virtual_clock
 

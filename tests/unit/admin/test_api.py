@@ -16,7 +16,7 @@ from balancer.admin.status import BackendStatus, CertificateStatus, Lately, Pool
 from balancer.admin.tokens import Tokens
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 from tests.support.admin_address import Supervisor
 
 

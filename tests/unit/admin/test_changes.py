@@ -14,7 +14,7 @@ from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeErr
 from balancer.admin.status import BackendStatus
 from balancer.admin.tokens import Tokens
 from balancer.config import model
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 from tests.support.admin_address import Supervisor
 from tests.support.rows import failing
 

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from balancer.balancing.backend import LOOKS_MAX, Address, BackendState, LoadTable
-from balancer.resilience.standing import Standing
+from balancer.health.standing import Standing
 from tests.support.backends import make_backends
 
 

@@ -21,10 +21,10 @@ from balancer.errors import (
     UPSTREAM_RESET,
     Outcome,
 )
-from balancer.proxy.backend.backend_counters import BackendCounters
-from balancer.proxy.backend.judging import judge
-from balancer.resilience.retry import ATTEMPTS_MAX, IDEMPOTENT, SAFE
-from balancer.resilience.standing import Standing
+from balancer.health.retry import ATTEMPTS_MAX, IDEMPOTENT, SAFE
+from balancer.health.standing import Standing
+from balancer.proxy.upstream.backend_counters import BackendCounters
+from balancer.proxy.upstream.judging import judge
 from balancer.telemetry.registry import Registry
 from tests.support.backends import make_backends, make_loads
 

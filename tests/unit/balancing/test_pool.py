@@ -12,7 +12,7 @@ from balancer.balancing.pool import FULL_MET_MAX, PoolState, make_strategy, same
 from balancer.balancing.round_robin import RoundRobin
 from balancer.config.model import Pool, Sticky, StrategyName
 from balancer.errors import POOL_DOWN, POOL_EMPTY, POOL_FULL
-from balancer.resilience.standing import Standing
+from balancer.health.standing import Standing
 from tests.support.backends import make_backends, make_loads
 
 ALL: list[StrategyName] = [

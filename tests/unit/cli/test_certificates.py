@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from balancer.transport.x509 import read_certificates
+from balancer.transport.tls.x509 import read_certificates
 from tests.support.certificates import issued
 
 FILE = """\

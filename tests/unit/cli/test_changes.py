@@ -16,8 +16,8 @@ from balancer.cli import drain
 from balancer.cli.main import main
 from balancer.cli.running_daemon import RefusedError, RunningDaemon
 from balancer.config import model
-from balancer.transport.http_message import error_response
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_message import error_response
+from balancer.transport.api.http_server import Request, Response
 from tests.support.admin_address import Supervisor, backend, file_of, served
 
 

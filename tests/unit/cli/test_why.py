@@ -6,7 +6,7 @@ from click.testing import CliRunner
 from balancer.admin.kept_requests import KeptRequests
 from balancer.cli import why
 from balancer.telemetry.request_record import RequestRecord, Wait
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 from tests.support.admin_address import served
 from tests.support.request_records import attempt, record
 

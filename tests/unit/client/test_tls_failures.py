@@ -11,9 +11,9 @@ from balancer.client import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.client.tls import Tls
 from balancer.config.model import ClusterTls
-from balancer.transport.http_server import HttpServer, Request, Response
-from balancer.transport.member_tls import MemberTls
-from balancer.transport.tls_server import ServerTls
+from balancer.transport.api.http_server import HttpServer, Request, Response
+from balancer.transport.api.tls_server import ServerTls
+from balancer.transport.tls.member_tls import MemberTls
 from tests.support.certificates import Pair, authority, issued, tls_files
 from tests.support.single_attempt import once
 

@@ -10,7 +10,7 @@ from balancer.config.load import load
 from balancer.config.model import HeaderEdits, Match
 from balancer.config.schema import addresses
 from balancer.errors import ConfigError
-from balancer.http1.target import check_host
+from balancer.protocols.http1.target import check_host
 from balancer.routing.edits import HeaderEditor
 from balancer.routing.table import RoutingTable
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from balancer.config.load import load
-from balancer.explaining.question import Question, checked
-from balancer.explaining.way import explain
+from balancer.diagnosis.explaining.question import Question, checked
+from balancer.diagnosis.explaining.way import explain
 from tests.support.imported import Result, imported
 
 WORDPRESS = r"""

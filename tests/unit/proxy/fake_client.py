@@ -3,17 +3,17 @@
 from types import SimpleNamespace
 from typing import Any
 
-from balancer.http1.client_fields import Forwarder
-from balancer.http1.client_view import ClientView
-from balancer.http1.forwarding import Edit
-from balancer.http1.host_fields import HostFields
-from balancer.http1.loop_mark import LoopMark
-from balancer.http1.message import RequestHead, ResponseHead
-from balancer.http1.trusted_proxies import TrustedProxies
-from balancer.proxy.backend.login_connections import LoginConnections
+from balancer.protocols.http1.client_fields import Forwarder
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.forwarding import Edit
+from balancer.protocols.http1.host_fields import HostFields
+from balancer.protocols.http1.loop_mark import LoopMark
+from balancer.protocols.http1.message import RequestHead, ResponseHead
+from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.proxy.exchange.local_replies import LocalReply
+from balancer.proxy.upstream.login_connections import LoginConnections
 from balancer.routing.edits import RouteEdits
-from balancer.transport.proxy_protocol import ConnectionEnds
+from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 PEER = "192.0.2.7"
 

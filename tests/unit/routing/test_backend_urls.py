@@ -5,8 +5,8 @@ from typing import Literal
 import pytest
 
 from balancer.config.model import ListenerLimits, Rewrite
-from balancer.http1.client_view import ClientView
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.values import RequestValues
 

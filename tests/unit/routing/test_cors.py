@@ -3,8 +3,8 @@
 import pytest
 
 from balancer.config.model import Cors, ListenerLimits
-from balancer.http1.message import RequestHead
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.cors import AllowedOrigins, CorsFields, PreflightFields, requested_method
 
 APP = "https://app.example"

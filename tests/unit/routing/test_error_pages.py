@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from balancer.config.model import ErrorPages as Settings
 from balancer.config.model.errors import EXTENSIONS
-from balancer.http1.client_view import ClientView
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.message import RequestHead
 from balancer.routing.error_pages import ErrorPages
 from balancer.routing.page_template import TYPES, VALUE_BYTES, Template, for_markup
 from balancer.routing.values import RequestValues

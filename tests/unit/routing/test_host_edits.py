@@ -4,8 +4,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.config.model import HeaderEdits, ListenerLimits, RouteHeaders
-from balancer.http1.client_view import ClientView
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing import host_edits
 from balancer.routing.edits import RouteEdits
 from balancer.routing.host_edits import name_for, with_hosts

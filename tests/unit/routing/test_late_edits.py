@@ -1,9 +1,9 @@
 """CORS and translated URLs together with the configured headers."""
 
 from balancer.config.model import Cors, HeaderEdits, ListenerLimits, Rewrite, RouteHeaders
-from balancer.http1.client_view import ClientView
-from balancer.http1.request import parse_request_head
-from balancer.http1.response import parse_response_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.request import parse_request_head
+from balancer.protocols.http1.response import parse_response_head
 from balancer.routing.backend_urls import BackendUrls
 from balancer.routing.cors import CorsFields
 from balancer.routing.edits import RouteEdits

@@ -7,8 +7,8 @@ import pytest
 from balancer.config.model import ListenerLimits, Match
 from balancer.config.schema.tables import LookupTable, plain_table
 from balancer.errors import ProtocolError
-from balancer.http1.client_view import ClientView
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.lookup_tables import LookupTables
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues

@@ -5,8 +5,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from balancer.config import model
-from balancer.http1.client_view import ClientView
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.sign_in import SignInUrl
 from balancer.routing.values import RequestValues
 

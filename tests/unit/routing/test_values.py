@@ -8,8 +8,8 @@ import pytest
 from balancer.config.model import HeaderEdits, ListenerLimits, RedirectAction, RespondAction, RouteHeaders
 from balancer.config.model.value_names import FAMILIES, VALUES, named
 from balancer.config.schema.path_pattern import Groups
-from balancer.http1.client_view import UNKNOWN, ClientView
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import UNKNOWN, ClientView
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.edits import RouteEdits
 from balancer.routing.route_answer import RouteAnswer
 from balancer.routing.text_conditions import texts_are

@@ -14,9 +14,9 @@ from balancer.balancing.backend import Address
 from balancer.config.model import ListenerLimits
 from balancer.config.model.access_log_fields import FIELDS, FURTHER
 from balancer.errors import ProtocolError
-from balancer.http1.client_view import ClientView
-from balancer.http1.message import RequestHead
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.values import RequestValues
 from balancer.telemetry import access_line, line_formats
 from balancer.telemetry.line_formats import LineFormat, compile_format

@@ -14,7 +14,7 @@ from balancer.cluster.api.json.methods import Route
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store.command import ANYONE
 from balancer.cluster.store.errors import CoordinationError
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 BINARY: Final = "application/octet-stream"
 

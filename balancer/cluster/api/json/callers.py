@@ -19,7 +19,7 @@ from balancer.cluster.store.refusals import INVALID_TOKEN, LOGIN_FAILED, PERMISS
 from balancer.cluster.store.users import NAME_MAX, OWN_USER
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.http_message import Request
+from balancer.transport.api.http_message import Request
 
 log = get_logger()
 

@@ -10,7 +10,7 @@ import msgspec
 
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import TOO_MANY_REQUESTS
-from balancer.transport.http_server import Response
+from balancer.transport.api.http_server import Response
 
 JSON: Final = "application/json"
 

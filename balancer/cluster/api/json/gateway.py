@@ -22,9 +22,9 @@ from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store.checks import REQUEST_MAX
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
-from balancer.transport.host_check import HostCheck
-from balancer.transport.http_rules import RefuseGrpc
-from balancer.transport.http_server import Budget, HttpServer, Request, Response
+from balancer.transport.api.host_check import HostCheck
+from balancer.transport.api.http_rules import RefuseGrpc
+from balancer.transport.api.http_server import Budget, HttpServer, Request, Response
 
 API_VERSION: Final = "3.5.1"  # the version of etcd whose answers were compared with ours
 # Bytes of a request body. This is enough for REQUEST_MAX bytes as base64, and for the JSON around them.

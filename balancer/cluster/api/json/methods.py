@@ -22,7 +22,7 @@ from balancer.cluster.store.refusals import NO_TICKET, USER_EMPTY
 from balancer.cluster.store.requests_of_users import AuthenticateRequest
 from balancer.cluster.store.sessions import CLIENTS_FROM
 from balancer.cluster.store.transactions import is_read_only
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 Route = Callable[[Request], Awaitable[Response]]
 

@@ -17,7 +17,7 @@ from balancer.cluster.api.json.methods import Route
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import NO_LEADER
-from balancer.transport.http_server import Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 LOOK_EVERY: Final = 1.0
 LOOKS_MAX: Final = 3  # streams end if this many checks in a row find no leader; etcd's defaults give the same time

@@ -25,7 +25,7 @@ from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import PERMISSION_DENIED
 from balancer.cluster.store.requests import LeaderRequest, WatchCreateRequest
 from balancer.cluster.store.responses import LeaderResponse, LeaseKeepAliveResponse, WatchPart, WatchResponse
-from balancer.transport.http_server import Budget, Request, Response
+from balancer.transport.api.http_server import Budget, Request, Response
 
 AT_A_TIME: Final = 16  # after this many objects from one piece of the body, the event loop does other work
 OBJECT_MAX: Final = 64 * 1024  # the maximum size of one request in a stream, in bytes

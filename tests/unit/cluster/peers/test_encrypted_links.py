@@ -18,8 +18,8 @@ from balancer.cluster.peers.frames import Ask, Forward
 from balancer.cluster.peers.hello import Channel, Handshake, HelloError, PeerIdentity
 from balancer.cluster.peers.peers import Security
 from balancer.config.model import ClusterTls
-from balancer.transport.member_tls import MemberTls
-from balancer.transport.x509 import read_certificates
+from balancer.transport.tls.member_tls import MemberTls
+from balancer.transport.tls.x509 import read_certificates
 from tests.support.cables import Cable
 from tests.support.certificates import Pair, authority, client_hello, issued
 from tests.support.unchecked_tls import UncheckedTls

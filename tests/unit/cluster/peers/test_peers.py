@@ -22,7 +22,7 @@ from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
 from balancer.cluster.raft.message import Append, Heartbeat
 from balancer.config.model import ClusterTls
-from balancer.transport.member_tls import MemberTls
+from balancer.transport.tls.member_tls import MemberTls
 from tests.support.cables import Cable
 from tests.support.certificates import issued, tls_files
 

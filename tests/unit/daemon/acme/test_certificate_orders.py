@@ -14,7 +14,7 @@ from balancer.daemon.acme import certificate_orders, storage
 from balancer.daemon.acme.automatic_certificates import PLACEHOLDER
 from balancer.daemon.acme.certificate_process import CertificateProcess
 from balancer.daemon.acme.messages import Answer, Failed, Made, MakePlaceholder, Question
-from balancer.daemon.reload_plan import NotUsableError
+from balancer.daemon.reloading.plan import NotUsableError
 from balancer.telemetry import metrics
 from tests.support.certificates import issued
 from tests.unit.daemon.acme.scene import Scene

@@ -17,7 +17,7 @@ from balancer.daemon.cluster.cluster_live_changes import ANSWER_WITHIN, ClusterL
 from balancer.daemon.cluster.live_change_keys import Change, Place, change_of, key_of
 from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
 from balancer.telemetry import events
-from balancer.transport.http_client import Response
+from balancer.transport.api.http_client import Response
 from tests.support import etcd_memory_service
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, Wire, run, until
 

@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import READ_AGAIN
-from balancer.daemon.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 from balancer.telemetry import events
 from tests.unit.daemon.cluster.virtual_store import Store, run, until
 

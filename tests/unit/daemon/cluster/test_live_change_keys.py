@@ -30,7 +30,7 @@ from balancer.daemon.cluster.live_change_keys import (
     to_bytes,
     words,
 )
-from balancer.daemon.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 
 NAMES = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=20)
 A: Place = ("web", "a")

@@ -9,7 +9,7 @@ import uvloop
 
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import MemberConnection, MemberMessage, MemberPrefixes
-from balancer.transport.message_channel import Channel, Received, pair
+from balancer.transport.ipc.message_channel import Channel, Received, pair
 
 
 class Member:

@@ -19,7 +19,7 @@ from balancer.daemon.cluster.registrations import (
     name_of,
     to_bytes,
 )
-from balancer.daemon.saved_json import UnreadableJsonError
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError
 
 PREFIX = "/services/api/"
 

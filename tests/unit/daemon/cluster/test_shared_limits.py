@@ -13,7 +13,7 @@ from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.shared_limits import ENTRIES_MAX, PENDING_MAX, PREFIX, USED_MAX, SharedLimits, Use
 from balancer.daemon.workers import limit_memory
 from balancer.daemon.workers.shared_memory import SharedMemory
-from balancer.limiting.shared_counts import SECOND, opened, plan_of, tag_with, take
+from balancer.routing.rate_limits.shared_counts import SECOND, opened, plan_of, tag_with, take
 from balancer.telemetry import events
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
 

@@ -13,7 +13,7 @@ from balancer.config import model
 from balancer.config.model.sticky import SHARED_SECRET, Sticky
 from balancer.daemon.cluster.shared_session_secret import EVERY, KEY, SharedSessionSecret
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
-from balancer.daemon.session_secret import SessionSecret
+from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.telemetry import events
 from tests.unit.daemon.cluster.virtual_store import Store, run
 

@@ -17,8 +17,8 @@ from balancer.cluster.api.json.gateway import Gateway
 from balancer.config.model import Bind, Coordination, EmbeddedCluster, Etcd
 from balancer.daemon.cluster.link import ClusterLink
 from balancer.daemon.cluster.member_connections import MemberConnections
-from balancer.transport.http_client import Response as Answer
-from balancer.transport.http_server import Request
+from balancer.transport.api.http_client import Response as Answer
+from balancer.transport.api.http_server import Request
 from tests.support.etcd_memory_service import MemoryService
 from tests.support.virtual_loop import run_virtually
 

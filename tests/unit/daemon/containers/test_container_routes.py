@@ -9,7 +9,7 @@ import pytest
 from balancer.admin.changes import ReloadResult
 from balancer.config.load import load
 from balancer.daemon.containers.container_routes import ContainerRoutes, reason_of
-from balancer.transport.http_client import HttpClientError
+from balancer.transport.api.http_client import HttpClientError
 
 
 def test_the_error_for_a_socket_without_permission_has_advice() -> None:

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
+from balancer.config.labels.container import Container
 from balancer.daemon.containers.api_answers import Event, Inspected, Listed
 from balancer.daemon.containers.known_containers import GRACE, KnownContainers
-from balancer.labels.container import Container
 
 DOCKER = b"""{"Id": "1", "Name": "/web", "Created": "2026",
  "State": {"Status": "running", "Running": true, "StartedAt": "2026-01-01T00:00:01Z"},

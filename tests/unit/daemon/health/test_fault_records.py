@@ -4,9 +4,9 @@ from math import log
 
 from balancer.admin.status import NO_FAULTS
 from balancer.daemon.health.fault_records import FRESH, LONGEST_LASTS, STABLE_AFTER, FaultRecords
-from balancer.resilience.known_backend import Happening, What
-from balancer.resilience.latency_outliers import NO_TIMES, AnswerTimes
-from balancer.resilience.streak import NO_STREAK, one_failure
+from balancer.health.known_backend import Happening, What
+from balancer.health.latency_outliers import NO_TIMES, AnswerTimes
+from balancer.health.streak import NO_STREAK, one_failure
 
 
 def happen(records: FaultRecords, *whats: What, expected: bool = False) -> None:

@@ -10,7 +10,7 @@ import pytest
 from balancer.config.model import HealthCheck
 from balancer.daemon.health import health_schedule
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
-from balancer.transport.probe import ProbeResult, Target, Tls
+from balancer.transport.probes.probe import ProbeResult, Target, Tls
 
 HTTP = HealthCheck()
 

@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from balancer.daemon.health.latest_results import USUAL_IN_A_ROW, LatestResults
-from balancer.resilience.streak import NO_STREAK, TIMES_MAX, Streak, one_failure
+from balancer.health.streak import NO_STREAK, TIMES_MAX, Streak, one_failure
 
 
 def failures(reason: str, *times: float) -> Streak:

@@ -24,9 +24,9 @@ from balancer.config.model import (
 from balancer.daemon.health import standings
 from balancer.daemon.health.standings import POOLS_PER_TICK, Standings
 from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
-from balancer.resilience.known_backend import State
-from balancer.resilience.standing import Standing
-from balancer.resilience.trials import EARLY_EVERY, OFFERED_FOR
+from balancer.health.known_backend import State
+from balancer.health.standing import Standing
+from balancer.health.trials import EARLY_EVERY, OFFERED_FOR
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.rows import failing

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from balancer.config.model import Bind, Certificate, Config, Listener, ListenerTls
 from balancer.daemon.handover.takeover import inherited_sockets
 from balancer.daemon.workers.listening_sockets import InheritedAddress, ListeningSocket, ListeningSockets, Rebinding
-from balancer.transport.sockets import BindError, queued
+from balancer.transport.sockets.listening import BindError, queued
 from tests.support.ports import free_ports
 
 LOOPBACK = Bind(host="127.0.0.1", port=0)

@@ -20,7 +20,7 @@ from balancer.config.model import (
     SplitAction,
 )
 from balancer.daemon.workers import messages
-from balancer.resilience.standing import Standing
+from balancer.health.standing import Standing
 from balancer.telemetry.registry import Sample
 from tests.support.rows import failing
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.simulation.described_load import parse_load
+from balancer.diagnosis.simulation.described_load import parse_load
 from loadtest.processes import reserved_port
 from loadtest.uneven.program import Arrival, Ending, Plan, Ports, compile_load_program, running_program
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from balancer.simulation.described_load import parse_load
+from balancer.diagnosis.simulation.described_load import parse_load
 from loadtest.uneven.__main__ import main
 from loadtest.uneven.figures import Figures, figures_of
 from loadtest.uneven.gates import rulings

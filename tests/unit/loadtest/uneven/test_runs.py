@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.simulation.described_load import parse_load
+from balancer.diagnosis.simulation.described_load import parse_load
 from loadtest.builds import CHECKOUT
 from loadtest.proxies import OURS
 from loadtest.uneven.contestants import CONTESTANTS

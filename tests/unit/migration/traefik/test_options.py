@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from balancer.labels.draft import Draft
-from balancer.labels.middlewares import apply
-from balancer.labels.options import LabelError
+from balancer.config.labels.draft import Draft
+from balancer.config.labels.middlewares import apply
+from balancer.config.labels.options import LabelError
 from balancer.migration.plan import Loss, Place, Plan
 from balancer.migration.traefik.directives import ENTRY_POINTS, MIDDLEWARES, OWN, TABLES
 from balancer.migration.traefik.files import Entry

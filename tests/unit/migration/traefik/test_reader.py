@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from balancer.config.labels.checked import Checker
+from balancer.config.labels.container import Container
+from balancer.config.labels.translation import Surroundings, translate
 from balancer.config.load import load
-from balancer.labels.checked import Checker
-from balancer.labels.container import Container
-from balancer.labels.translation import Surroundings, translate
 from balancer.migration.importing import import_file
 from balancer.migration.plan import MigrationError
 from tests.support.imported import Result, imported

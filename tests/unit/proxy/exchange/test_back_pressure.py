@@ -8,19 +8,19 @@ import pytest
 
 from balancer.clock import monotonic
 from balancer.config.model import ListenerLimits, ListenerTimeouts, PoolTimeouts
-from balancer.http1.client_fields import Forwarder
-from balancer.http1.host_fields import HostFields
-from balancer.http1.loop_mark import LoopMark
-from balancer.http1.message import RequestHead
-from balancer.http1.trusted_proxies import TrustedProxies
-from balancer.proxy.backend.pool_plan import AttemptTimeouts
-from balancer.proxy.backend.upstream import IN_BODY, IN_TUNNEL, Upstream
-from balancer.proxy.client.downstream import BUSY, LINGERING, Downstream
-from balancer.proxy.client.downstream import IN_BODY as DOWNSTREAM_IN_BODY
-from balancer.proxy.client.downstream import IN_TUNNEL as IN_CLIENTS_TUNNEL
+from balancer.protocols.http1.client_fields import Forwarder
+from balancer.protocols.http1.host_fields import HostFields
+from balancer.protocols.http1.loop_mark import LoopMark
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.trusted_proxies import TrustedProxies
+from balancer.proxy.downstream.downstream import BUSY, LINGERING, Downstream
+from balancer.proxy.downstream.downstream import IN_BODY as DOWNSTREAM_IN_BODY
+from balancer.proxy.downstream.downstream import IN_TUNNEL as IN_CLIENTS_TUNNEL
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream.pool_plan import AttemptTimeouts
+from balancer.proxy.upstream.upstream import IN_BODY, IN_TUNNEL, Upstream
 from balancer.telemetry.registry import Registry
-from balancer.transport.timers import TimerWheel
+from balancer.transport.scheduling.timers import TimerWheel
 
 REQUEST = b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -179,7 +179,7 @@ def test_the_send_timeout_also_applies_to_bytes_that_tls_still_holds(monkeypatch
     """uvloop does not count the last part of these bytes."""
     left = [20_000]
     for module in ("downstream", "client_connection"):
-        monkeypatch.setattr(f"balancer.proxy.client.{module}.unsent", lambda _: left[0])
+        monkeypatch.setattr(f"balancer.proxy.downstream.{module}.unsent", lambda _: left[0])
     downstream, transport = make_downstream()
     downstream.listener.tls = cast("Any", object())
     downstream.must_close = True

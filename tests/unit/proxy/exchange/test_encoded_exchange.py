@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import pytest
 
-from balancer.compression import codings
 from balancer.config import model
 from balancer.config.model import Compression
 from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, ENCODING_FAILED, UPSTREAM_TRUNCATED
-from balancer.http1.request import parse_request_head
-from balancer.proxy.backend.upstream import Upstream
+from balancer.protocols.compression import codings
+from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 from tests.support.random_answers import streaming_decoder
 from tests.unit.proxy.fake_client import FakeClient

@@ -2,10 +2,10 @@
 
 from balancer.config import model
 from balancer.errors import CLIENT_GONE_IN_REQUEST, COMPLETED, NO_ROUTE
-from balancer.http1.request import parse_request_head
-from balancer.proxy.backend.upstream import Upstream
+from balancer.health.retry import RetryRule
+from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.resilience.retry import RetryRule
+from balancer.proxy.upstream.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 from tests.unit.proxy.fake_client import FakeClient
 

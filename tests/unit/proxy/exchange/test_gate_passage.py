@@ -23,12 +23,12 @@ from balancer.errors import (
     Outcome,
     ProtocolError,
 )
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.client.downstream import AWAITING_HEAD, Downstream
+from balancer.proxy.downstream.downstream import AWAITING_HEAD, Downstream
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.gates.rate_limit_gate import ClientLimit
 from balancer.proxy.plans.snapshot import RoutePlan
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.routing.edits import RouteEdits
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 

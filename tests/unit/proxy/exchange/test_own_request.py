@@ -7,12 +7,12 @@ import pytest
 
 from balancer.config import model
 from balancer.errors import BAD_RESPONSE, EXCHANGE_TIMEOUT, UPSTREAM_TRUNCATED, Outcome
-from balancer.http1.request import parse_request_head
-from balancer.proxy.backend.attempt import Attempt
-from balancer.proxy.backend.pool_plan import AttemptTimeouts, Destination
-from balancer.proxy.backend.upstream import Upstream
+from balancer.health.retry import RetryRule
+from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.own_request import BODY_MAX, OwnRequest, OwnResponse
-from balancer.resilience.retry import RetryRule
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination
+from balancer.proxy.upstream.upstream import Upstream
 from balancer.routing.values import RequestValues
 from tests.fuzz.in_memory import Proxy, run, wire_of
 from tests.unit.proxy.fake_client import FakeClient

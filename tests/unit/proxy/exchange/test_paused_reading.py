@@ -14,16 +14,16 @@ from balancer.balancing.queue_board import QueueBoard
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.errors import CONNECT_FAILED, UPSTREAM_RESET, Outcome
-from balancer.http1.message import RequestHead
-from balancer.proxy.backend.backend_counters import BackendCounters
-from balancer.proxy.backend.connections import ConnectError
-from balancer.proxy.backend.pool_plan import AttemptTimeouts, Destination, PoolPlan
-from balancer.proxy.backend.retrying import replace_response
-from balancer.proxy.backend.wait_queue import WaitQueue
+from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import private_tables
+from balancer.proxy.upstream.backend_counters import BackendCounters
+from balancer.proxy.upstream.connections import ConnectError
+from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
+from balancer.proxy.upstream.retrying import replace_response
+from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
-from balancer.transport.timers import Deadlines
+from balancer.transport.scheduling.timers import Deadlines
 from tests.support.backends import make_backends
 from tests.unit.proxy.fake_client import FakeClient
 

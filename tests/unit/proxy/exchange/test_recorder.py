@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from balancer.config import model
+from balancer.health.retry import RetryRule
 from balancer.proxy.exchange import recorder
 from balancer.proxy.exchange.recorder import EACH_KIND_MAX
 from balancer.proxy.exchange.tracer import Tracer
-from balancer.resilience.retry import RetryRule
 from balancer.telemetry.request_record import Recorded, RequestRecord
 from tests.fuzz.in_memory import Proxy, run, wire_of
 

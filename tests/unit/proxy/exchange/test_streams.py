@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.http1.response import parse_response_head
+from balancer.protocols.http1.response import parse_response_head
 from balancer.proxy.exchange.streams import LASTING, SMALL_BYTES, is_stream
 
 PAGE, JSON = "Content-Type: text/html; charset=utf-8", "Content-Type: application/json"

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from balancer.config import model
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.tracer import Tracer
 from balancer.telemetry.request_record import Trace
 

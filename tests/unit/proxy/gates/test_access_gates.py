@@ -7,7 +7,7 @@ import pytest
 
 from balancer.config import model
 from balancer.errors import Outcome
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.route_gates import gates_of

@@ -12,7 +12,7 @@ import pytest
 from balancer.config import model
 from balancer.config.schema.password_lines import KINDS, kind_of
 from balancer.errors import LOGIN_REQUIRED, LOGINS_BUSY, Outcome
-from balancer.http1.request import parse_request_head
+from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.gates import password_checks, password_hashes
 from balancer.proxy.gates.password_checks import PasswordChecks
 from balancer.proxy.gates.password_gate import PasswordGate, users_of

@@ -7,10 +7,10 @@ import pytest
 
 from balancer.config import model
 from balancer.config.model import Match
-from balancer.http1.message import RequestHead
+from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable
 from balancer.routing.table import RoutingTable
-from balancer.transport.tls import server_context
+from balancer.transport.tls.contexts import server_context
 from tests.support.certificates import issued
 
 PREFIX = b"/.well-known/acme-challenge/"

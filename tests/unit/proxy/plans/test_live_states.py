@@ -10,16 +10,16 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.clock import monotonic
 from balancer.config.model import Backend, Config, Pool, ResolvedBackend, Retry
 from balancer.errors import QUEUE_TIMEOUT, Outcome
-from balancer.proxy.backend.connections import BackendConnections
-from balancer.proxy.backend.pool_plan import PoolPlan
-from balancer.proxy.backend.upstream import Upstream
-from balancer.proxy.backend.wait_queue import WaitQueue
+from balancer.health.standing import Standing
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Tls, at_once
-from balancer.resilience.standing import Standing
+from balancer.proxy.upstream.connections import BackendConnections
+from balancer.proxy.upstream.pool_plan import PoolPlan
+from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
-from balancer.transport.timers import Deadlines, TimerWheel
+from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 
 
 def snapshot(

@@ -18,7 +18,7 @@ from balancer.cluster.store.command import Caller, RegisterSessionResponse
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.cluster.store.responses import ResponseHeader, WatchResponse
-from balancer.transport.http_server import BodyStream, Budget, Request, Response
+from balancer.transport.api.http_server import BodyStream, Budget, Request, Response
 from tests.support.etcd_memory_service import MemoryService
 
 DEADLINE = 10.0

@@ -22,7 +22,7 @@ from balancer.cluster.store.responses import (
     ResponseOp,
     TxnResponse,
 )
-from balancer.transport.http_server import Request
+from balancer.transport.api.http_server import Request
 from tests.support.etcd_memory_service import MemoryEtcd
 from tests.unit.cluster.api.json.test_gateway import ScriptedService, post
 

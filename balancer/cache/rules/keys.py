@@ -1,0 +1,244 @@
+"""Decides whether a request may use the cache of its route, and under which key.
+
+A key is the URL, a space, the audience of the request, and everything else that can change the response of a backend:
+
+- the `meaning` of the route on its listener, so that old responses are not used after a reload changes them;
+- the fields in which a proxy reports the host, the scheme, a prefix or a user;
+- the Origin of a request, because backends often send CORS fields and `Vary: Origin` only to some origins;
+- the values in `key`, and the values that header changes or FastCGI parameters pass to the backend.
+
+The address of the client and the request id are left out, although backends get them. Otherwise no two clients could
+share a response. If a response depends on these two values, the backend must send `private` or Vary.
+
+Hot path: each hit calls `Keys.key` once.
+"""
+
+import re
+from collections.abc import Sequence
+from fnmatch import translate
+from functools import partial
+from typing import Final
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+
+from balancer.cache.rules.logins import is_login
+from balancer.cache.rules.meaning import meaning
+from balancer.cache.rules.urls import ANY_QUERY, normal_escapes, origin, url_of
+from balancer.cache.rules.variants import shortened, variant
+from balancer.config import model
+from balancer.config.model.value_names import named
+from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.message import NO_BODY, OWN_OPTIONS, PLAIN, RequestHead
+from balancer.protocols.http1.proxy_fields import ADDRESS_FIELDS
+from balancer.routing.named_parts import query_values
+from balancer.routing.values import Getter, RequestValues, Text, getter, unescaped
+
+# An audience is a group of requests. Different audiences never share a response. They are listed by how strict their
+# rules in `storing` are, the strictest last.
+ANONYMOUS: Final = b"a"
+WITH_COOKIES: Final = b"c"
+LOGGED_IN: Final = b"l"
+_BYPASS: Final = b""
+
+# Most requests have these fields. Skipping them saves the search for a login in their names.
+_USUAL: Final = (
+    rb"(?:host|user-agent|accept(?:-encoding|-language)?|referer|priority|connection|upgrade-insecure-requests"
+    rb"|sec-ch-ua(?:-mobile|-platform)?|sec-fetch-(?:dest|mode|site|user)|if-none-match|if-modified-since):"
+)
+# Only a backend can evaluate If-Match and If-Unmodified-Since. The other fields can make a backend treat GET as another
+# method.
+_FOR_BACKENDS: Final = rb"if-match|if-unmodified-since|x[-_](?:http[-_])?method(?:[-_]override)?"
+_NOTED: Final = re.compile(
+    rb"\n(?:(cookie|connection(?!: keep-alive\r))|%b|cache-control(?=:[^\r]*no-store)"
+    rb"|accept(?=: text/event-stream)|(?!%b)([^:\r]++)):([^\r]*)" % (_FOR_BACKENDS, _USUAL)
+)
+_COOKIE_LINE: Final = re.compile(rb"\ncookie:([^\r]*)", re.IGNORECASE)
+_COOKIE_VALUE: Final = re.compile(rb"=[^;]*")
+_OF_URL: Final = frozenset(("scheme", "host", "port", "method", "path", "query", "target"))
+_OF_ONE_CLIENT: Final = frozenset(("client", "request_id"))
+_REPORTED_URL: Final = re.compile(rb"(?:host|proto)=[^;,]*", re.IGNORECASE)
+
+
+class Keys:
+    """The keys of one route with `cache` on one listener. `pool` is the pool that gets the route's GET requests.
+
+    - `value_names` has the values that keys contain in addition to the URL.
+    - `whole_query` means that the URL in a key has the query.
+    - `needs_values` means that `key` must get the values of the request.
+    - `has_login` means that all requests count as logged in.
+    - `replaced` has the lower-case names of request fields whose values from the client never reach a backend.
+    - `written` has the lower-case names of request fields that the balancer sets for each client. Their values are not
+      in the key, so a response that varies by such a field cannot be stored.
+    """
+
+    def __init__(self, listener: model.Listener, route: model.Route, pool: model.Pool) -> None:
+        cache = route.cache
+        assert cache is not None
+        edits = [each.request for each in (listener.headers, *listener.hosts.values(), route.headers)]
+        fields = [field for edit in edits for field in (*edit.set.items(), *edit.add.items())]
+        passed = [text for _, text in fields] + ([] if pool.fastcgi is None else list(pool.fastcgi.params.values()))
+        chosen = set(named(cache.key))
+        names = chosen | ({name for text in passed for name in named(text)} - _OF_ONE_CLIENT)
+        self.value_names = sorted(names - _OF_URL)
+        self.whole_query = "target" in chosen or "query" in chosen
+        self._getters = [_getter(name) for name in self.value_names]
+        self._bypass = [Text(text, unescaped) for text in cache.bypass]
+        self._bypass_cookie = _cookie_names(cache.bypass_cookies)
+        harmless = [name.removeprefix("cookie.") for name in chosen if name.startswith("cookie.")]
+        harmless += ["*" for name in chosen if name.lower() == "header.cookie"]
+        always = (listener.headers.request, route.headers.request)  # the changes of `hosts` apply to some requests only
+        self.replaced = frozenset([name.lower().encode() for edit in always for name in (*edit.remove, *edit.set)])
+        harmless += ["*"] if b"cookie" in self.replaced else []
+        self._ignored_cookie = _cookie_names([*cache.ignore_cookies, *harmless])
+        # With `*`, only `Vary: Cookie` keeps the sessions apart that `bypass_cookies` does not list.
+        self._unvaried_cookie = _cookie_names([name for name in cache.ignore_cookies if name.strip("*")])
+        self._harmless_fields = self.replaced | _members("header", chosen)
+        self._parameters = _members("query", names)
+        cors = listener.cors if route.cors is None else route.cors
+        self._by_origin = (cors is None or not cors.origins) and b"origin" not in self.replaced
+
+        basic_auth, forward_auth = route.basic_auth or listener.basic_auth, route.forward_auth or listener.forward_auth
+        tls = listener.tls
+        has_certificates = tls is not None and tls.client_ca is not None
+        self._may_have_certificate = has_certificates and tls is not None and tls.client_auth == "optional"
+        written = [name for name, text in fields if not _OF_ONE_CLIENT.isdisjoint(named(text))]
+        self.has_login = (
+            (basic_auth is not None and basic_auth.is_on)
+            or (forward_auth is not None and forward_auth.pool is not None)
+            or (has_certificates and not self._may_have_certificate)
+            or any(is_login(name.lower().encode()) for name in written)
+        )
+        self.needs_values = bool(self._getters or self._bypass) or self._may_have_certificate
+        written += [] if forward_auth is None else [name.rpartition(">")[2] for name in forward_auth.copy_headers]
+        self.written = frozenset([name.strip().lower().replace("_", "-").encode() for name in written])
+        self._meaning = meaning(listener, route, pool)
+
+    def key(self, head: RequestHead, view: ClientView, values: RequestValues | None) -> bytes:
+        """Return the key of a request, or b"" if the request must neither use nor fill the cache. O(head)."""
+        if (head.method != b"GET" and head.method != b"HEAD") or head.length != NO_BODY:
+            return b""
+        lowered = head.raw.lower()
+        audience = self._audience(head, lowered)
+        if not audience:
+            return b""
+        rest = head.host_field
+        if head.rare is not PLAIN:
+            if head.rare.upgrade:
+                return b""
+            rest += _reported(head, view)
+        if self._by_origin and b"\norigin:" in lowered:
+            rest += b"\norigin:" + b",".join(head.field(b"origin"))
+        if self.needs_values:
+            assert values is not None
+            for text in self._bypass:
+                if text.fill(values) not in (b"", b"0"):
+                    return b""
+            if self._may_have_certificate and values.client.certificate_value("verify") == b"SUCCESS":
+                audience = LOGGED_IN
+            for get in self._getters:
+                value = get(values)
+                rest += b"\n%d:%b" % (len(value), value)
+        target = head.target
+        if not self.whole_query:
+            target = target.partition(b"?")[0] + ANY_QUERY
+            for pair in self.omitted(head):
+                if is_login(_parameter_name(pair)):
+                    audience = LOGGED_IN
+        if b"%" in target:  # backends may treat the spellings of a URL differently, but a purge removes all of them
+            target, rest = normal_escapes(target), b"%b\n%b" % (rest, target)
+        return b"".join((origin(view.scheme, view.authority), target, b" ", audience, self._meaning, shortened(rest)))
+
+    def omitted(self, head: RequestHead) -> list[bytes]:
+        """Return the parameters of the query that the key lacks, each as `name=value`."""
+        if self.whole_query or not head.query:
+            return []
+        return [pair for pair in head.query.split(b"&") if _parameter_name(pair) not in self._parameters]
+
+    def variant(self, head: RequestHead, vary: bytes) -> bytes:
+        return variant(head, vary, self._unvaried_cookie)
+
+    def _audience(self, head: RequestHead, lowered: bytes) -> bytes:
+        audience = LOGGED_IN if self.has_login else ANONYMOUS
+        cookies = b""
+        for name, other, value in _NOTED.findall(lowered):
+            if other:
+                if is_login(other) and other not in self._harmless_fields:
+                    audience = LOGGED_IN
+            elif name == b"cookie":
+                cookies += value + b";"
+            elif not name or not OWN_OPTIONS.issuperset(value.replace(b" ", b"").split(b",")):
+                # The backend never sees a field that is listed in Connection. But the cache would use that field to
+                # select the variant.
+                return _BYPASS
+        return self._audience_by_cookies(head, cookies, audience) if cookies else audience
+
+    def _audience_by_cookies(self, head: RequestHead, cookies: bytes, audience: bytes) -> bytes:
+        """`cookies` has the values of all Cookie fields in lower case, each followed by a semicolon."""
+        bypass, ignored = self._bypass_cookie, self._ignored_cookie
+        if bypass is None and ignored is None:  # one search in all names is faster than the loop
+            return LOGGED_IN if audience == LOGGED_IN or is_login(_COOKIE_VALUE.sub(b"", cookies)) else WITH_COOKIES
+        for name, _ in _cookies(head):
+            text = name.decode("latin-1")
+            if bypass is not None and bypass.match(text):
+                return _BYPASS
+            if audience != LOGGED_IN and (ignored is None or not ignored.match(text)):
+                audience = LOGGED_IN if is_login(name.lower()) else WITH_COOKIES
+        return audience
+
+
+def audience_of(key: bytes) -> bytes:
+    start = len(url_of(key)) + 1
+    return key[start : start + 1]
+
+
+def _members(family: str, names: set[str]) -> frozenset[bytes]:
+    """Return the second parts of the value names of one family, in lower case."""
+    return frozenset([name.partition(".")[2].lower().encode() for name in names if name.startswith(family + ".")])
+
+
+def _parameter_name(pair: bytes) -> bytes:
+    return unquote_to_bytes(pair.partition(b"=")[0].replace(b"+", b" ")).lower()
+
+
+def _reported(head: RequestHead, view: ClientView) -> bytes:
+    """Return what proxies report about a request, except the addresses."""
+    text = b""
+    for name, value, _ in head.rare.forwarding:
+        if name == b"forwarded":
+            text += b"\nforwarded:" + b";".join(_REPORTED_URL.findall(value))
+        elif name != b"x-forwarded-for" and name not in ADDRESS_FIELDS:
+            text += b"\n%b:%b" % (name, value)
+    # Backends get these fields only from trusted proxies.
+    return text + b"\ntrusted" if text and view.path else text
+
+
+def _getter(name: str) -> Getter:
+    """Return the function that computes a value of the key. If a parameter or a cookie is repeated, all its values
+    count, because one backend uses the first value and another the last. Some backends also ignore the case of the
+    name.
+    """
+    family, _, member = name.partition(".")
+    wanted = member.encode().lower()
+    if family == "query":
+        return partial(_all_parameters, wanted)
+    return partial(_all_cookies, wanted) if family == "cookie" else getter(name)
+
+
+def _all_parameters(name: bytes, values: RequestValues) -> bytes:
+    return msgspec.msgpack.encode([pair for pair in query_values(values.head.query).items() if pair[0].lower() == name])
+
+
+def _all_cookies(name: bytes, values: RequestValues) -> bytes:
+    return b";".join([pair for own, pair in _cookies(values.head) if own.lower() == name])
+
+
+def _cookies(head: RequestHead) -> list[tuple[bytes, bytes]]:
+    """Return the name and the whole text of each cookie."""
+    pairs = [pair.strip(b" \t") for line in _COOKIE_LINE.findall(head.raw) for pair in line.split(b";")]
+    return [(pair.partition(b"=")[0].rstrip(b" \t"), pair) for pair in pairs if pair]
+
+
+def _cookie_names(names: Sequence[str]) -> re.Pattern[str] | None:
+    """Return the pattern for these names, in which `*` matches any text. The case of letters does not count."""
+    return re.compile("|".join([translate(name) for name in names]), re.IGNORECASE) if names else None

@@ -1,0 +1,85 @@
+"""The middlewares that change paths. The balancer can replace only the beginning of a path."""
+
+import re
+from typing import Final
+
+from balancer.config.labels.draft import Draft
+from balancer.config.labels.options import LabelError, Options
+
+_PREFIX: Final = r"((?:/(?:[\w~-]|\\[.-])+)*)"
+_REST: Final = r"(?:(/?)\(\.\*\)|\(\?:(/)\(\.\*\)\)\?|\(/\.\*\)(\??))"
+_PREFIX_PATTERN: Final = re.compile(rf"\^{_PREFIX}{_REST}\$?", re.ASCII)
+"""A prefix, and a group for the rest of the path, as in `^/a/(.*)`, `^/a(/.*)?$` and `^/a(?:/(.*))?$`."""
+_PREFIX_TARGET: Final = re.compile(r"((?:/[\w.~-]+)*)(/?)\$(?:1|\{1\})", re.ASCII)
+_CHOICE: Final = re.compile(r"\((?:\?:)?([\w|-]+)\)", re.ASCII)
+_CHOICES_MAX: Final = 20
+
+
+def add_prefix(draft: Draft, _name: str, options: Options) -> None:
+    prefix = options.text("prefix")
+    if not prefix:
+        raise LabelError("addprefix has no prefix")
+    draft.prefix = "/" + prefix.strip("/") + draft.prefix
+
+
+def strip_prefix(draft: Draft, _name: str, options: Options) -> None:
+    """Remove the first prefix in the list that matches the path."""
+    prefixes = ["/" + prefix.lstrip("/") for prefix in options.words("prefixes")]
+    options.ignore("forceslash")
+    if not prefixes:
+        raise LabelError("stripprefix has no prefixes")
+    _replace(draft, [prefix for prefix in prefixes if prefix != "/"], "")
+    draft.reports_prefix = True
+
+
+def strip_prefix_regex(draft: Draft, name: str, options: Options) -> None:
+    """Remove the prefixes that a pattern matches. The pattern may match only a few fixed prefixes."""
+    prefixes = [prefix for pattern in options.words("regex") for prefix in _prefixes(pattern)]
+    if not prefixes:
+        raise LabelError("stripprefixregex can only remove fixed prefixes here, such as ^/api and ^/(a|b)")
+    strip_prefix(draft, name, Options({"prefixes": ",".join(prefixes)}))
+
+
+def replace_path(draft: Draft, _name: str, options: Options) -> None:
+    """Replace the whole path. The rule must require one exact path, because only a known beginning can be replaced."""
+    wanted, path = draft.match.get("path", ()), options.text("path")
+    # If the old path ended with a slash, this slash would remain after the new path.
+    if len(wanted) != 1 or (wanted[0][-1] == "/" and path[-1:] != "/"):
+        raise LabelError("replacepath is only possible if the rule has one Path(`...`), without a slash at its end")
+    _replace(draft, [wanted[0]], path)
+
+
+def replace_path_regex(draft: Draft, name: str, options: Options) -> None:
+    """Replace the beginning of the path."""
+    pattern, replacement = options.text("regex"), options.text("replacement")
+    found, target = _PREFIX_PATTERN.fullmatch(pattern), _PREFIX_TARGET.fullmatch(replacement)
+    if found is not None and target is not None and (found[2] or found[3] or "") == target[2]:
+        if found[1]:
+            needs_slash = found[2] == "/" or found[4] == ""
+            _replace(draft, [found[1].replace("\\", "") + "/" * needs_slash], target[1])
+        else:  # such as ^/(.*) and /b/$1
+            add_prefix(draft, name, Options({"prefix": target[1]}))
+    elif (prefixes := _prefixes(pattern)) and "$" not in replacement:
+        _replace(draft, prefixes, replacement)
+    else:
+        raise LabelError("replacepathregex can only replace the beginning of a path here, as in ^/a/(.*) and /b/$1")
+
+
+def _replace(draft: Draft, prefixes: list[str], replacement: str) -> None:
+    if draft.strips or draft.prefix:
+        raise LabelError("it must be the first middleware that changes the path")
+    draft.strips, draft.replacement = prefixes, replacement
+
+
+def _prefixes(pattern: str) -> list[str]:
+    """Return all prefixes that `pattern` matches, such as /ab and /ac for `^/a(b|c)`.
+
+    Returns an empty list if the pattern can also match other texts.
+    """
+    texts = [""]
+    for index, part in enumerate(_CHOICE.split(pattern.removeprefix("^"))):
+        choices = part.split("|") if index % 2 else [part.replace("\\", "")]
+        if len(texts) * len(choices) > _CHOICES_MAX:
+            return []
+        texts = [text + choice for text in texts for choice in choices]
+    return texts if all(re.fullmatch(r"(?:/[\w.~-]+)+/?", text, re.ASCII) for text in texts) else []

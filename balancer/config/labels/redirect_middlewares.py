@@ -1,0 +1,81 @@
+"""The middlewares that redirect clients: `redirectscheme` and `redirectregex`."""
+
+import re
+from typing import Final
+
+from balancer.config.labels.draft import Draft, Section
+from balancer.config.labels.options import LabelError, Options
+from balancer.config.model.containers import SUFFIX
+from balancer.config.schema.scalars import shown
+
+_GROUP: Final = re.compile(r"\$(?:\{([0-9A-Za-z_]+)\}|([0-9]+))", re.ASCII)
+_WITH_ORIGIN: Final = re.compile(r"\^\((https\??://(?:\[\^/\][+*]|[^/()]+))(?=[/)])")
+"""Detects a pattern whose first group contains the scheme and the host, such as `^(https?://[^/]+/app)$`."""
+_STARTS: Final = ("^", "http", ".*", "(.*")
+_OPEN_END: Final = re.compile(r"\(\.[*+]\)\$?$")
+"""A group at the end of a pattern that matches the rest of the URL."""
+
+
+def redirect_scheme(draft: Draft, name: str, options: Options) -> None:
+    if options.text("scheme").lower() != "https":
+        raise LabelError("scheme can only be https here")
+    port = options.text("port")
+    to_https(draft, name, permanent=options.boolean("permanent"), port="" if port == "443" else port)
+
+
+def to_https(draft: Draft, name: str, *, permanent: bool, port: str = "") -> None:
+    """Redirect http requests to https. The rest of the URL stays the same, except for `port`."""
+    if port and not re.fullmatch(r"[0-9]{1,5}", port, re.ASCII):
+        raise LabelError(f"port: {shown(port)} is not a port")
+    authority = f"{{host}}:{port}" if port else "{host}"
+    draft.redirect(f"https://{authority}{_target(draft, name)}", permanent=permanent, match={}, plain=True)
+
+
+def redirect_regex(draft: Draft, name: str, options: Options) -> None:
+    """Redirect requests whose URL matches a pattern. A lookup table with this pattern computes the target."""
+    pattern, target = options.text("regex"), options.text("replacement")
+    permanent = options.boolean("permanent")
+    if not pattern or not target:
+        raise LabelError("regex or replacement is missing")
+    if not pattern.startswith(_STARTS):
+        raise LabelError("regex must begin with ^, because the text before it could not stay in the new URL")
+    to = _GROUP.sub(lambda found: f"{{{found[1] or found[2]}}}", target)
+    if (found := _WITH_ORIGIN.match(pattern)) and to.startswith("{1}"):
+        # Move the scheme and the host out of the group. The target gets them from placeholders instead.
+        pattern = f"^{found[1]}({pattern[found.end() :]}"
+        to = "{scheme}://{host}" + to
+    last = f"{{{_groups(pattern)}}}"
+    if _OPEN_END.search(pattern) and "/" not in pattern.partition("//")[2] and to.endswith("://" + last):
+        # The last group matches both the host and the path. Split it into two groups, because a value that is inserted
+        # as a host cannot contain a slash.
+        pattern = _OPEN_END.sub("([^/]*)(/.*)", pattern)
+        to += f"{{{_groups(pattern)}}}"
+    elif not pattern.endswith("$"):
+        pattern += "(?P<rest>(?s:.*))"  # the new URL also ends with the text after the match
+        to += "{rest}"
+    url = "{scheme}://{host}" + _target(draft, name)
+    value = _table(draft, name, {"of": url, "values_regex": {pattern: to}})
+    draft.redirect(value, permanent=permanent, match={"values": {value: "*"}})
+
+
+def _table(draft: Draft, name: str, table: Section) -> str:
+    """Add a lookup table. Returns the placeholder for its result."""
+    bare = re.sub(r"[^A-Za-z0-9_]", "_", name) + "_" + SUFFIX.removeprefix("@")
+    return f"{{map.{draft.add('maps', bare, table)}}}"
+
+
+def _target(draft: Draft, name: str) -> str:
+    """Return the placeholder for the path and query, including the changes by earlier middlewares."""
+    unchanged = f"{draft.prefix}{{target}}"
+    if not draft.strips:
+        return unchanged
+    new = draft.prefix + draft.replacement
+    changes = {f"{re.escape(strip)}{'' if strip[-1] == '/' else '/?'}(.*)": f"{new}/{{1}}" for strip in draft.strips}
+    return _table(draft, f"{name}_path", {"of": "{target}", "values_regex": changes, "default": unchanged})
+
+
+def _groups(pattern: str) -> int:
+    try:
+        return re.compile(pattern).groups
+    except (re.error, RecursionError, OverflowError):
+        raise LabelError(f"regex: {shown(pattern)} cannot be used here") from None

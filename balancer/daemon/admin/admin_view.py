@@ -1,0 +1,399 @@
+"""Admin view: collects what the admin API shows, such as readiness, metrics and the state of the pools."""
+
+import asyncio
+import platform
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING
+
+from balancer import __version__
+from balancer.admin import problem_kinds
+from balancer.admin.cache import CacheStatus
+from balancer.admin.changes import ReloadResult, UnknownBackendError
+from balancer.admin.coalescing import Coalesced
+from balancer.admin.containers import ContainerList
+from balancer.admin.coordination import CoordinationStatus
+from balancer.admin.event_problems import event_problems
+from balancer.admin.failing_requests import FailingRequests
+from balancer.admin.full_connections import FullConnections
+from balancer.admin.kept_requests import KeptRequests
+from balancer.admin.lost_logs import LostLogs
+from balancer.admin.problem_kinds import Problem
+from balancer.admin.refused_clients import RefusedClients
+from balancer.admin.rejected_requests import rejected_requests
+from balancer.admin.status import (
+    MEDIAN_OF,
+    CertificateStatus,
+    Lately,
+    PoolFacts,
+    PoolStatus,
+    address_of,
+    needed_pools,
+    pool_statuses,
+    time_text,
+)
+from balancer.admin.tokens import places_of
+from balancer.admin.traffic import Tallies, Traffic, no_tallies, total
+from balancer.admin.worker_load import Reading, WorkerLoad
+from balancer.clock import cpu_time, monotonic, wall
+from balancer.config.checks.role_advice import ADVICE, pools_without_role
+from balancer.config.model import Config, ResolvedBackend
+from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.problem_view import ProblemView
+from balancer.daemon.cache.cache_view import CacheView
+from balancer.daemon.containers.container_routes import ContainerRoutes
+from balancer.daemon.health.standings import Standings
+from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.workers.shared_memory import Area, SharedMemory
+from balancer.daemon.workers.worker_slots import Workers
+from balancer.protocols.http2 import session as http2
+from balancer.telemetry import metrics, standard_streams
+from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
+from balancer.telemetry.recent_events import RECENT
+from balancer.telemetry.registry import Sample
+
+if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.daemon.cluster.parts import ClusterParts
+
+PROBED = 60.0  # seconds for which `is_probed` stays true after a readiness check; load balancers check more often
+NAMES_SHOWN = 5  # the readiness probe lists at most this number of backends without an address
+RELOAD_RESULTS = ("ok", "refused")
+PROBLEMS_MAX = 5  # the status shows at most this many problems of a refused file; `balancer check` shows all of them
+# One turn of the event loop sets the gauges of this many backends, which takes about 4 ms.
+BACKENDS_PER_TURN = 500
+
+
+class AdminView:
+    """Implements the `SupervisorView` of `admin.api`.
+
+    `counted` has the metrics of all workers. `warnings()` returns texts that describe the problems with certificates
+    and with replaced files.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        counted: Aggregate,
+        memory: SharedMemory,
+        workers: Workers,
+        standings: Standings,
+        *,
+        operator: Operator,
+        names: BackendNames,
+        warnings: Callable[[], list[str]],
+        automatic: AutomaticCertificates,
+        containers: ContainerRoutes,
+        parts: "ClusterParts | None",
+    ) -> None:
+        self.counted = counted
+        self.ready = False
+        self.draining = False
+        self._probed_at = -PROBED
+        self._workers = workers
+        self._memory = memory
+        self.config = config
+        self._generation = 0
+        self._without_role: list[str] = []  # the pools whose health check has no `role`, but may need one
+        self._needed: set[str | None] = set()
+        self._unresolved: list[tuple[str, str]] = []  # the pool and name of each backend without an address
+        # Becomes True when any backend has an address, or when a configuration has no backends. It never becomes False
+        # again.
+        self._reaches = False
+        self._by_pool: dict[str, list[ResolvedBackend]] = {}
+        self._slots: dict[tuple[str, str], list[int]] = {}  # the slots of a backend's addresses, by pool and name
+        # The pool and name of each backend. The key is the slot of the backend's first address.
+        self._first_slots: dict[int, tuple[str, str]] = {}
+        self._standings = standings
+        self._operator = operator
+        self._names = names
+        now = monotonic()
+        self.traffic = Traffic(self.counted, now)
+        self._failing = FailingRequests(self.counted, now, self.traffic.requests)
+        self._lost_logs = LostLogs(self.counted, now)
+        self._full = FullConnections(self.counted, now)
+        self._refusals = RefusedClients(self.counted, now, self.traffic.requests)
+        finders = (self._failing, self._full, self._refusals, self._lost_logs)
+        self._recent = (*self.traffic.counts, *(each for one in finders for each in one.counts))
+        self.cache = CacheView(workers.cache, counted, parts.purges if parts else None)
+        self._recent += (self.cache.recent,)
+        self._load = WorkerLoad()
+        self.kept = KeptRequests()
+        self.problem_view = ProblemView(counted, self.kept)
+        self._started = wall()
+        self._parts = parts
+        self._refused: Problem | None = None
+        self._file_warnings = warnings
+        self._automatic = automatic
+        self._containers = containers
+        self._drained = None if parts is None else parts.drained_work
+        if self._drained is not None:
+            self._drained.connect(self._work_at)
+        self._aggregated = Coalesced(self._aggregate)
+        for result in RELOAD_RESULTS:
+            self.counted.set(metrics.CONFIG_RELOADS, (result,), 0)
+        self.counted.set(metrics.CONFIG_LAST_RELOAD_SUCCESS, (), 1)
+        self.counted.set(metrics.BUILD_INFO, (__version__, platform.python_version()), 1)
+
+    def end_period(self, now: float) -> Iterator[None]:
+        """Begin the next period for all counts of the last minute. Yields often, so that the event loop can run."""
+        self._load.look(self._readings(), now)
+        self._count_lost_events()
+        return chain.from_iterable(each.turn(now) for each in self._recent)
+
+    def _readings(self) -> Iterator[Reading]:
+        for child in self._workers.ready():
+            with suppress(OSError):  # the worker has just ended
+                yield Reading(child.slot, child.pid, cpu_time(child.pid), child.last_pong.loop_lag)
+
+    def counted_earlier(self, samples: list[Sample]) -> None:
+        """Add the totals of an earlier process. These totals do not count as traffic of the last minute."""
+        for each in self._recent:
+            each.count_from(samples)
+
+    def serve_generation(self, generation: int, config: Config, backends: Sequence[ResolvedBackend]) -> None:
+        """From now on, show this generation and the addresses of its backends. O(backends)."""
+        self._generation = generation
+        self.config = config
+        self._without_role = pools_without_role(config)
+        self._needed = needed_pools(config)
+        self.problem_view.configure(config)
+        self._failing.tcp_listeners = {listener.name for listener in config.listeners if listener.tcp is not None}
+        self.traffic.use_addresses(
+            {(pool.name, one.name): address_of(one) for pool in config.pools for one in pool.backends}
+        )
+        self._by_pool = {pool.name: [] for pool in self.config.pools}
+        for backend in backends:
+            self._by_pool[backend.pool].append(backend)
+        self._unresolved = [
+            (pool.name, backend.name)
+            for pool in config.pools
+            for resolved in [{one.name for one in self._by_pool[pool.name]}]
+            for backend in pool.backends
+            if backend.name not in resolved
+        ]
+        self._reaches = self._reaches or bool(backends) or not self._unresolved
+        self._slots = {}
+        for backend in backends:
+            self._slots.setdefault((backend.pool, backend.name), []).append(backend.slot)
+        self._first_slots = {slots[0]: names for names, slots in self._slots.items()}
+
+    def backends(self) -> list[ResolvedBackend]:
+        return [backend for pool in self._by_pool.values() for backend in pool]
+
+    def reload_ended(self, result: ReloadResult) -> None:
+        """Count a reload. If the file was refused, keep the reason, which the status shows."""
+        labels = (RELOAD_RESULTS[0 if result.ok else 1],)
+        self.counted.set(metrics.CONFIG_RELOADS, labels, self.counted.values(metrics.CONFIG_RELOADS, labels)[0] + 1)
+        self.counted.set(metrics.CONFIG_LAST_RELOAD_SUCCESS, (), float(result.ok))
+        mistakes = result.problems if self.config.admin.read_token_file is None else places_of(result.problems)
+        self._refused = None if result.ok else _refusal(mistakes)
+
+    def readiness(self) -> str | None:
+        self._probed_at = monotonic()
+        if self.draining:
+            return "draining"
+        if not self.ready:
+            return "starting"
+        if not self._reaches:
+            return f"no backend has an address yet; {self._names_unresolved()}"
+        return None if self._workers.ready() or not self.config.workers else "no worker"
+
+    def is_probed(self) -> bool:
+        """Return whether a program has read `/readyz` in the last minute."""
+        return monotonic() - self._probed_at < PROBED
+
+    def remark(self) -> str:
+        full = (problem.text for problem in self._full.problems())
+        return "\n".join(filter(None, (self._member_remark(), self._names_unresolved(), *full)))
+
+    def _names_unresolved(self) -> str:
+        if not self._unresolved:
+            return ""
+        named = ", ".join(f"{backend} of pool {pool}" for pool, backend in self._unresolved[:NAMES_SHOWN])
+        more = len(self._unresolved) - NAMES_SHOWN
+        return f"without an address: {named}" + (f" and {more:,} more" if more > 0 else "")
+
+    def _member_remark(self) -> str:
+        if self.counted.values(metrics.CLUSTER_REMOVED, ())[0]:
+            return "the member was removed from the cluster and stays down: its log says how to bring it back"
+        suspect = self.counted.values(metrics.CLUSTER_SUSPECT, ())[0]
+        return (
+            "the member of the cluster stays down: its data cannot be trusted, and its log says why" if suspect else ""
+        )
+
+    async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
+        return await self.problem_view.listed(own, pools)
+
+    async def survey(self) -> list[Problem]:
+        """Return the problems as the status lists them, from the counts that the workers have reported so far."""
+        return await self.listed_problems(await self.problems(), await self._statuses(no_tallies()))
+
+    async def problems(self) -> list[Problem]:
+        found = self._full.problems() + await self._failing.problems() + self._load.problems
+        found += await self._refusals.problems(RECENT, wall())
+        found += await rejected_requests(self.traffic.requests, self.kept, wall())
+        found += event_problems(RECENT, self._started, wall(), self._longest_answer)
+        found += [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
+        found += [] if self._refused is None else [self._refused]
+        self._count_lost_events()
+        found += self._lost_logs.problems(standard_streams.stalled_for())
+        found += [problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text) for text in self._automatic.warnings()]
+        found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
+        found += [problem_kinds.CONTAINERS.problem(text) for text in self._containers.remarks()]
+        if http2.MISSING and any(listener.http2 is not None for listener in self.config.listeners):
+            found.append(problem_kinds.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))
+        found += [
+            problem_kinds.ROLE_MISSING.problem(f"its health check {ADVICE}", pool=name) for name in self._without_role
+        ]
+        if member := self._member_remark():
+            return [*found, problem_kinds.MEMBER_DOWN.problem(member)]
+        return found if self._parts is None or self.draining else found + self._parts.membership.problems()
+
+    def _longest_answer(self, pool: str) -> float:
+        return max((self._standings.longest_answer(one.slot) for one in self._by_pool.get(pool, ())), default=0.0)
+
+    def _count_lost_events(self) -> None:
+        lost = standard_streams.take_losses()
+        self.counted.add(SUPERVISOR, [Sample(metrics.EVENT_LOG_LOST, (reason,), [lost[reason]]) for reason in lost])
+
+    def certificates(self) -> list[CertificateStatus]:
+        return self._automatic.statuses()
+
+    def cache_status(self) -> CacheStatus | None:
+        return self.cache.status()
+
+    def containers(self) -> ContainerList:
+        return self._containers.shown()
+
+    async def coordination(self) -> CoordinationStatus | None:
+        return None if self._parts is None else await self._parts.survey.status()
+
+    def generation(self) -> int:
+        return self._generation
+
+    async def aggregate(self) -> Aggregate:
+        """Wait at most 250 ms for new counts from the workers. Simultaneous callers get the same result."""
+        return await self._aggregated()
+
+    async def _aggregate(self) -> Aggregate:
+        await self._workers.pull_counters()
+        counted = self.counted
+        for slot in self._workers.slots:
+            counted.set(metrics.WORKER_UP, (str(slot),), float(self._workers.is_up(slot)))
+        for child in self._workers.ready():
+            counted.set(metrics.LOOP_LAG, (str(child.slot),), child.last_pong.loop_lag)
+        counted.set(metrics.WORKER_RESTARTS, (), float(self._workers.restarts_total))
+        counted.set(metrics.CONFIG_GENERATION, (), float(self._generation))
+        await self._set_backends()
+        await self.problem_view.set_metrics(await self.survey())
+        self.cache.set_metrics()
+        self._count_lost_events()
+        return counted
+
+    async def last_minute(self) -> Lately:
+        tallies = no_tallies()
+        for _ in self.traffic.of_clients(tallies):
+            await asyncio.sleep(0)
+        return total(tallies["listener"].values()).lately(self._seconds())
+
+    def _seconds(self) -> float:
+        return round(self.traffic.attempts.seconds(monotonic()), 1)
+
+    async def pools(self, tallies: Tallies | None = None) -> list[PoolStatus]:
+        """Return the state of every pool. This also adds the traffic of the last minute to `tallies`."""
+        await self._workers.pull_counters()
+        traffic = tallies or no_tallies()
+        for _ in self.traffic.last_minute(traffic):
+            await asyncio.sleep(0)
+        return await self._statuses(traffic)
+
+    async def _statuses(self, traffic: Tallies) -> list[PoolStatus]:
+        operator, seconds = self._operator, self._seconds()
+        facts = PoolFacts(
+            aggregate=self.counted,
+            in_flight=self._in_flight,
+            conditions=lambda pool, name: operator.conditions(pool, name, self._in_flight),
+            operator=operator.values,
+            recent=self.traffic.attempts.of,
+            idle=Lately(seconds=seconds),
+            why_unresolved=lambda backend: self._names.why_unresolved(backend.looked_up),
+            elsewhere=lambda pool, name: {} if self._drained is None else self._drained.elsewhere(pool, name),
+            faults=self._standings.faults,
+            health=self._standings.health,
+            last_check=self._standings.last_check,
+            failed=self.traffic.failed_attempts.of,
+            bytes=self.traffic.backend_bytes.of,
+            clients=lambda pool: traffic["pool"][pool].lately(seconds),
+            newest=partial(self.traffic.attempts.newest, MEDIAN_OF),
+            needed=self._needed,
+        )
+        return await pool_statuses(self.config, self.backends(), facts)
+
+    def forget_worker(self, slot: int) -> None:
+        """Remove the gauges of a worker that has ended and will not be replaced."""
+        self.counted.remove(metrics.WORKER_UP, (str(slot),))
+        self.counted.remove(metrics.LOOP_LAG, (str(slot),))
+
+    async def _set_backends(self) -> None:
+        """Set the gauges of all pools. Other tasks can run in between."""
+        by_pool = self._by_pool
+        for _ in self._gauges(by_pool):
+            await asyncio.sleep(0)
+            # If there is a new generation, begin again, so that no gauge of a removed backend is set.
+            if self._by_pool is not by_pool:
+                await self._set_backends()
+                return
+
+    def _gauges(self, by_pool: Mapping[str, Sequence[ResolvedBackend]]) -> Iterator[None]:
+        """Set the gauges of all backends. Yields often, so that the event loop can run."""
+        for pool, backends in by_pool.items():
+            in_flight: dict[str, int] = {}  # the key is the name of the backend, which may have several addresses
+            for place, backend in enumerate(backends, start=1):
+                in_flight[backend.name] = in_flight.get(backend.name, 0) + self._memory.total(
+                    Area.IN_FLIGHT, backend.slot
+                )
+                self.counted.set(metrics.BACKEND_WEIGHT, (pool, backend.name), float(self._weight(backend)))
+                if place % BACKENDS_PER_TURN == 0:
+                    yield
+            for place, (name, count) in enumerate(in_flight.items(), start=1):
+                self.counted.set(metrics.BACKEND_IN_FLIGHT, (pool, name), float(count))
+                if place % BACKENDS_PER_TURN == 0:
+                    yield
+            yield
+
+    def _weight(self, backend: ResolvedBackend) -> int:
+        """Return the weight in use, or the configured weight if the backend is not in the standings yet."""
+        with suppress(UnknownBackendError):
+            return self._standings.weight(backend.pool, backend.name)
+        return backend.weight
+
+    def _work_at(self, pool: str, name: str) -> int:
+        """Return the number of requests and tunnels at a backend.
+
+        The result is higher by 1 if the backend is drained but still keeps its sticky sessions.
+        """
+        slots = self._slots.get((pool, name), ())
+        kept = self._operator.conditions(pool, name, self._in_flight).values() if slots else ()
+        return sum(map(self._in_flight, slots)) + any(each.keeps_sessions for each in kept)
+
+    def _in_flight(self, slot: int) -> int:
+        """Return the number of requests in flight to the address with this slot.
+
+        After an upgrade, the old workers may still have requests in flight. They report one count per backend, not one
+        per address. That count is added to the first address of the backend.
+        """
+        labels = self._first_slots.get(slot)
+        before = 0 if labels is None else int(self.counted.of_workers(metrics.BACKEND_IN_FLIGHT, labels))
+        return self._memory.total(Area.IN_FLIGHT, slot) + before
+
+
+def _refusal(mistakes: list[str]) -> Problem:
+    details = mistakes[:PROBLEMS_MAX]
+    if len(mistakes) > PROBLEMS_MAX:
+        details.append(f"and {len(mistakes) - PROBLEMS_MAX:,} more")
+    return problem_kinds.FILE_REFUSED.problem(
+        "the file was refused, and the configuration before it is in use", since=time_text(wall()), details=(*details,)
+    )

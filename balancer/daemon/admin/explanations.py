@@ -1,0 +1,85 @@
+"""Explains, for the admin API, how a given request would be routed.
+
+An explanation tests every route, and the first explanation also imports the modules of the data path. Both take too
+long for the event loop, so a thread does this work. There is only one such thread, so simultaneous questions need no
+extra memory.
+
+Invariant: the thread gets only objects that never change.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from balancer.admin.api import Paths, json_response
+from balancer.admin.change_requests import BadRequestError, decoded_body
+from balancer.admin.status import PoolStatus
+from balancer.config.model import ResolvedBackend
+from balancer.daemon.workers.installed_package import advice
+from balancer.daemon.workers.messages import Prepare
+from balancer.diagnosis.explaining.explanation import Explanation
+from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
+from balancer.health.standing import Standing
+from balancer.transport.api.http_server import Request, Response
+
+# After the standings of this many backends are read, the event loop gets time for other work.
+_BACKENDS_PER_TURN: Final = 2000
+_QUESTION_LIKE: Final = '{"method": "GET", "url": "http://shop.example/cart", "headers": ["Accept: text/html"]}'
+
+
+class Explanations:
+    """Explains requests. `generation` returns the configuration in use, and `pools` returns the state of its backends.
+    `standing` returns the standing of the backend in a slot, or None if no backend has this slot.
+    """
+
+    def __init__(
+        self,
+        generation: Callable[[], Prepare],
+        pools: Callable[[], Awaitable[list[PoolStatus]]],
+        standing: Callable[[int], Standing | None],
+    ) -> None:
+        self._generation = generation
+        self._pools = pools
+        self._standing = standing
+        self._turn = asyncio.Lock()
+        self._thread = ThreadPoolExecutor(1, "explain")  # the thread starts with the first question
+        self._has_code = False  # whether the modules for explanations are already imported
+        self.paths: Paths = {"/api/v1/explain": {"POST": self._answer}}
+
+    async def _answer(self, request: Request) -> Response:
+        try:
+            asked = checked(decoded_body(request, Question, _QUESTION_LIKE))
+            async with self._turn:
+                return json_response(await self._explanation(asked))
+        except QuestionError as error:
+            raise BadRequestError(400, "bad_question", str(error)) from None
+
+    async def _explanation(self, asked: Asked) -> Explanation:
+        # If a new version was installed meanwhile, the import would mix the modules of two versions in this process.
+        if not self._has_code and (replaced := advice()):
+            raise BadRequestError(409, "refused", f"this daemon cannot explain requests{replaced}")
+        self._has_code = True
+        pools = await self._pools()
+        generation = self._generation()
+        standings = []
+        for place, backend in enumerate(generation.backends, start=1):
+            # A backend has no standing while a reload is removing it.
+            standings.append(self._standing(backend.slot) or Standing(backend.slot, False, backend.weight))
+            if place % _BACKENDS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._thread, _explain, asked, generation, standings, pools)
+
+
+def _explain(asked: Asked, generation: Prepare, standings: Sequence[Standing], pools: list[PoolStatus]) -> Explanation:
+    """Explain a request. `standings` has one entry for each backend of the generation."""
+    from balancer.diagnosis.explaining.backends import Running
+    from balancer.diagnosis.explaining.way import explain
+
+    backends: dict[str, list[tuple[ResolvedBackend, Standing]]] = {pool.name: [] for pool in generation.config.pools}
+    for backend, standing in zip(generation.backends, standings, strict=True):
+        backends[backend.pool].append((backend, standing))
+    states = {(pool.name, backend.name): backend.state for pool in pools for backend in pool.backends}
+    healths = {(pool.name, backend.name): backend.health for pool in pools for backend in pool.backends}
+    return explain(generation.config, asked, Running(backends, states, generation.files, healths))

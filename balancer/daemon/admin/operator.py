@@ -1,0 +1,261 @@
+"""The commands that operators give through the admin API: reload, upgrade, change a weight, drain, add and delete a
+backend.
+
+Invariant: commands that change something at this balancer run one after the other. While a successor starts, these
+commands are refused.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from balancer.admin.changes import LiveWeight, NewBackend, RefusedChangeError, ReloadResult, UnknownBackendError
+from balancer.admin.status import Condition
+from balancer.clock import monotonic, wall
+from balancer.config.diff import slow_start_of
+from balancer.config.schema.scalars import shown
+from balancer.daemon.handover.upgrade import UpgradeFailedError
+from balancer.daemon.health.standings import Standings
+from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
+from balancer.daemon.saved_state.live_changes import Layers
+from balancer.health.known_backend import State
+
+STILL_FAILING = 5.0
+"""If the next report about a failing backend is this many seconds late, the status no longer shows it as failing.
+
+Outlier detection can keep a failing backend in use, for example in mode `observe`. Outlier detection then repeats its
+report at regular intervals.
+"""
+
+_WITHOUT_WORK = {
+    State.CHECKING: "until it has passed its health check",
+    State.UNHEALTHY: "while its health check fails",
+    State.EJECTED: "while it is ejected",
+    State.HALF_OPEN: "until a trial request has succeeded",
+}
+
+ON_ITS_OWN = (
+    "this balancer belongs to no cluster: its file has no `coordination`. Without --cluster the command changes this "
+    "balancer alone"
+)
+
+
+class Operator:
+    """Implements the `SupervisorChanges` of the admin API.
+
+    `upgrade()` starts the successor and returns its version. `end_tunnels(slots)` ends the tunnels to the backends with
+    these slots. `reopen_logs()` opens the access logs again that were rotated.
+    """
+
+    def __init__(
+        self,
+        live: AppliedLiveChanges,
+        standings: Standings,
+        reloader: Reloader,
+        *,
+        upgrade: Callable[[], Awaitable[str]],
+        end_tunnels: Callable[[frozenset[int]], None],
+        reopen_logs: Callable[[], None],
+    ) -> None:
+        self._live = live
+        self._standings = standings
+        self._reloader = reloader
+        self._upgrade = upgrade
+        self._end_tunnels = end_tunnels
+        self._reopen_logs = reopen_logs
+        self._one_at_a_time = asyncio.Lock()
+        self.upgrading = False
+        """Whether an upgrade is under way. The successor starts with the present state of this daemon. So operators may
+        change nothing until the successor serves or has failed.
+        """
+
+    # ---- commands of the admin API
+
+    async def change(
+        self,
+        pool: str,
+        name: str,
+        *,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        everywhere: bool = False,
+        keep_sessions: bool = False,
+    ) -> list[str]:
+        self._refuse_during_upgrade()
+        if keep_sessions:
+            self._refuse_without_sessions(pool)
+        expects_work = not drained and weight != 0
+        if everywhere:
+            await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
+            return self._notes(pool, name, weight, drained) + (self._less_work(pool, name) if expects_work else [])
+        async with self._one_at_a_time:
+            self._live.entry(pool, name)
+            self._refuse_overruled(pool, name, weight, drained)
+            self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
+            return self._less_work(pool, name) if expects_work else []
+
+    def _less_work(self, pool: str, name: str) -> list[str]:
+        """Describe why a backend gets less than its weight promises."""
+        try:
+            addresses = self._standings.facts(pool, name)
+        except UnknownBackendError:
+            return []  # a setting for the whole cluster can outlive its backend
+        notes = []
+        for each in addresses:
+            if not each.eligible and each.state in _WITHOUT_WORK:
+                notes.append(f"it gets no work {_WITHOUT_WORK[each.state]}")
+            elif each.eligible and each.share < 1.0:
+                notes.append(f"it gets only {each.share:.0%} of its share now (slow start, or slow answers)")
+        return list(dict.fromkeys(notes))
+
+    async def end_tunnels(self, pool: str, name: str) -> None:
+        self._end_tunnels(frozenset(facts.slot for facts in self._standings.facts(pool, name)))
+
+    async def add(self, pool: str, spec: NewBackend) -> list[str]:
+        self._refuse_during_upgrade()
+        entry = spec.entry()
+        async with self._one_at_a_time:
+            await self._reapply(lambda live, file: live.with_backend(file, pool, entry))
+            settings = next(one for one in self._reloader.generation.config.pools if one.name == pool)
+        notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
+        if slow := slow_start_of(settings, [entry.name], [entry.name]):
+            notes.append(f"it gets less than its share at first ({slow})")
+        return notes
+
+    async def delete(self, pool: str, name: str) -> None:
+        self._refuse_during_upgrade()
+        async with self._one_at_a_time:
+            self._refuse_registered(pool, name)
+            await self._reapply(lambda live, file: live.without_backend(file, pool, name))
+
+    async def _reapply(self, edit: Edit) -> None:
+        result = await self._reloader.reapply(edit=edit)
+        if not result.ok:
+            raise RefusedChangeError("; ".join(result.problems))
+
+    async def reapply(self) -> ReloadResult:
+        """Apply the configuration again without reading the file.
+
+        Used when registered backends or addresses have changed.
+        """
+        async with self._one_at_a_time:
+            return await self._reloader.reapply()
+
+    async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
+        if not dry_run:
+            self._reopen_logs()
+            self._refuse_during_upgrade()
+        async with self._one_at_a_time:
+            return await self._reloader.reload(dry_run=dry_run, discard_live=discard_live)
+
+    async def upgrade(self) -> str:
+        async with self._one_at_a_time:  # wait until a change that has begun is complete
+            self._refuse_during_upgrade()
+            self.upgrading = True
+        try:
+            return await self._upgrade()
+        except UpgradeFailedError as error:
+            self.upgrading = False
+            raise RefusedChangeError(str(error)) from error
+
+    def _refuse_during_upgrade(self) -> None:
+        if self.upgrading:
+            raise RefusedChangeError("an upgrade is under way; try again in a few seconds")
+
+    async def differs(self) -> list[str]:
+        result = await self._reloader.reload(dry_run=True, look_up=False)
+        return [*result.changes, *(result.problems if not result.ok else []), *self._live.words()]
+
+    # ---- what the admin API shows
+
+    @property
+    def values(self) -> Layers:
+        return self._live.values
+
+    def conditions(self, pool: str, name: str, in_flight: Callable[[int], int]) -> dict[int, Condition]:
+        """Return the condition of each address of a backend, by the slot of the address.
+
+        `in_flight(slot)` returns the number of requests in flight at an address. An address that an operator drains is
+        "draining" until this number is 0. Then it is "drained".
+        """
+        try:
+            facts = self._standings.facts(pool, name, in_flight)
+        except UnknownBackendError:
+            return {}  # a reload has removed the backend while the admin API was preparing its answer
+        now = monotonic()
+        return {
+            each.slot: Condition(
+                state=each.state.value,
+                share=each.share,
+                since=each.since + wall() - now,
+                evidence=each.evidence,
+                kept=each.kept[1] if now < each.kept[0] + STILL_FAILING else "",
+                keeps_sessions=each.keeps_sessions,
+            )
+            for each in facts
+        }
+
+    # ---- here and in the whole cluster
+
+    def _refuse_without_sessions(self, pool: str) -> None:
+        sticky = next((each.sticky for each in self._reloader.file.pools if each.name == pool), None)
+        if sticky is None:
+            raise RefusedChangeError(
+                f"pool {shown(pool)} has no `sticky`, so there are no sessions to keep; drain without --keep-sessions"
+            )
+        if sticky.by != "cookie":
+            raise RefusedChangeError(
+                f"pool {shown(pool)} recognises clients by their address, which does not show who has a session; drain "
+                "without --keep-sessions, or use sticky: cookie"
+            )
+
+    async def _change_everywhere(
+        self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None, *, keep_sessions: bool
+    ) -> None:
+        everywhere = self._live.everywhere
+        if everywhere is None:
+            raise RefusedChangeError(ON_ITS_OWN)
+        only_ends = weight in (None, "file") and not drained
+        # An operator can remove a cluster-wide setting even if its backend no longer exists.
+        if not (only_ends and everywhere.origin_of(pool, name)):
+            self._live.entry(pool, name)
+        await everywhere.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
+
+    def _refuse_overruled(self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None) -> None:
+        """Refuse a local change if a cluster-wide setting would override it."""
+        everywhere = self._live.everywhere
+        if everywhere is None:
+            return
+        named = f"backend {shown(name)} of pool {shown(pool)}"
+        origin = everywhere.origin_of(pool, name)
+        wide = everywhere.weight(pool, name)
+        if weight is not None and wide is not None:
+            raise RefusedChangeError(
+                f"{named} has weight {wide} in the whole cluster, {origin}; change that with --cluster, or end it with "
+                "`balancer weight POOL BACKEND file --cluster`"
+            )
+        if drained is False and everywhere.drained(pool, name):
+            raise RefusedChangeError(
+                f"{named} is drained in the whole cluster, {origin}; to end that, write `balancer undrain POOL BACKEND "
+                "--cluster`"
+            )
+
+    def _notes(self, pool: str, name: str, weight: LiveWeight | None, drained: bool | None) -> list[str]:
+        """Describe the local settings that still apply after the cluster-wide settings have ended."""
+        notes = []
+        live = self._live.changes.weight(pool, name)
+        if weight == "file" and live is not None:
+            notes.append(f"here it has weight {live}, which was set at this balancer alone")
+        if drained is False and self._live.changes.drained(pool, name):
+            notes.append("here it stays drained: that was begun at this balancer alone, and ends without --cluster")
+        return notes
+
+    def _refuse_registered(self, pool: str, name: str) -> None:
+        sources = {one.name: one.backends_from for one in self._reloader.file.pools}
+        source = sources.get(pool)
+        if source is not None and (pool, name) in self._live.registered:
+            key = shown(f"{source.prefix}{name}")
+            raise RefusedChangeError(
+                f"{shown(name)} registered itself in the cluster: it goes when its key {key} is deleted (`balancer "
+                "cluster kv del`) or its lease ends; until then, drain it"
+            )

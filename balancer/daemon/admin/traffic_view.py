@@ -1,0 +1,146 @@
+"""Provides three things to the admin API: the overview, the history of the last hour, and that hour's events."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import chain
+from operator import attrgetter
+
+import msgspec
+
+from balancer import __version__
+from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.folded_events import folded
+from balancer.admin.history import HOUR, History, Piece
+from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, Tables, refresh_seconds
+from balancer.admin.query import Query, bad_query
+from balancer.admin.status import time_text
+from balancer.admin.tokens import without_values
+from balancer.admin.traffic import PARTS, no_tallies, total
+from balancer.clock import monotonic, wall
+from balancer.config.model import Route
+from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.handover.takeover_messages import Past
+from balancer.diagnosis.explaining.route_summary import action_of, rule_of
+from balancer.telemetry.events import EVENTS
+from balancer.telemetry.last_minute import SECONDS
+from balancer.telemetry.recent_events import RECENT, newest_of_each_kind
+from balancer.transport.api.http_server import Request, Response
+
+ROWS_MAX = 1000  # the maximum number of rows of each kind in one overview, which then has about 1 MB
+CURVES_MAX = 200  # the maximum number of names in one request for history; the answer then has about 1 MB
+EVENTS_MAX = 1000  # the maximum number of events in one answer or one message
+_CURVES_PER_TURN = 10  # after the curves of this many names (about 4 ms), other tasks can run
+
+
+class TrafficView:
+    """Keeps the counts of the last minute up to date, and records the history. `paths` are its paths in the API.
+
+    `pull_counters` makes the workers report their counts.
+    """
+
+    def __init__(self, view: AdminView, pull_counters: Callable[[], Awaitable[None]]) -> None:
+        self._view = view
+        self._pull_counters = pull_counters
+        self._history = History()
+        self.paths: Paths = {
+            "/api/v1/overview": reading(self._overview),
+            "/api/v1/history": reading(self._curves),
+            "/api/v1/events": reading(self._events),
+        }
+
+    async def run(self) -> None:
+        """End a period every SECONDS, and add its point to the history."""
+        began = monotonic()
+        while True:
+            await asyncio.sleep(SECONDS)
+            await self._pull_counters()  # without this call, some periods would contain more worker reports than others
+            now, tallies = monotonic(), no_tallies()
+            await _in_turns(chain(self._view.end_period(now), self._view.traffic.last_period(tallies)))
+            await _in_turns(self._history.add(wall(), now - began, tallies))
+            began = now
+            if self._view.problem_view.is_due():
+                await self._view.survey()
+
+    def past(self) -> Iterator[Past]:
+        """Yield the history and the events for a successor."""
+        yield from (Past(history=msgspec.msgpack.encode(piece)) for piece in self._history.pieces())
+        events = tuple(RECENT.since(wall() - HOUR))
+        yield from (Past(events=events[first : first + EVENTS_MAX]) for first in range(0, len(events), EVENTS_MAX))
+        onsets = list(self._view.problem_view.onsets.current.items())
+        yield from (Past(onsets=dict(onsets[at : at + EVENTS_MAX])) for at in range(0, len(onsets), EVENTS_MAX))
+
+    def remember(self, past: Past) -> None:
+        """Take over a part of the predecessor's history and events."""
+        RECENT.add(past.events)
+        self._view.problem_view.onsets.inherit(past.onsets, wall())
+        if past.history:
+            self._history.continue_from(msgspec.msgpack.decode(past.history, type=Piece))
+
+    async def _overview(self, request: Request) -> Response:
+        query = Query(request, "match", "sort", "limit")
+        order = query.choice("sort", ORDERS, "problems")
+        selection = Selection(match=query.text("match"), order=order, limit=query.number("limit", 50, ROWS_MAX))
+        view, tallies = self._view, no_tallies()
+        config, pools = view.config, await view.pools(tallies)
+        problems = await view.listed_problems(await view.problems(), pools)
+        seconds = round(view.traffic.attempts.seconds(monotonic()), 1)
+        tables = Tables(problems, tallies, seconds, selection)
+        overview = Overview(
+            time=time_text(wall()),
+            version=__version__,
+            generation=view.generation(),
+            refresh_s=refresh_seconds(config),
+            problems=problems[:PROBLEMS_MAX],
+            problems_total=len(problems),
+            last_minute=total(tallies["listener"].values()).lately(seconds),
+            listeners=await tables.listeners(config),
+            routes=await tables.routes(config, self._summary),
+            pools=await tables.pools(pools),
+            backends=await tables.backends(pools),
+            cache=view.cache_status(),
+        )
+        return json_response(overview)
+
+    def _summary(self, route: Route) -> tuple[str, str]:
+        values = self._view.config.admin.read_token_file is None
+        return rule_of(route.match, values=values), action_of(route, values=values)
+
+    async def _curves(self, request: Request) -> Response:
+        query = Query(request, "kind", "name")
+        part, names = query.choice("kind", PARTS), list(dict.fromkeys(query.texts("name")))
+        if not 1 <= len(names) <= CURVES_MAX:
+            raise bad_query(f"give 1 to {CURVES_MAX} names, as in ?kind=pool&name=web&name=api")
+        while True:  # begin again if a point is added meanwhile
+            times, curves = list(self._history.times), {}
+            for place, name in enumerate(names, start=1):
+                curves[name] = msgspec.Raw(msgspec.json.encode(self._history.of(part, name)))
+                if place % _CURVES_PER_TURN == 0:
+                    await asyncio.sleep(0)
+            if times == list(self._history.times):
+                return json_response({"step_s": SECONDS, "times": [time_text(at) for at in times], "curves": curves})
+
+    async def _events(self, request: Request) -> Response:
+        query, start = Query(request, "limit", "fold"), wall() - HOUR
+        limit, fold = query.number("limit", 200, EVENTS_MAX), query.choice("fold", ("0", "1"), "0") == "1"
+        # Older events are folded too, so that a trouble of several hours keeps its first time.
+        logged = [row for row in folded(RECENT.since(0.0)) if row.time > start] if fold else RECENT.since(start)
+        chosen = newest_of_each_kind(logged, limit)
+        if fold:
+            chosen.sort(key=attrgetter("began"))  # a row stays in its place, so its repeats push out no later change
+        shown = [
+            {
+                "time": time_text(each.time),
+                "level": each.level,
+                "event": each.event,
+                "meaning": EVENTS[each.event].help if each.event in EVENTS else "",
+                "fields": each.fields if self._view.config.admin.read_token_file is None else without_values(each),
+                **({"count": each.count, "first_time": time_text(each.began)} if fold else {}),
+            }
+            for each in chosen
+        ]
+        return json_response({"total": len(logged), "events": shown})
+
+
+async def _in_turns(steps: Iterator[None]) -> None:
+    for _ in steps:
+        await asyncio.sleep(0)

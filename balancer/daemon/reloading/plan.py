@@ -1,0 +1,137 @@
+"""Reload plan: everything that a change of the configuration does, computed before anything changes.
+
+A dry run only shows the plan. Any other change applies it. `Reloader` makes the plans.
+
+Invariant: a plan contains only values and opens nothing, so a plan that is not applied can simply be dropped.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from balancer.config.diff import difference
+from balancer.config.model import Backend, Config
+from balancer.config.model.sticky import SHARED_SECRET
+from balancer.config.renames import Renames, find_renames, purposes_of, renames_in_file
+from balancer.daemon.loading.loader_messages import GoodConfig
+from balancer.daemon.loading.tls_files import error_pages, named_files, passwords, session_secrets, tls_files
+from balancer.daemon.saved_state.applied_live_changes import LivePlan
+from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
+from balancer.daemon.workers.listening_sockets import SocketPlan
+from balancer.daemon.workers.messages import Prepare
+from balancer.errors import BalancerError
+
+
+class NotUsableError(BalancerError):
+    """The configuration is refused. If `passing` is true, the problem may be temporary, and a retry may succeed."""
+
+    def __init__(self, *problems: str, passing: bool = False) -> None:
+        super().__init__("\n".join(problems))
+        self.problems = list(problems)
+        self.passing = passing
+
+
+class Target(msgspec.Struct, frozen=True):
+    """The configuration to use, with the addresses of its backends."""
+
+    as_read: Config
+    """The configuration of the file."""
+    file: Config
+    """`as_read` with the routes of containers. Each `srv:NAME` is replaced by the servers in its SRV record."""
+    live: LivePlan
+    """The plan for the live settings: which of them stay in effect, and which end."""
+    config: Config
+    """The configuration to use: `file` plus the registered backends and the backends that operators added. If the
+    shared memory has no room for all of these added backends, some are left out.
+    """
+    resolution: Resolution
+    """The addresses of the backends in `config`. This is empty if no names were looked up for the plan."""
+
+
+class ReloadPlan(msgspec.Struct, frozen=True):
+    """A change from the configuration in use to `target`."""
+
+    target: Target
+    tls_files: dict[str, bytes]
+    """The contents of the TLS files in the configuration, by path."""
+    worker_slots: tuple[int, ...]
+    """The worker slots that should have a worker after the change."""
+    sockets: SocketPlan
+    """The listening addresses to open and to close."""
+    renames: Renames
+    """The pools and backends that continue under other names."""
+    changes: tuple[str, ...]
+    """Texts that describe the differences from the configuration in use.
+
+    If the tuple is empty, the workers keep their configuration.
+    """
+    warnings: tuple[str, ...] = ()
+    """Texts with the warnings about the file."""
+
+    @property
+    def words(self) -> list[str]:
+        return [*self.changes, *self.target.live.ended]
+
+
+def renames_of(old: Prepare, target: Target) -> Renames:
+    """Find the pools and backends of the generation `old` that have other names in `target`. O(backends)."""
+    config, addresses = target.config, target.resolution.addresses
+    if not addresses:
+        return renames_in_file(old.config, config)
+    places = ((pool.name, backend.name) for pool in config.pools for backend in pool.backends)
+    return find_renames(
+        ((one.pool, one.name, one.address) for one in old.backends),
+        ((*place, address) for place in places for address in addresses[place]),
+        purposes_of(old.config),
+        purposes_of(config),
+    )
+
+
+def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Renames) -> tuple[str, ...]:
+    """Return texts that describe how `target` differs from the generation in use, which is `old`. `file` is the file
+    from which `target` was made.
+
+    Raises NotUsableError if the change needs a restart.
+    """
+    config = target.config
+    found = difference(old.config, config, disabled=file.disabled, renames=renames)
+    if found.needs_restart:
+        raise NotUsableError(*(word for word in found.changes if word.partition(": ")[0] in found.needs_restart))
+    pages = [path for path in error_pages(config) if path in old.files and old.files[path] != file.files[path]]
+    logins = [path for path in passwords(config) if path in old.files and old.files[path] != file.files[path]]
+    secrets = [path for path in (*session_secrets(config), SHARED_SECRET) if path in old.files and path in file.files]
+    files = [
+        *_other_files(old, config, file.files),
+        *(f"error page {path} has changed" for path in pages),
+        *(f"passwords in {path} have changed" for path in logins),
+    ]
+    if any(old.files[path] != file.files[path] for path in secrets):
+        files.append("sticky sessions have another secret")
+    return (*found.changes, *files, *_other_addresses(old, config, target.resolution))
+
+
+def _other_files(old: Prepare, config: Config, files: dict[str, bytes]) -> Iterator[str]:
+    """Describe the parts of the configuration whose TLS files have the same paths as before, but new contents."""
+    same = [path for path in dict.fromkeys(named_files(config)) if path in old.files]
+    other = {path for path in same if old.files[path] != files[path]}
+    for user in dict.fromkeys(one.user for one in tls_files(config) if not other.isdisjoint(one.paths)):
+        yield f"{user}: its TLS files have changed"
+
+
+def _other_addresses(old: Prepare, config: Config, resolution: Resolution) -> Iterator[str]:
+    """Describe the backends whose names now have other addresses, although their entries in the file did not change."""
+    named = [(pool, backend) for pool in config.pools for backend in pool.backends if is_name(backend)]
+    if not named or not resolution.addresses:
+        return
+    before: dict[tuple[str, str], set[Address]] = {}
+    for one in old.backends:
+        before.setdefault((one.pool, one.name), set()).add(one.address)
+    entries: dict[tuple[str, str], Backend] = {
+        (pool.name, backend.name): backend for pool in old.config.pools for backend in pool.backends
+    }
+    for pool, backend in named:
+        if entries.get((pool.name, backend.name)) == backend:
+            now = resolution.addresses[pool.name, backend.name]
+            if set(now) != before.get((pool.name, backend.name), set()):
+                hosts = ", ".join(host for host, _, _ in now) or "nothing"
+                yield f"pool {pool.name}: {backend.name} now means {hosts}"

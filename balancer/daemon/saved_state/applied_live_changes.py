@@ -1,0 +1,260 @@
+"""The live changes in use. These are the weights, drains and added backends that operators set while the daemon runs.
+
+The standings use the live changes, and send them to the workers. The live changes are also saved in a file in
+`runtime_dir`, which the next start reads. If a backend has a setting for the whole cluster and a setting for this
+balancer, the setting for the cluster wins.
+
+Invariant: a successful change is in the standings and in the file. If the file cannot be written, the error is logged,
+and the change still stays in effect until the daemon ends. A refused change is neither in the standings nor in the
+file.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from balancer.admin.changes import LiveWeight, UnknownBackendError
+from balancer.config.model import Backend, Config
+from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
+from balancer.daemon.health.standings import Standings
+from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES
+from balancer.daemon.saved_state.live_changes import Everywhere, Layers, LiveChanges
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
+
+Backends = dict[str, dict[str, Backend]]
+"""The configuration entries of all backends, first by pool name and then by backend name."""
+Edit = Callable[[LiveChanges, Config], LiveChanges]
+"""An operator's edit. It receives the present live changes and the configuration of the file, and returns the new live
+changes. Raises RefusedChangeError.
+"""
+
+
+class ChangesEverywhere(Everywhere, Protocol):
+    """The settings that operators made for all balancers of the cluster."""
+
+    def on_change(self, changed: Callable[[str, str], None]) -> None:
+        """Set the callback for a change of a backend's setting. The callback gets the pool and the name."""
+
+    def origin_of(self, pool: str, name: str) -> str:
+        """Return a phrase with the author and the time of a backend's setting, or ""."""
+
+    def words(self, backends: Backends) -> Iterable[str]:
+        """Return one line for each backend of this balancer that has a setting in the cluster."""
+
+    async def change(
+        self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
+    ) -> None:
+        """Change a setting for the whole cluster. Raises the exceptions of `SupervisorChanges.change`."""
+
+
+class Registered(Protocol):
+    """The backends that register themselves in the cluster."""
+
+    def extend(self, file: Config) -> Config:
+        """Return `file` with the registered backends added. In each pool, they come after the backends of the file."""
+
+
+class LivePlan(msgspec.Struct, frozen=True):
+    """What happens to the live settings when another configuration comes into use."""
+
+    file: Config
+    """The configuration of the file, with the backends that registered themselves."""
+    config: Config
+    """The configuration to use: `file` with the backends that operators added."""
+    before: LiveChanges
+    """The live changes from which the plan was made."""
+    kept: LiveChanges
+    """The live changes that stay in effect after `config` is used."""
+    ended: tuple[str, ...]
+    """A description of each live change that ends when `config` comes into use."""
+    registered: frozenset[tuple[str, str]]
+    """The pool and name of each backend that registered itself."""
+    discard: bool
+    """Whether the operator wants to end all live changes."""
+    renames: Renames
+    """The renames that the live changes follow."""
+
+
+class AppliedLiveChanges:
+    """The live settings of this balancer. `registered` and `everywhere` are None if the balancer does not belong to a
+    cluster.
+
+    If the file with the live changes cannot be read, this is logged. The file is not changed until an operator makes
+    the next change.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        standings: Standings,
+        *,
+        registered: Registered | None = None,
+        everywhere: ChangesEverywhere | None = None,
+    ) -> None:
+        self._path = folder / LIVE_CHANGES
+        self._standings = standings
+        self._registrations = registered
+        self.everywhere = everywhere
+        self.changes = self._read()
+        """The live changes that operators made for this balancer alone."""
+        self.registered: frozenset[tuple[str, str]] = frozenset()
+        """The pool and name of each registered backend that is in use."""
+        self._first: LivePlan | None = None  # the plan of the start, whose renames were guessed
+        self._file: Config | None = None  # the `file` of the last plan that was used
+        self._config: Config | None = None  # the configuration of the generation in use
+        self._backends: Backends | None = None  # the backends of `_config`
+        if everywhere is not None:
+            everywhere.on_change(self.apply_to)
+
+    # ---- a change of the configuration
+
+    def plan(
+        self, file: Config, *, discard: bool = False, edit: Edit | None = None, finds_renames: bool = True
+    ) -> LivePlan:
+        """Decide which live changes stay in effect when `file` is used. This method changes nothing. O(backends).
+
+        `discard` ends all live changes. `edit` is an operator's edit of the live changes. Its exceptions are passed on
+        to the caller.
+        """
+        extended = file if self._registrations is None else self._registrations.extend(file)
+        wanted = self.changes if edit is None else edit(self.changes, extended)
+        if self._file is None:
+            renames = wanted.possible_renames(file)
+        else:
+            renames = renames_in_file(self._file, extended) if finds_renames else NO_RENAMES
+        kept, ended = self._carried(wanted, extended, renames, discard=discard)
+        registered = _further(file, extended)
+        return LivePlan(extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames)
+
+    def use(self, plan: LivePlan) -> None:
+        """Apply and save the live changes of `plan`. Call this when the standings have its configuration."""
+        kept, ended = plan.kept, plan.ended
+        # An operator has changed a weight or a drain while the workers prepared the configuration.
+        if self.changes is not plan.before:
+            kept, ended = self._carried(self.changes, plan.file, plan.renames, discard=plan.discard)
+        self._first = plan if self._file is None else None
+        self._file, self.registered = plan.file, plan.registered
+        self._switch_to(kept, ended)
+
+    def take_over(self, renames: Renames) -> None:
+        """Replace the guessed renames of the start by those that the predecessor's backends show."""
+        first, self._first = self._first, None
+        if first is not None:
+            # The configuration is complete, so it is too late for added backends to follow their pools.
+            known = msgspec.structs.replace(renames, pools={})
+            kept, ended = self._carried(first.before, first.file, known, discard=False)
+            self._switch_to(kept, [words for words in ended if words not in first.ended])
+
+    def _carried(
+        self, changes: LiveChanges, file: Config, renames: Renames, *, discard: bool
+    ) -> tuple[LiveChanges, tuple[str, ...]]:
+        """Return the live changes that stay in effect with `file`, and a description of each change that ends."""
+        if discard:
+            kept, ended = LiveChanges(), [f"{words}: discarded" for words in changes.words()]
+        else:
+            kept, ended = changes.carried_to(file, renames)
+        if self.everywhere is not None and renames.backends:
+            kept, copied = kept.with_copies(self.everywhere, file, renames)
+            ended += copied
+        return kept, tuple(ended)
+
+    def _switch_to(self, kept: LiveChanges, ended: Iterable[str]) -> None:
+        for words in ended:
+            log.info(events.LIVE_CHANGE_ENDED, change=words)
+        self._keep(kept)
+        for pool, name in dict.fromkeys([*kept.changed(), *self._standings.changed_live()]):
+            self.apply_to(pool, name)
+
+    def configure(self, config: Config) -> None:
+        """Remember the configuration of the generation in use."""
+        self._config, self._backends = config, None
+
+    # ---- an operator's change of one backend
+
+    def change(
+        self, pool: str, name: str, *, weight: LiveWeight | None, drained: bool | None, keep_sessions: bool = False
+    ) -> None:
+        """Change a backend at this balancer.
+
+        An argument that is None keeps the old value. Raises UnknownBackendError.
+        """
+        assert self._file is not None, "the first configuration is in use"
+        changes = self.changes.with_change(
+            self._file, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions
+        )
+        self._apply(pool, self.entry(pool, name), changes)
+        self._keep(changes)
+
+    def apply_to(self, pool: str, name: str) -> None:
+        """Apply the live settings of a backend to its standing. Does nothing if the backend is not in use."""
+        entry = self.backends().get(pool, {}).get(name)
+        if entry is not None:
+            # After a reload, the standings may not have this pool yet. The settings of the pool are then applied later.
+            with suppress(UnknownBackendError):
+                self._apply(pool, entry, self.changes)
+
+    def _apply(self, pool: str, entry: Backend, changes: LiveChanges) -> None:
+        layers = Layers(changes, self.everywhere)
+        weight, drained = layers.in_use(pool, entry)
+        keeps = drained and layers.keeps_sessions(pool, entry)
+        self._standings.set_live(pool, entry.name, weight=weight, drained=drained, keeps_sessions=keeps)
+
+    # ---- what is in use
+
+    @property
+    def values(self) -> Layers:
+        """The settings that operators made for this balancer and for the whole cluster."""
+        return Layers(self.changes, self.everywhere, self.registered)
+
+    def backends(self) -> Backends:
+        """Return the backends of the generation in use. The first call for each generation takes O(backends)."""
+        if self._backends is None:
+            pools = () if self._config is None else self._config.pools
+            self._backends = {pool.name: {backend.name: backend for backend in pool.backends} for pool in pools}
+        return self._backends
+
+    def entry(self, pool: str, name: str) -> Backend:
+        backends = self.backends()
+        if pool not in backends:
+            raise UnknownBackendError(pool, None, backends)
+        if name not in backends[pool]:
+            raise UnknownBackendError(pool, name, backends[pool])
+        return backends[pool][name]
+
+    def words(self) -> list[str]:
+        """Return one line of text for each backend with a live setting, for this balancer or for the whole cluster."""
+        wide = () if self.everywhere is None else self.everywhere.words(self.backends())
+        return [*self.changes.words(), *wide]
+
+    # ---- the file
+
+    def _keep(self, changes: LiveChanges) -> None:
+        self.changes = changes
+        try:
+            replace_file(self._path, changes.to_bytes() if len(changes) else None)
+        except OSError as error:  # if this fails, the changes still stay in effect until the daemon ends
+            log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
+
+    def _read(self) -> LiveChanges:
+        try:
+            return LiveChanges.from_bytes(self._path.read_bytes())
+        except FileNotFoundError:
+            return LiveChanges()
+        except (OSError, UnreadableJsonError) as error:
+            log.warning(events.LIVE_CHANGES_UNREADABLE, path=str(self._path), error=str(error))
+            return LiveChanges()
+
+
+def _further(file: Config, extended: Config) -> frozenset[tuple[str, str]]:
+    """Return the pool and name of each backend that is in `extended`, but not in `file`. O(backends)."""
+    if extended is file:
+        return frozenset()
+    own = {(pool.name, backend.name) for pool in file.pools for backend in pool.backends}
+    return frozenset((pool.name, backend.name) for pool in extended.pools for backend in pool.backends) - own

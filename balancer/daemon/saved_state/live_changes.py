@@ -1,0 +1,388 @@
+"""Live changes: the weights, drains and added backends that operators set at this balancer while it runs.
+
+A live weight or drain ends when more than the name changes in the backend's entry in the file. An added backend stays
+until one of these events:
+
+- An operator deletes it.
+- The file gets a backend with the same name.
+- Its pool is removed, or gets settings that do not allow this backend.
+
+This module only decides: `applied_live_changes` applies the changes and saves them.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Annotated, Literal, Protocol
+
+import msgspec
+
+from balancer.admin.changes import WEIGHT_MAX, LiveWeight, RefusedChangeError, UnknownBackendError
+from balancer.admin.status import address_text
+from balancer.config import model
+from balancer.config.model.containers import SUFFIX
+from balancer.config.renames import NO_RENAMES, Address, Renames, address_of, servers_of
+from balancer.config.schema.scalars import shown
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
+
+VERSION = 1
+
+_Key = tuple[str, str]  # pool and name of a backend
+
+
+class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A live weight, a drain, or both. `weight` is None if the operator did not change the weight. `entry` is the
+    backend's entry at the time when the operator made the change.
+    """
+
+    pool: str
+    entry: model.Backend
+    weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] | None = None
+    drained: bool = False
+    keep_sessions: bool = False  # during the drain, sticky sessions stay at this backend until they end
+
+
+class AddedBackend(msgspec.Struct, frozen=True, kw_only=True):
+    pool: str
+    entry: model.Backend
+
+
+class _Saved(msgspec.Struct, frozen=True, kw_only=True):
+    version: int
+    changes: tuple[LiveChange, ...]
+    added: tuple[AddedBackend, ...]
+
+
+class LiveChanges:
+    """All live changes of this balancer. The object is immutable: each change returns a new object. So if a change
+    fails, there is nothing to undo.
+
+    The methods have an argument `file`. This is the configuration of the file, without the backends that operators
+    added.
+    """
+
+    def __init__(self, changes: Iterable[LiveChange] = (), added: Iterable[AddedBackend] = ()) -> None:
+        self._changes: dict[_Key, LiveChange] = {(change.pool, change.entry.name): change for change in changes}
+        self._added: dict[_Key, AddedBackend] = {(one.pool, one.entry.name): one for one in added}
+
+    def __len__(self) -> int:
+        return len(self._changes) + len(self._added)
+
+    # ---- the settings of one backend
+
+    def weight(self, pool: str, name: str) -> int | None:
+        change = self._changes.get((pool, name))
+        return None if change is None else change.weight
+
+    def drained(self, pool: str, name: str) -> bool:
+        change = self._changes.get((pool, name))
+        return change is not None and change.drained
+
+    def keeps_sessions(self, pool: str, name: str) -> bool:
+        change = self._changes.get((pool, name))
+        return change is not None and change.keep_sessions
+
+    def weight_by(self, pool: str, name: str) -> Literal["balancer"] | None:
+        return None if self.weight(pool, name) is None else "balancer"
+
+    def drained_by(self, pool: str, name: str) -> tuple[Literal["balancer"], ...]:
+        return ("balancer",) if self.drained(pool, name) else ()
+
+    def source(self, pool: str, name: str) -> Literal["file", "api"]:
+        return "api" if (pool, name) in self._added else "file"
+
+    def changed(self) -> list[tuple[str, str]]:
+        """Return pool and name of every backend with a live weight or a drain. O(changes)."""
+        return [*self._changes]
+
+    def of_entry(self, pool: str, entry: model.Backend) -> tuple[int | None, bool]:
+        """Return the live weight of a backend, and whether it is drained. Returns (None, False) if there is no live
+        change, or if the backend's entry at the time of the change differs from `entry`.
+        """
+        change = self._changes.get((pool, entry.name))
+        return (None, False) if change is None or change.entry != entry else (change.weight, change.drained)
+
+    # ---- changes by operators; each method returns a new object with all live changes
+
+    def with_change(
+        self,
+        file: model.Config,
+        pool: str,
+        name: str,
+        *,
+        weight: LiveWeight | None,
+        drained: bool | None,
+        keep_sessions: bool = False,
+    ) -> "LiveChanges":
+        """Set the live weight of a backend, or begin or end its drain. If `weight` or `drained` is None, its present
+        value stays. `keep_sessions` is only used if `drained` is True. O(backends). Raises UnknownBackendError.
+
+        The live weight is removed if `weight` is "file", or if it equals the weight in the backend's entry.
+        """
+        entry = self._entry(file, pool, name)
+        if weight is None:
+            weight = self.weight(pool, name)
+        change = LiveChange(
+            pool=pool,
+            entry=entry,
+            weight=None if isinstance(weight, str) or weight == entry.weight else weight,
+            drained=self.drained(pool, name) if drained is None else drained,
+            keep_sessions=self.keeps_sessions(pool, name) if drained is None else drained and keep_sessions,
+        )
+        others = [other for key, other in self._changes.items() if key != (pool, name)]
+        kept = [change] if change.drained or change.weight is not None else []
+        return LiveChanges([*others, *kept], self._added.values())
+
+    def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> "LiveChanges":
+        """Add a backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
+        place = _pool_of(file, pool)
+        if (pool, entry.name) in self._added or any(one.name == entry.name for one in place.backends):
+            raise RefusedChangeError(f"there is a backend {shown(entry.name)}; give the new one another name")
+        unfit = _unfit(entry, place)
+        if unfit:
+            raise RefusedChangeError(unfit)
+        return LiveChanges(self._changes.values(), [*self._added.values(), AddedBackend(pool=pool, entry=entry)])
+
+    def without_backend(self, file: model.Config, pool: str, name: str) -> "LiveChanges":
+        """Remove an added backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
+        self._entry(file, pool, name)
+        if (pool, name) not in self._added:
+            raise RefusedChangeError(f"{shown(name)} is a backend of the file; drain it, or remove it there and reload")
+        changes = [change for key, change in self._changes.items() if key != (pool, name)]
+        return LiveChanges(changes, [one for key, one in self._added.items() if key != (pool, name)])
+
+    # ---- reloads
+
+    def carried_to(self, file: model.Config, renames: Renames = NO_RENAMES) -> "tuple[LiveChanges, list[str]]":
+        """Return the changes that stay in effect with `file`, and a text for each change that ends. O(backends)."""
+        entries = {(pool.name, backend.name): backend for pool in file.pools for backend in pool.backends}
+        pools = {pool.name: pool for pool in file.pools}
+        ended: list[str] = []
+        added = {}
+        for key, one in self._added.items():
+            pool = renames.pools.get(one.pool, one.pool)
+            if (pool, one.entry.name) in entries:
+                ended.append(f"{_named(key)}: the file now has this backend, so the added one ends")
+            elif pool not in pools:
+                ended.append(f"{_named(key)}: this added backend ends with its pool")
+            elif unfit := _unfit(one.entry, pools[pool]):
+                ended.append(f"{_named(key)}: this added backend ends: {unfit}")
+            else:
+                added[pool, one.entry.name] = AddedBackend(pool=pool, entry=one.entry)
+                entries[pool, one.entry.name] = one.entry
+        changes, changes_ended = self._changes_for(entries, renames)
+        return LiveChanges(changes, added.values()), ended + changes_ended
+
+    def _changes_for(self, entries: dict[_Key, model.Backend], renames: Renames) -> tuple[list[LiveChange], list[str]]:
+        """If a server has lost its name, its change goes to its new name and to every added backend with its address.
+        So a drain also holds in all parts of a split pool.
+        """
+        added: dict[Address, list[_Key]] = {}
+        for key in sorted(renames.added & entries.keys()):
+            added.setdefault(address_of(entries[key]), []).append(key)
+        kept = {key: change for key, change in self._changes.items() if entries.get(key) == change.entry}
+        lost = [(key, change) for key, change in self._changes.items() if key not in kept]
+        ended = []
+        for key, change in sorted(lost, key=lambda each: not each[1].drained):  # a drain wins over a weight
+            address = address_of(change.entry)
+            heirs = [renames.backends.get(key, (renames.pools.get(key[0], key[0]), key[1]))]
+            if key not in entries or address_of(entries[key]) != address:
+                heirs += added.get(address, ())
+            heirs = [heir for heir in heirs if heir in entries]
+            alike = [heir for heir in heirs if entries[heir].differs_only_in_name(change.entry)]
+            for heir in alike:
+                kept.setdefault(heir, msgspec.structs.replace(change, pool=heir[0], entry=entries[heir]))
+            if not alike and (heirs or key not in self._added):
+                reason = "its entry changed" if heirs else "it was removed"
+                ended.append(f"{_named(key)}: {reason}, so this setting ends: {_described(change)}")
+        return list(kept.values()), ended
+
+    def possible_renames(self, file: model.Config) -> Renames:
+        """Guess the renames after a restart, when the earlier configuration is unknown. O(backends).
+
+        A changed backend may be any backend with its address in its pool. If its pool is gone, it may be in any pool.
+        """
+        pools = {pool.name for pool in file.pools}
+        sought = {
+            (change.pool if change.pool in pools else None, address_of(change.entry))
+            for key, change in self._changes.items()
+            if key not in self._added and not change.pool.endswith(SUFFIX)
+        }
+        found = (each for each in servers_of(file) if (each[0], each[2]) in sought or (None, each[2]) in sought)
+        return Renames(added=frozenset((pool, name) for pool, name, _ in found if not pool.endswith(SUFFIX)))
+
+    def with_copies(
+        self, everywhere: "Everywhere", file: model.Config, renames: Renames
+    ) -> "tuple[LiveChanges, list[str]]":
+        """Turn the cluster-wide settings of renamed backends into live changes, and return a text for each of them.
+
+        The cluster keeps its settings under the old names, which other balancers may still use. O(backends).
+        """
+        entries = {(pool.name, backend.name): backend for pool in file.pools for backend in pool.backends}
+        changes, texts = dict(self._changes), []
+        for was, now in renames.backends.items():
+            weight = everywhere.weight(*was) if everywhere.weight(*now) is None else None
+            drained = everywhere.drained(*was) and not everywhere.drained(*now)
+            if now in entries and (drained or weight is not None):
+                drains = [
+                    one.keeps_sessions(*key) for one, key in ((self, now), (everywhere, was)) if one.drained(*key)
+                ]
+                changes[now] = LiveChange(
+                    pool=now[0],
+                    entry=entries[now],
+                    weight=self.weight(*now) if weight is None else weight,
+                    drained=drained or self.drained(*now),
+                    keep_sessions=bool(drains) and all(drains),
+                )
+                texts.append(
+                    f"{_named(now)}: the cluster knows only its old name, so this is now a setting of this balancer: "
+                    f"{_described(changes[now])}"
+                )
+        return LiveChanges(changes.values(), self._added.values()), texts
+
+    def apply(self, file: model.Config) -> model.Config:
+        """Return `file` plus the added backends.
+
+        Skip an added backend if the file already has its name. O(backends).
+        """
+        if not self._added:
+            return file
+        by_pool: dict[str, list[model.Backend]] = {}
+        for one in self._added.values():
+            by_pool.setdefault(one.pool, []).append(one.entry)
+        pools = tuple(_extended(pool, by_pool.get(pool.name, [])) for pool in file.pools)
+        return msgspec.structs.replace(file, pools=pools)
+
+    def words(self) -> Iterator[str]:
+        """Yield one line of text for each live change. The line describes the difference from the file."""
+        for key, one in self._added.items():
+            entry = one.entry
+            yield f"{_named(key)}: added, {address_text(entry.host, entry.port, entry.path)}, weight {entry.weight}"
+        for key, change in self._changes.items():
+            yield f"{_named(key)}: {_described(change)}"
+
+    # ---- the saved form
+
+    def to_bytes(self) -> bytes:
+        saved = _Saved(version=VERSION, changes=tuple(self._changes.values()), added=tuple(self._added.values()))
+        return msgspec.json.encode(saved) + b"\n"
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> "LiveChanges":
+        """Return the saved live changes in `data`. Raises UnreadableJsonError. Call `carried_to` next, because the
+        configuration may have changed.
+        """
+        saved = decode(data, _Saved, VERSION)
+        entries = [*(change.entry for change in saved.changes), *(one.entry for one in saved.added)]
+        if not all(0 <= entry.weight <= WEIGHT_MAX for entry in entries):
+            raise UnreadableJsonError(f"a weight is not within 0 to {WEIGHT_MAX}")
+        return cls(saved.changes, saved.added)
+
+    def _entry(self, file: model.Config, pool: str, name: str) -> model.Backend:
+        """Return the entry of a backend in the file, or else the entry of the added backend with this name."""
+        backends = _pool_of(file, pool).backends
+        for backend in backends:
+            if backend.name == name:
+                return backend
+        added = self._added.get((pool, name))
+        if added is not None:
+            return added.entry
+        known = [backend.name for backend in backends]
+        raise UnknownBackendError(pool, name, [*known, *(other for place, other in self._added if place == pool)])
+
+
+class Everywhere(Protocol):
+    """The settings that operators made for all balancers of the cluster."""
+
+    def weight(self, pool: str, name: str) -> int | None:
+        """Return the weight of a backend, or None if the cluster has no weight for it."""
+
+    def drained(self, pool: str, name: str) -> bool:
+        """Whether the backend is drained."""
+
+    def keeps_sessions(self, pool: str, name: str) -> bool:
+        """Whether sticky sessions stay at the backend during its drain."""
+
+
+class Layers:
+    """The live settings of this balancer and of the whole cluster together. A backend uses the first of these weights
+    that is set: the cluster-wide weight, the live weight of this balancer, the weight in its entry.
+
+    A backend is drained if either the whole cluster or this balancer drains it.
+    """
+
+    def __init__(
+        self, here: LiveChanges, everywhere: Everywhere | None = None, registered: Collection[_Key] = ()
+    ) -> None:
+        self._here = here
+        self._everywhere = LiveChanges() if everywhere is None else everywhere
+        self._registered = registered
+
+    def weight(self, pool: str, name: str) -> int | None:
+        wide = self._everywhere.weight(pool, name)
+        return self._here.weight(pool, name) if wide is None else wide
+
+    def drained(self, pool: str, name: str) -> bool:
+        return self._here.drained(pool, name) or self._everywhere.drained(pool, name)
+
+    def weight_by(self, pool: str, name: str) -> Literal["balancer", "cluster"] | None:
+        return self._here.weight_by(pool, name) if self._everywhere.weight(pool, name) is None else "cluster"
+
+    def drained_by(self, pool: str, name: str) -> tuple[Literal["balancer", "cluster"], ...]:
+        here = self._here.drained_by(pool, name)
+        return (*here, "cluster") if self._everywhere.drained(pool, name) else here
+
+    def source(self, pool: str, name: str) -> Literal["file", "api", "cluster", "container"]:
+        if (pool, name) in self._registered:
+            return "cluster"
+        source = self._here.source(pool, name)
+        return "container" if source == "file" and pool.endswith(SUFFIX) else source
+
+    def in_use(self, pool: str, entry: model.Backend) -> tuple[int, bool]:
+        """Return the weight in use, and whether the backend is drained. A live change of this balancer is ignored if it
+        was made for a configuration entry that differs from `entry`.
+        """
+        weight, drained = self._here.of_entry(pool, entry)
+        wide = self._everywhere.weight(pool, entry.name)
+        in_use = next((each for each in (wide, weight) if each is not None), entry.weight)
+        return in_use, drained or self._everywhere.drained(pool, entry.name)
+
+    def keeps_sessions(self, pool: str, entry: model.Backend) -> bool:
+        """Whether sessions stay at a drained backend. True only if every drain of the backend allows it."""
+        drains = []
+        if self._here.of_entry(pool, entry)[1]:
+            drains.append(self._here.keeps_sessions(pool, entry.name))
+        if self._everywhere.drained(pool, entry.name):
+            drains.append(self._everywhere.keeps_sessions(pool, entry.name))
+        return bool(drains) and all(drains)
+
+
+def _pool_of(file: model.Config, name: str) -> model.Pool:
+    for pool in file.pools:
+        if pool.name == name:
+            return pool
+    raise UnknownBackendError(name, None, [pool.name for pool in file.pools])
+
+
+def _unfit(entry: model.Backend, pool: model.Pool) -> str:
+    """Return why `pool` cannot have this backend, or "". Backends of the file must meet the same conditions."""
+    if entry.path and pool.host == "backend":
+        return "a Unix socket has no host to send, and the pool's host is backend"
+    for keys, tls in pool.tls_sections.items():
+        if entry.path and tls.verify and tls.server_name is None:
+            return f"a Unix socket has no name to verify, and the pool's {'.'.join(keys)} has no server_name"
+    return ""
+
+
+def _extended(pool: model.Pool, added: list[model.Backend]) -> model.Pool:
+    names = {backend.name for backend in pool.backends}
+    further = tuple(backend for backend in added if backend.name not in names)
+    return msgspec.structs.replace(pool, backends=pool.backends + further) if further else pool
+
+
+def _named(key: _Key) -> str:
+    return f"pool {key[0]}: backend {key[1]}"
+
+
+def _described(change: LiveChange) -> str:
+    weight = [] if change.weight is None else [f"live weight {change.weight} instead of {change.entry.weight}"]
+    drained = ["drained, but sessions stay"] if change.keep_sessions else ["drained"] if change.drained else []
+    return ", ".join([*weight, *drained])

@@ -1,0 +1,3 @@
+"""The start of a supervisor: `startup` runs it, `opened` has what it opens first, and `announcement` prints the
+addresses. `start_checks` lets `balancer check` find what would prevent a start on this machine.
+"""

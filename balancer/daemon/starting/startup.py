@@ -1,0 +1,176 @@
+"""The start of a supervisor process: from reading the configuration file to running a `Supervisor`.
+
+Some steps may need the rights of root, so their order matters: read the files, change to the configured user, lock the
+runtime folder, bind the addresses. A successor gets the open folder and sockets from its predecessor. If the successor
+cannot serve, it reports the reason to the predecessor.
+"""
+
+import asyncio
+import contextlib
+import os
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import uvloop
+
+from balancer.admin.tokens import Tokens
+from balancer.config.model import Config, Listener
+from balancer.daemon.cluster import early_member
+from balancer.daemon.cluster.early_member import EarlyMember
+from balancer.daemon.handover.keeper_link import KeeperLink
+from balancer.daemon.handover.takeover import Inheritance, Predecessor, TakeoverError
+from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
+from balancer.daemon.loading.file_checks import check_named_files
+from balancer.daemon.loading.loader_messages import Included
+from balancer.daemon.loading.tls_files import FilesError, read_files
+from balancer.daemon.privileges import privileges, runtime_dir
+from balancer.daemon.privileges.change_user import change_user
+from balancer.daemon.privileges.privileges import PrivilegeError
+from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
+from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
+from balancer.daemon.starting.opened import Opened
+from balancer.daemon.supervisor import Supervisor
+from balancer.daemon.workers.listening_sockets import ListeningSockets
+from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
+from balancer.errors import ConfigError
+from balancer.telemetry import events, logs, standard_streams
+from balancer.telemetry.logs import get_logger
+from balancer.text_encoding import EncodingError, decoded
+from balancer.transport.sockets.listening import BindError
+
+log = get_logger()
+
+# If an address is in use, the daemon waits at most this many seconds for it to become free. After a `kill -9`, the old
+# workers keep the addresses open until they notice that their supervisor has died.
+PATIENCE_AFTER_CRASH = 6.0
+
+
+def supervise(
+    config_path: str,
+    keeper: KeeperLink,
+    predecessor: Predecessor | None,
+    inheritance: Inheritance,
+    member: EarlyMember | None,
+) -> int:
+    """Run a supervisor in the foreground until it ends. `member` is a cluster member that was started early. The member
+    ends with this process.
+
+    Returns the exit code: 0 after a requested stop, 1 if the configuration cannot be used, 2 if an address cannot be
+    bound or another daemon runs here, 3 after a crash.
+    """
+    try:
+        return _supervise(config_path, keeper, predecessor, inheritance, member)
+    except UnableError as error:
+        lines = str(error).splitlines()
+        for line in lines:
+            sys.stderr.write(line if error.code == BAD_CONFIGURATION and error.verbatim else f"balancer: {line}")
+            sys.stderr.write("\n")
+        _report_failure(predecessor, lines)
+        return error.code
+    except Exception as error:
+        log.exception(events.DAEMON_CRASHED)
+        _report_failure(predecessor, [f"it crashed: {error!r}"])
+        return CRASHED
+
+
+def _report_failure(predecessor: Predecessor | None, reasons: list[str]) -> None:
+    """Write the last lines, and pass the reasons to the predecessor, which then has this process killed."""
+    if predecessor is None:
+        # Only the log has the reasons, so a stalled reader gets more time than usual.
+        standard_streams.flush(patience=standard_streams.LAST_LINES_SECONDS)
+    else:
+        standard_streams.flush()
+        predecessor.refuse(reasons)
+
+
+def _supervise(
+    config_path: str,
+    keeper: KeeperLink,
+    predecessor: Predecessor | None,
+    inheritance: Inheritance,
+    member: EarlyMember | None,
+) -> int:
+    source = early_member.identify(config_path)
+    config, included = _read(config_path)
+    if source != early_member.identify(config_path):
+        source = ""  # the file has just changed, so we do not know which version `config` came from
+    logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
+    privileges.raise_descriptor_limit()
+    if len(config.listeners) >= CONNECTION_COLUMNS:
+        raise UnableError(f"listeners: at most {CONNECTION_COLUMNS - 1} can be counted", BAD_CONFIGURATION)
+    place = config.runtime_dir or runtime_dir.default_path(config_path, os.environ, os.geteuid())
+    try:
+        if predecessor is not None:
+            inheritance = predecessor.offer()
+        files = read_files(config)
+        tokens = Tokens(_token_in(config.admin.token_file), _token_in(config.admin.read_token_file))
+        change_user(config, privileges.find_account(config.user, config.group))
+    except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
+        raise UnableError(error, BAD_CONFIGURATION) from error
+    if predecessor is not None and config.coordination is not None and config.coordination.embedded is not None:
+        from balancer.daemon.cluster.upgrade_check import check_member  # other starts do not load the member's code
+
+        before = place if inheritance.folder is None else inheritance.folder[0]
+        check_member(config.coordination.embedded, predecessor.pid, Path(before, runtime_dir.EARLIER_MEMBER))
+    try:
+        runtime = _runtime_folder(str(place), inheritance, keeper.pid)
+        runtime.temporary = config.runtime_dir is None
+    except RuntimeDirError as error:
+        raise UnableError(error, CANNOT_BIND) from error
+    try:
+        with contextlib.ExitStack() as opened:
+            opened.callback(runtime.close)
+            patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
+            bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses)
+            opened.callback(bindings.remove_files)
+            opened.callback(bindings.close)
+            admin = ListeningSockets.open(_only_admin(config), patience=patience, inherited=inheritance.admin)
+            opened.callback(admin.remove_files)
+            new = partial(
+                Supervisor,
+                config,
+                config_path,
+                Opened(bindings, admin, runtime, files, tokens, source, member, included),
+                keeper=keeper,
+                predecessor=predecessor,
+            )
+            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+                return runner.run(_serve(new))
+    except BindError as error:
+        raise UnableError(error, CANNOT_BIND) from error
+
+
+async def _serve(new: Callable[[], Supervisor]) -> int:
+    return await new().serve()
+
+
+def _read(config_path: str) -> tuple[Config, Included]:
+    try:
+        loaded = read_config(config_path, check_named_files)
+    except (UnusableFileError, ConfigError) as error:
+        raise UnableError(error, BAD_CONFIGURATION, verbatim=True) from error
+    for problem in loaded.warnings:
+        sys.stderr.write(f"{problem}\n")
+    return loaded.config, included_in(loaded)
+
+
+def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir:
+    """Return the locked runtime folder. A successor that uses the same folder inherits the lock."""
+    if inheritance.folder is not None:
+        inherited, lock = inheritance.folder
+        if os.path.realpath(inherited) == os.path.realpath(path):
+            return RuntimeDir.inherit(Path(path), lock)
+        os.close(lock)
+    return RuntimeDir.take(Path(path), pid)
+
+
+def _token_in(path: str | None) -> str | None:
+    return decoded(Path(path).read_bytes()).strip() if path else None
+
+
+def _only_admin(config: Config) -> Config:
+    """Return a configuration that has only the admin address. The code for listeners can then bind this address."""
+    admin = Listener(name="admin", bind=(config.admin.bind,))
+    return Config(listeners=(admin,), routes=(), pools=())

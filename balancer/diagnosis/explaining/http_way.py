@@ -1,0 +1,254 @@
+"""Follows an HTTP request from its head to its action, in the order of `Exchange.begin` and `Exchange.act`.
+
+A step that refuses the request raises RefusalError, or ProtocolError if the step uses code of the workers.
+"""
+
+from typing import Final, Literal
+
+from balancer.config import model
+from balancer.config.schema.path_pattern import Groups
+from balancer.config.schema.scalars import shown
+from balancer.diagnosis.explaining.cache import cache_notes
+from balancer.diagnosis.explaining.case import Case, RefusalError
+from balancer.diagnosis.explaining.explanation import Action, Client
+from balancer.diagnosis.explaining.gates import RouteGates
+from balancer.diagnosis.explaining.limits import client_limits, max_body_of, pool_limits, size_text
+from balancer.diagnosis.explaining.messages import Messages, unread_refusal
+from balancer.diagnosis.explaining.notes import route_notes
+from balancer.diagnosis.explaining.question import UNIX
+from balancer.diagnosis.explaining.route_search import RouteSearch
+from balancer.errors import (
+    BAD_REQUEST,
+    BODY_TOO_LARGE,
+    DESTINATION_ELSEWHERE,
+    HEAD_TOO_LARGE,
+    LOOP,
+    METHOD_NOT_ROUTED,
+    NO_ROUTE,
+    URI_TOO_LONG,
+    ProtocolError,
+)
+from balancer.protocols.http1.client_fields import Forwarder
+from balancer.protocols.http1.host_fields import HostFields
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.partial import LINE_SLACK
+from balancer.protocols.http1.request import parse_request_head
+from balancer.protocols.http1.trusted_proxies import TrustedProxies
+from balancer.proxy.plans.route_edits import cors_of
+from balancer.proxy.plans.snapshot import SAFE
+from balancer.proxy.plans.snapshot_builder import to_https_route
+from balancer.proxy.server import loop_mark_of
+from balancer.routing.cors import AllowedOrigins, requested_method
+from balancer.routing.destinations import destination_paths
+from balancer.routing.rewrite import rewrite_target
+from balancer.routing.route_answer import RouteAnswer
+from balancer.routing.values import RequestValues
+
+_PREFLIGHT: Final = model.RespondAction(status=204)
+
+
+class HttpWay:
+    """The way of one request. `follow` writes it into the explanation of the case."""
+
+    _request: RequestValues
+    _search: RouteSearch
+
+    def __init__(self, case: Case) -> None:
+        self._case = case
+        self._found = case.found
+        listener = self._listener = case.listener
+        self._strict = listener.ambiguous_path == "reject"
+        self._forwarder = Forwarder(
+            peer=case.peer,
+            hosts=HostFields(b"http" if listener.tls is None else b"https", loop_mark_of(case.config)),
+            proxies=TrustedProxies(listener.trusted_proxies),
+            forwarded=listener.forwarded,
+        )
+        self._route: model.Route | None = None
+        self._is_preflight = False
+        self._has_gates = True  # False for the routes that a listener adds itself
+
+    def follow(self) -> None:
+        found = self._found
+        try:
+            head = self._read_head()
+        except ProtocolError as error:
+            found.action = RefusalError(error.outcome, str(error)).action(error.outcome.status)
+            found.response_fields = unread_refusal(self._case, error.outcome)
+            return
+        view = self._forwarder.view(head)
+        found.client = Client(
+            address=view.address or UNIX,
+            scheme=view.scheme.decode("ascii"),
+            host=view.authority.decode("latin-1"),
+            proxy=(self._case.peer or UNIX) if self._forwarder.trusted and head.rare.forwarding else None,
+        )
+        self._request = self._case.values(head, view)
+        try:
+            self._choose_route()
+            found.action = self._serve()
+        except ProtocolError as error:
+            where = "" if self._route is None else f"route {self._route.name}: "
+            if error.outcome is BAD_REQUEST:  # as in `Exchange.refuse`
+                self._route = found.route = None
+            self._refuse(RefusalError(error.outcome, f"{where}{error}; see `ambiguous_path` of the listener"))
+        except RefusalError as refusal:
+            self._refuse(refusal)
+
+    def _read_head(self) -> RequestHead:
+        raw, limits = self._case.asked.head, self._listener.limits
+        if len(raw) > limits.head_bytes:
+            long_line = raw.find(b"\r\n") > limits.uri_bytes + LINE_SLACK
+            raise ProtocolError(URI_TOO_LONG if long_line else HEAD_TOO_LARGE, "the head is longer than head_bytes")
+        return parse_request_head(raw, limits)
+
+    def _refuse(self, refusal: RefusalError) -> None:
+        self._found.action = refusal.action(refusal.outcome.status)
+        self._found.response_fields = self._messages().refusal(refusal.outcome, refusal.fields)
+
+    def _messages(self) -> Messages:
+        return Messages(self._case, self._route, self._request, preflight=self._is_preflight)
+
+    # The route.
+
+    def _choose_route(self) -> None:
+        """Find the route as `PreflightTable` does: a CORS preflight gets the route of the request that it
+        asks about.
+        """
+        listener, request, found = self._listener, self._request, self._found
+        to_https = listener.redirect_to_https if request.view.scheme == b"http" else None
+        others = {route.name: route for route in self._case.config.routes}
+        served = [others.pop(name) for name in (listener.routes if to_https is None else listener.plain_routes)]
+        added = [] if to_https is None else [to_https_route(to_https)]
+        self._search = RouteSearch([*served, *added], strict=self._strict)
+        route, tested = None, request
+        if method := requested_method(request.head):
+            later = request.with_method(method)
+            route = self._search.find(later)
+            self._is_preflight = cors_of(listener, route) is not None
+            tested = later if self._is_preflight else request
+        if not self._is_preflight:
+            route = self._search.find(request)
+        passed_over = self._search.passed_over(tested, route, list(others.values()), self._case.secrecy)
+        found.passed_over, found.passed_over_total = passed_over
+        self._has_gates = route is not None and all(route is not each for each in added)
+        if route is None and self._is_preflight:
+            route = model.Route(name="preflight", action=_PREFLIGHT)
+        self._route = route
+        found.route = None if route is None else route.name
+        self._request = self._case.values(request.head, request.view, route)
+
+    def _without_route(self) -> RefusalError:
+        allowed = b", ".join(self._search.allowed_methods(self._request))
+        if not allowed:
+            return RefusalError(NO_ROUTE, "no route matches")
+        text = f"a route matches only with another method: {allowed.decode('ascii')}"
+        return RefusalError(METHOD_NOT_ROUTED, text, b"Allow: " + allowed + b"\r\n")
+
+    # The gates and the action.
+
+    def _serve(self) -> Action:
+        route, head = self._route, self._request.head
+        self._found.limits = client_limits(self._listener, route)
+        max_body = max_body_of(self._listener, route)
+        if head.length and max_body is not None and head.length > max_body:
+            raise RefusalError(BODY_TOO_LARGE, f"Content-Length is over max_body, which is {size_text(max_body)}")
+        if route is None:
+            raise self._without_route()
+        gates = RouteGates(self._case, self._listener, route)
+        if self._has_gates:
+            gates.check(self._request, preflight=self._is_preflight)
+        action = route.action
+        if self._is_preflight:
+            return self._answer_preflight(route)
+        if isinstance(action, model.RedirectAction | model.RespondAction):
+            return self._answer(route, action)
+        if head.rare.max_forwards == 0:
+            self._found.response_fields = self._messages().options()
+            return Action(kind="respond", status=200, text="the balancer answers OPTIONS with Max-Forwards: 0 itself")
+        if isinstance(action, model.FilesAction):
+            return self._serve_files(route, action)
+        if isinstance(action, model.PoolAction):
+            return self._forward(route, gates, "pool", action.pool, f"the pool {action.pool} gets the request")
+        pool, kind = (action.read, "read") if head.method in SAFE else (action.write, "write")
+        text = f"{head.method.decode('ascii')} is a {kind}, so the pool {pool} gets the request"
+        return self._forward(route, gates, "split", pool, text)
+
+    def _answer_preflight(self, route: model.Route) -> Action:
+        cors = cors_of(self._listener, route)
+        assert cors is not None
+        self._found.response_fields = self._messages().answer(RouteAnswer(_PREFLIGHT))
+        verdict = "allowed" if AllowedOrigins(cors.origins).allowed(self._request.head) else "not allowed"
+        return Action(kind="preflight", status=204, text=f"answer to a CORS preflight request; its origin is {verdict}")
+
+    def _answer(self, route: model.Route, action: model.RedirectAction | model.RespondAction) -> Action:
+        answer = RouteAnswer(action, Groups(route.match.path_regex).names)
+        self._found.response_fields = self._messages().answer(answer)
+        if isinstance(action, model.RedirectAction):
+            to = answer.fields(self._request).partition(b": ")[2].strip().decode("ascii")
+            return Action(kind="redirect", status=action.status, text=f"redirect to {to}", location=to)
+        body = f"the body {shown(action.body)}" if self._case.secrecy.reveals else f"{len(answer.body):,} bytes"
+        text = f"fixed response with {body}" if action.body else "fixed response without a body"
+        return Action(kind="respond", status=action.status, text=text)
+
+    def _serve_files(self, route: model.Route, action: model.FilesAction) -> Action:
+        path = self._target(route, self._request.head).partition(b"?")[0].decode("latin-1")
+        self._found.response_fields = self._messages().response()
+        self._found.notes += route_notes(self._listener, route, None)
+        if route.cache is not None and (pool := action.php or action.otherwise) is not None:
+            self._found.notes += cache_notes(self._listener, route, self._case.backends(pool).pool, self._request)
+        parts = [f"the file {shown(path)} in the folder {action.root}"]
+        parts += [] if action.php is None else [f"the pool {action.php} runs PHP scripts"]
+        instead = [] if action.fallback_file is None else [f"the file {action.fallback_file}"]
+        instead.append("404" if action.otherwise is None else f"the pool {action.otherwise}")
+        return Action(kind="files", text="; ".join([*parts, f"if it is missing: {', then '.join(instead)}"]))
+
+    def _forward(
+        self, route: model.Route, gates: RouteGates, kind: Literal["pool", "split"], name: str, text: str
+    ) -> Action:
+        found, request = self._found, self._request
+        head = request.head
+        if self._forwarder.loops(head):
+            raise RefusalError(LOOP, "the request has already passed this balancer twice")
+        rewrites_copy = head.rare.destination and route.rewrite is not None and route.rewrite_responses != "off"
+        if rewrites_copy and None in map(self._path_for, destination_paths(head.raw, request.view.authority)):
+            raise RefusalError(DESTINATION_ELSEWHERE, "the route rewrites paths, and does not serve Destination")
+        target = self._target(route, head)
+        action = Action(kind=kind, text=text)
+        backends = self._case.backends(name)
+        found.notes += cache_notes(self._listener, route, backends.pool, request)
+        unavailable = backends.unavailable(request)
+        found.fallback = route.fallback
+        if unavailable is not None and route.fallback is not None:
+            fallback = self._case.backends(route.fallback)
+            if fallback.unavailable(request) is None:
+                backends, unavailable, found.fallback = fallback, None, None
+                text = f"no backend of the pool {name} is in use, so the pool {route.fallback} gets the request"
+                action = Action(kind="fallback", text=text)
+        found.pool = backends.shares(request)
+        if unavailable is not None:
+            also = "" if route.fallback is None else f" or of the fallback pool {route.fallback}"
+            found.fallback = None
+            raise RefusalError(unavailable, f"no backend of the pool {name}{also} is in use")
+        messages = self._messages()
+        found.target = target.decode("latin-1")
+        found.limits |= pool_limits(backends.pool, route, request, head.method)
+        sent = messages.request(target, backends.pool, self._forwarder.block(head), gates.service)
+        found.request_fields = messages.request_changes(sent, backends.pool, self._path_for)
+        found.response_fields = messages.response()
+        found.notes += route_notes(self._listener, route, backends.pool)
+        return action
+
+    def _target(self, route: model.Route, head: RequestHead) -> bytes:
+        """Return the path and the query for the backend. Raises ProtocolError."""
+        return head.target if route.rewrite is None else rewrite_target(route.rewrite, head.target, strict=self._strict)
+
+    def _path_for(self, target: bytes) -> bytes | None:
+        """Return the backend's path for a path in a WebDAV field, or None if another route serves it."""
+        request = self._request
+        head = request.head.as_get(target).with_method(request.method)
+        try:
+            route = self._search.find(request.of_head(head))
+            return self._target(route, head) if route is not None and route is self._route else None
+        except ProtocolError:
+            return None

@@ -1,0 +1,115 @@
+"""Writes the heads that the balancer would send for a request, and lists their changed header fields.
+
+The functions of the workers write these heads. Texts in parentheses stand for values that only a real request has.
+"""
+
+from typing import Final
+
+import msgspec
+
+from balancer.config import model
+from balancer.config.model.errors import BUILT_IN
+from balancer.config.schema.path_pattern import Groups
+from balancer.diagnosis.explaining.case import Case
+from balancer.diagnosis.explaining.explanation import FieldChange
+from balancer.diagnosis.explaining.field_changes import NEW_ID, FieldChanges
+from balancer.errors import Outcome
+from balancer.protocols.http1.forwarding import OF_BACKEND, host_of, name_backend, request_head
+from balancer.protocols.http1.message import ALLOW
+from balancer.proxy.exchange.local_replies import NO_CACHE, edited, for_outcome
+from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits
+from balancer.routing.destinations import PathFor, with_backend_urls
+from balancer.routing.edits import lines_of, without_lines
+from balancer.routing.error_pages import ErrorPage, ErrorPages
+from balancer.routing.route_answer import RouteAnswer
+from balancer.routing.values import RequestValues
+
+BACKEND_NAME: Final = b"(the backend's address)"
+OF_SERVICE: Final = b"(from the login service)"
+CORS_OF_BACKEND: Final = FieldChange("remove", "Access-Control-*")
+
+
+class Messages:
+    """The messages for one request. `route` is None if no route matches. `preflight` means that the balancer answers a
+    CORS preflight.
+    """
+
+    def __init__(self, case: Case, route: model.Route | None, request: RequestValues, *, preflight: bool) -> None:
+        listener = case.listener
+        captures = () if route is None else Groups(route.match.path_regex).names
+        edits = preflight_edits(listener, route, captures) if preflight and route is not None else None
+        edits = edits or edits_of(listener, route, captures)
+        self._edits = edits if edits.varying is None else edits.varying.for_request(request)
+        self._changes = FieldChanges(listener, route, request.host, case.secrecy)
+        self._pages = (None if route is None else route.error_pages) or listener.error_pages
+        self._translates = route is not None and route.rewrite_responses != "off"
+        self._has_cors = cors_of(listener, route) is not None
+        self._request = request
+        self._gates = case.found.gates
+
+    def request(self, target: bytes, pool: model.Pool, ours: bytes, service: model.ForwardAuth | None) -> bytes:
+        """Return the head for a backend of `pool`. `ours` are the fields about the client. `service` is the route's
+        login service. Fields that this service may set are replaced.
+        """
+        head, configured = self._request.head, self._edits.edit_request
+        names = [] if service is None else [name.rpartition(">")[2] for name in service.copy_headers]
+        replaced = lines_of([name.lower() for name in names])
+        asked = any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in self._gates)
+        copied = b"".join(b"\r\n%b: %b" % (name.encode("ascii"), OF_SERVICE) for name in names if asked)
+
+        def edit(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
+            lines, ours = without_lines(lines, replaced) + copied, without_lines(ours, replaced)
+            return (lines, ours) if configured is None else configured(lines, ours)
+
+        host = {"keep": None, "backend": OF_BACKEND}.get(pool.host, pool.host.encode("ascii"))
+        ours += b"" if head.request_id else b"\r\nX-Request-Id: " + NEW_ID
+        return name_backend(request_head(head, target, host, ours, edit), BACKEND_NAME)
+
+    def request_changes(self, sent: bytes, pool: model.Pool, path_for: PathFor) -> list[FieldChange]:
+        """Return the changes that lead to the head `sent`. `path_for` translates the paths in fields of WebDAV."""
+        request = self._request
+        if request.head.rare.destination and self._translates:
+            backend = (b"http://" if pool.tls is None else b"https://") + host_of(sent)
+            sent = with_backend_urls(sent, request.view.authority, backend, path_for)
+        return self._changes.of_request(request.head.raw, sent)
+
+    def response(self) -> list[FieldChange]:
+        """Return the changes of a response from a backend or a file."""
+        return [*([CORS_OF_BACKEND] if self._has_cors else []), *self._changes.of_response(self._edits.edit_response)]
+
+    def answer(self, answer: RouteAnswer) -> list[FieldChange]:
+        """Return the fields of a redirect or a fixed response, as `local_replies.by_route` writes them."""
+        fields, edit = answer.fields(self._request), self._edits.edit_response
+        if answer.body:
+            fields = b"Content-Type: " + answer.content_type + b"\r\n" + fields
+        elif answer.status >= 400 and _page(self._pages, answer.status, self._request) is not None:
+            fields, edit = fields + NO_CACHE, self._edits.edit_error
+        return self._changes.of_own_response(edited(fields, edit))
+
+    def options(self) -> list[FieldChange]:
+        """Return the fields of the answer to OPTIONS with `Max-Forwards: 0`."""
+        return self._changes.of_own_response(edited(b"Allow: " + ALLOW + b"\r\n", self._edits.edit_error))
+
+    def refusal(self, outcome: Outcome, fields: bytes) -> list[FieldChange]:
+        page = _page(self._pages, outcome.status, self._request)
+        return self._changes.of_own_response(for_outcome(outcome, None, self._edits.edit_error, fields, page).fields)
+
+
+def unread_refusal(case: Case, outcome: Outcome) -> list[FieldChange]:
+    """Return the fields of the response to a request whose head is refused."""
+    listener = case.listener
+    page = _page(listener.error_pages, outcome.status, None)
+    fields = for_outcome(outcome, None, edits_of(listener).edit_error, page=page).fields
+    return FieldChanges(listener, None, b"", case.secrecy).of_own_response(fields)
+
+
+def _page(settings: model.ErrorPages | None, status: int, request: RequestValues | None) -> ErrorPage | None:
+    """Return a page if the error has one.
+
+    This function reads no file. If a file is configured, it returns the built-in page instead.
+    """
+    if settings is None:
+        return None
+    pages = {key: page and BUILT_IN for key, page in settings.pages.items()}
+    built_in = ErrorPages.of(msgspec.structs.replace(settings, pages=pages), {})
+    return None if built_in is None else built_in.page(status, request)

@@ -1,0 +1,39 @@
+"""Lists the settings that may affect a request, but whose effect cannot be predicted without sending it."""
+
+from collections.abc import Iterator
+
+from balancer.config import model
+from balancer.diagnosis.explaining.case import Case
+from balancer.proxy.plans.challenges import PREFIX, uses_challenges
+
+
+def listener_notes(case: Case) -> Iterator[str]:
+    listener, found = case.listener, case.found
+    if listener.proxy_protocol:
+        yield "The listener reads the PROXY protocol, so the client is the address in the PROXY header."
+    if listener.tls is not None and listener.tls.client_ca is not None and found.listener.protocol != "passthrough":
+        needs = "requires" if listener.tls.client_auth == "required" else "accepts"
+        yield f"The listener {needs} certificates of clients. Values such as {{tls.subject}} are empty here."
+    if uses_challenges(case.config) and case.asked.head.partition(b" ")[2].startswith(PREFIX):
+        yield "While an automatic certificate is ordered, the balancer answers the token of this order itself."
+    if case.running is None and case.config.containers is not None:
+        yield "The routes of containers are missing. Only the running daemon knows them."
+
+
+def route_notes(listener: model.Listener, route: model.Route, pool: model.Pool | None) -> Iterator[str]:
+    """Yield the notes about responses. `pool` is None if a file answers."""
+    compress = route.compress or listener.compress
+    if compress is not None and compress.algorithms:
+        yield f"Suitable responses are compressed, if the client accepts {' or '.join(compress.algorithms)}."
+    if pool is None:
+        return
+    renamed = route.rewrite is not None or pool.host != "keep"
+    if route.rewrite_responses in ("on", "https") or (renamed and route.rewrite_responses == "auto"):
+        yield "URLs in redirects and cookies of the backend are translated for the client (rewrite_responses)."
+    if pool.sticky is not None and pool.sticky.by == "cookie":
+        yield "If the client has no session at the backend that answers, the response can set a session cookie."
+    if pool.fastcgi is not None:
+        yield "The backend gets the path and the header fields as FastCGI parameters."
+    pages = route.error_pages or listener.error_pages
+    if pages is not None and pages.replaced:
+        yield f"Error pages replace these responses of the backend: {', '.join(pages.replaced)}."

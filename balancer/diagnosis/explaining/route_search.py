@@ -1,0 +1,90 @@
+"""Finds the route of a request with the routing table of the workers, and lists the routes that were not chosen.
+
+A table of thousands of routes needs many megabytes, and the supervisor would not give this memory back. So each search
+builds small tables, one after the other. The first table with a result decides, because the first matching route wins.
+"""
+
+import heapq
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from balancer.config import model
+from balancer.diagnosis.explaining.explanation import PassedOver
+from balancer.diagnosis.explaining.reasons import Reasons, distance, failures, first_failure, meets
+from balancer.diagnosis.explaining.secrecy import Secrecy
+from balancer.routing.table import RoutingTable
+from balancer.routing.values import RequestValues
+
+SLICE: Final = 16  # routes that are compiled at once; with patterns, this takes about a millisecond
+MISSES_MAX: Final = 10  # the limit for listed routes that do not match; with MATCHES_MAX, the list fits on one screen
+MATCHES_MAX: Final = 5  # the limit for listed routes that match, but come later or belong to another listener
+
+
+class RouteSearch:
+    """`routes` are the routes that a listener serves, in order. `strict` refuses ambiguous paths. Each method is
+    O(routes), and needs memory for SLICE routes.
+    """
+
+    def __init__(self, routes: Sequence[model.Route], *, strict: bool) -> None:
+        self._routes = routes
+        self._strict = strict
+
+    def find(self, request: RequestValues) -> model.Route | None:
+        """Return the first route that matches. Raises ProtocolError, as RoutingTable does."""
+        found = (table.find(request, request.view.address) for table in self._tables())
+        return next((route for route in found if route is not None), None)
+
+    def allowed_methods(self, request: RequestValues) -> list[bytes]:
+        """Return the methods with which a route would take this request, sorted."""
+        client = request.view.address
+        return sorted({method for table in self._tables() for method in table.allowed_methods(request, client)})
+
+    def passed_over(
+        self, request: RequestValues, chosen: model.Route | None, others: Sequence[model.Route], secrecy: Secrecy
+    ) -> tuple[list[PassedOver], int]:
+        """Return the routes that do not get the request, and the total number of such routes. The list may be
+        shortened.
+
+        The routes before `chosen` come first, beginning with the nearest miss. Matching routes follow: those after
+        `chosen`, and those in `others`, which are the routes of other listeners.
+        """
+        routes = self._routes
+        place = next((place for place, route in enumerate(routes) if route is chosen), len(routes))
+
+        def how_far(route: model.Route) -> float:
+            return sum(distance(failed, request) for failed in failures(route.match, request))
+
+        reasons = Reasons(request, secrecy)
+        listed = []
+        for route in heapq.nsmallest(MISSES_MAX, _with_pauses(routes[:place]), key=how_far):
+            failed = first_failure(route.match, request)
+            actual, reason = reasons.actual(failed), reasons.failure(failed)
+            listed.append(PassedOver(route=route.name, condition=failed.plain()[0], actual=actual, reason=reason))
+        later = "" if chosen is None else f"matches too, but {chosen.name} comes first"
+        foreign = f"matches, but this listener does not serve it over {request.view.scheme.decode('ascii')}"
+        matches = 0
+        for condition, reason, rest in (("order", later, routes[place + 1 :]), ("listener", foreign, others)):
+            for route in _with_pauses(rest):
+                if meets(route.match, request):
+                    matches += 1
+                    if matches <= MATCHES_MAX:
+                        listed.append(PassedOver(route=route.name, condition=condition, reason=reason))
+        return listed, place + matches
+
+    def _tables(self) -> Iterator[RoutingTable[model.Route]]:
+        for routes in _slices(self._routes):
+            yield RoutingTable([(route.match, route) for route in routes], strict=self._strict)
+
+
+def _slices(routes: Sequence[model.Route]) -> Iterator[Sequence[model.Route]]:
+    """Yield the routes in slices. Between two slices, let the event loop's thread run. Otherwise, that thread would
+    wait 5 ms for Python's global lock before each of its callbacks.
+    """
+    for start in range(0, len(routes), SLICE):
+        yield routes[start : start + SLICE]
+        time.sleep(0)
+
+
+def _with_pauses(routes: Sequence[model.Route]) -> Iterator[model.Route]:
+    return (route for some in _slices(routes) for route in some)

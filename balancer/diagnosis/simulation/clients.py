@@ -1,0 +1,40 @@
+"""The simulated clients: their deadlines, their session cookies, and what they got."""
+
+import math
+from typing import TYPE_CHECKING
+
+from balancer.balancing.backend import BackendState
+from balancer.diagnosis.simulation.result import Result
+from balancer.diagnosis.simulation.scenario import Scenario
+from balancer.diagnosis.simulation.timeline import Timeline, Timeouts
+
+if TYPE_CHECKING:
+    from balancer.diagnosis.simulation.exchange import Exchange
+
+
+class Clients:
+    """`waiting` is the number of exchanges that have not ended. `cookies` has the slot of each client's backend."""
+
+    def __init__(self, scenario: Scenario, timeline: Timeline) -> None:
+        self.waiting = 0
+        self.cookies: dict[bytes, int] = {}
+        self.result = Result()
+        self._deadlines: Timeouts[Exchange] = Timeouts(timeline, scenario.deadline)
+        self._scenario = scenario
+        self._sessions: dict[bytes, str] = {}  # by client: the backend that has answered its last request
+
+    def begin(self, exchange: "Exchange") -> None:
+        self.waiting += 1
+        self._deadlines.start(exchange)
+
+    def end(self, exchange: "Exchange", seconds: float | None, backend: BackendState | None) -> None:
+        """Count an exchange that has ended. `seconds` is as in `Result.add`."""
+        self.waiting -= 1
+        name, client = None if backend is None else backend.name, exchange.request.client
+        if self._scenario.local_sessions and name is not None and seconds is not None and seconds < math.inf:
+            if self._sessions.get(client, name) != name:
+                seconds = None
+            self._sessions[client] = name
+        arrived = exchange.request.time - self._scenario.start
+        if arrived >= 0.0:
+            self.result.add(arrived, seconds, name, exchange.attempts)

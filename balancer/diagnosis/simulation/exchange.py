@@ -1,0 +1,323 @@
+"""A simulated request on its way through a worker, and its attempts. `Failover` decides where they go.
+
+Invariant: an exchange ends exactly once, and is then counted in the result. An attempt counts as in flight from its
+start until `Attempt.end`.
+"""
+
+import math
+from typing import TYPE_CHECKING
+
+from balancer.balancing import failover
+from balancer.balancing.backend import BackendState
+from balancer.balancing.failover import NONE, Failover, Next, Retry, WaitFor, takes_any_backend
+from balancer.balancing.hedge_delay import HedgeDelay
+from balancer.diagnosis.simulation.clients import Clients
+from balancer.diagnosis.simulation.scenario import Request
+from balancer.errors import CLIENT_GONE, COMPLETED, OVERTAKEN, POOL_FULL, Outcome
+from balancer.health.retry import IDEMPOTENT, SAFE
+from balancer.proxy.upstream.backend_counters import CODES_CELL
+from balancer.proxy.upstream.judging import judge, note_listed_status
+from balancer.proxy.upstream.stopwatch import Stopwatch
+from balancer.proxy.upstream.wait_queue import RETRIES
+
+if TYPE_CHECKING:
+    from balancer.diagnosis.simulation.worker import Worker
+
+_SCRAMBLE = 997.0
+
+
+class Exchange:
+    """One request. `worker` has the state of its present pool.
+
+    `running` has the attempts under way: two after a copy was sent, and otherwise at most one.
+    """
+
+    __slots__ = (
+        "_clients",
+        "_failover",
+        "_fallback",
+        "_last",
+        "attempts",
+        "fell_back",
+        "over",
+        "request",
+        "running",
+        "worker",
+    )
+
+    def __init__(self, request: Request, clients: Clients, worker: "Worker", fallback: "Worker | None") -> None:
+        self.request = request
+        self.worker = worker
+        self.attempts = 0
+        self.running: list[Attempt] = []
+        self.over = self.fell_back = False
+        self._clients = clients
+        self._fallback = fallback
+        self._failover: Failover | None = None
+        self._last: BackendState | None = None
+
+    def begin(self) -> None:
+        self._clients.begin(self)
+        self._enter_pool()
+
+    def _enter_pool(self) -> None:
+        worker = self.worker
+        state, queue, now = worker.state, worker.machine.queue, worker.machine.timeline.now
+        worker.budget.requests += 1
+        found: BackendState | WaitFor | Outcome
+        if not self.fell_back and not worker.policy.has_affinity and takes_any_backend(state) and not queue:
+            found = state.pick(now=now, key=self.request.client, exclude=NONE, rng=worker.rng) or state.explain(now)
+        else:
+            found = self._decisions().first(now)
+        if isinstance(found, WaitFor):
+            if self._wait(found.home):
+                return
+            found = self._decisions().first(now, waits_for_home=False)
+        if isinstance(found, BackendState):
+            self._start(found, now)
+        elif found is not POOL_FULL or not self._wait(None):
+            self.refuse(full=found is POOL_FULL)
+
+    def _decisions(self) -> Failover:
+        if self._failover is None:
+            self._failover = Failover(self.worker.policy, self._facts(), self._fallback_policy(), self.worker.rng)
+            if self._last is not None:
+                self._failover.began(self._last)
+        return self._failover
+
+    def _fallback_policy(self) -> failover.PoolPolicy | None:
+        return None if self._fallback is None else self._fallback.policy
+
+    def _home(self) -> BackendState | None:
+        slot = None if self.fell_back else self._clients.cookies.get(self.request.client)
+        return None if slot is None else self.worker.state.backends[slot]
+
+    def _facts(self) -> failover.Request:
+        request, home = self.request, self._home()
+        homes = () if home is None else (home,)
+        repeatable = request.method in IDEMPOTENT
+        key = request.client if self.worker.policy.has_affinity else None
+        return failover.Request(request.method, request.target, repeatable=repeatable, key=key, homes=homes)
+
+    def _start(self, backend: BackendState, now: float) -> None:
+        worker = self.worker
+        self.attempts += 1
+        self._last = backend
+        attempt = Attempt(self, backend, now, trial=self._failover is not None and self._failover.began(backend))
+        is_hedged = worker.machine.pool.hedge is not None and self.request.method in SAFE
+        if is_hedged and self.attempts == 1 and backend.eligible:
+            attempt.delay = worker.hedge_delay(self.request.route)
+            if attempt.delay.seconds < math.inf:
+                worker.machine.timeline.at(now + attempt.delay.seconds, self._copy, attempt)
+
+    def _copy(self, first: "Attempt") -> None:
+        now = self.worker.machine.timeline.now
+        found = None if first.over else self._decisions().for_copy(now)
+        if isinstance(found, BackendState):
+            self._start(found, now)
+
+    # The queue and the fallback pool.
+
+    def _wait(self, lane: object) -> bool:
+        machine = self.worker.machine
+        if not machine.queue.join(self, lane):
+            return False
+        for_home = isinstance(lane, BackendState)
+        self._decisions().began_waiting(machine.timeline.now, machine.queue.seconds, for_home=for_home)
+        return True
+
+    def start_from_queue(self, now: float) -> bool:
+        backend = self._decisions().from_queue(now)
+        if backend is not None:
+            self._start(backend, now)
+        return backend is not None
+
+    def refuse(self, *, full: bool) -> None:
+        """Called when the present pool has no backend for the request. A `full` pool does not use its fallback."""
+        if full or self._fallback is None:
+            self._end(None, self._last)
+            return
+        decisions = self._decisions()
+        self.worker, self._fallback, self.fell_back = self._fallback, None, True
+        decisions.update(self.worker.policy, self._facts(), None)
+        self._enter_pool()
+
+    # Results.
+
+    def replied(self, attempt: "Attempt", outcome: Outcome, status: int, now: float) -> None:
+        """Called when an attempt has a response head or has failed."""
+        worker = self.worker
+        if outcome is CLIENT_GONE:  # in the log, the client gave up before this backend answered
+            self.expire()
+        elif len(self.running) > 1 and (not status or worker.policy.loses_race(status)):
+            attempt.end(outcome, status, now)
+        elif not status:
+            attempt.end(outcome, 0, now)
+            decision = self._decisions().after_failure(outcome, now, kept=True, asked=attempt.started)
+            if not self._follow(decision, now):
+                self._end(None, attempt.backend)
+        elif status < 400 or (self.fell_back and status == 503):
+            self._pass_on(attempt, status, now)
+        else:
+            self._after_status(attempt, status, now)
+        worker.machine.queue.wake()
+
+    def _after_status(self, attempt: "Attempt", status: int, now: float) -> None:
+        worker, rule = self.worker, self.worker.policy.retry
+        if status < 500 and rule is not None and status in rule.statuses:
+            note_listed_status(worker, worker.state, attempt.backend, self.request.target, now)
+        decision = self._decisions().after_status(status, now, kept=True, trial=attempt.trial)
+        if isinstance(decision, failover.GiveUp):
+            self._pass_on(attempt, status, now)
+        else:
+            attempt.end(COMPLETED, status, now)
+            self._follow(decision, now)
+
+    def _follow(self, decision: failover.Decision, now: float) -> bool:
+        if decision is Next.FALL_BACK:
+            self.refuse(full=False)
+        elif not isinstance(decision, Retry):
+            return False
+        elif decision.backend is not None:
+            self._start(decision.backend, now)
+        elif not self._wait(RETRIES):
+            self.refuse(full=True)
+        return True
+
+    def _pass_on(self, attempt: "Attempt", status: int, now: float) -> None:
+        for other in [each for each in self.running if each is not attempt]:
+            other.end(OVERTAKEN, 0, now)
+        transfer, backend, sticky = self.request.transfer, attempt.backend, self.worker.machine.pool.sticky
+        if transfer:
+            attempt.transfer(status, now + transfer)
+        else:
+            attempt.end(COMPLETED, status, now)
+        sets_cookie = sticky is not None and sticky.by == "cookie" and status < 500 and not self.fell_back
+        if sets_cookie and backend.takes_session(self._home()):
+            self._clients.cookies[self.request.client] = backend.slot
+        self._end(now + transfer - self.request.time if status < 500 else None, backend)
+
+    def expire(self) -> None:
+        """Called when the client leaves."""
+        machine = self.worker.machine
+        machine.queue.leave(self)
+        for attempt in list(self.running):
+            attempt.end(CLIENT_GONE, 0, machine.timeline.now)
+        self._end(math.inf, self._last)
+        machine.queue.wake()
+
+    def _end(self, seconds: float | None, backend: BackendState | None) -> None:
+        self.over = True
+        self._clients.end(self, seconds, backend)
+
+
+class Attempt:
+    """One attempt, which starts when the object is created.
+
+    - `over`: the balancer no longer waits for its response head.
+    - `delay`: the estimator of the hedge delay, which gets the response time of this attempt.
+    """
+
+    __slots__ = (
+        "_first_byte",
+        "_heads_before",
+        "_stopwatch",
+        "_worker",
+        "backend",
+        "delay",
+        "exchange",
+        "luck",
+        "over",
+        "request",
+        "started",
+        "trial",
+    )
+
+    def __init__(self, exchange: Exchange, backend: BackendState, now: float, *, trial: bool) -> None:
+        self._worker = worker = exchange.worker
+        self.exchange = exchange
+        self.request = request = exchange.request
+        self.backend = backend
+        self.trial = trial
+        # A retry has its own luck, but the same one for all settings.
+        self.luck = request.luck * _SCRAMBLE ** min(exchange.attempts - 1, 3) % 1.0
+        self.over = False
+        self.delay: HedgeDelay | None = None
+        self.started = now
+        self._first_byte = -1.0
+        self._heads_before = backend.connections.answered
+        self._stopwatch = None if worker.times is None else Stopwatch(worker.times, backend, request.route)
+        if self._stopwatch is not None:
+            self._stopwatch.start(now)
+        exchange.running.append(self)
+        if backend.max_connections is None:  # otherwise the pick has counted the attempt
+            worker.state.loads.own[backend.slot] += 1
+        if worker.state.counts_attempts:
+            worker.state.strategy.started(backend, now)
+        worker.looks.wake()
+        worker.machine.head_timeouts.start(self)
+        worker.machine.servers[backend.slot].receive(self)
+
+    def reply(self, outcome: Outcome, status: int) -> None:
+        if self.over:
+            return
+        now = self._worker.machine.timeline.now
+        if status:
+            self._first_byte = now - self.started
+            self.backend.connections.answered += 1
+        self.exchange.replied(self, outcome, status, now)
+
+    def expire(self) -> None:
+        """Called when no response head has arrived in time."""
+        self.reply(self._worker.machine.timeouts.exceeded(), 0)
+
+    def transfer(self, status: int, until: float) -> None:
+        """Keep the backend occupied while the response body is transferred."""
+        timeline = self._worker.machine.timeline
+        self._stop_waiting(COMPLETED, status, timeline.now)
+        self.backend.answering += 1
+        timeline.at(until, self._transferred, status)
+
+    def _transferred(self, status: int) -> None:
+        machine = self._worker.machine
+        self.backend.answering -= 1
+        self.end(COMPLETED, status, machine.timeline.now)
+        machine.queue.wake()
+
+    def _stop_waiting(self, outcome: Outcome, status: int, now: float) -> None:
+        self.over = True
+        self.exchange.running.remove(self)
+        # Use the time for the hedge delay only if the backend has answered other requests. A hanging backend would
+        # distort the delay.
+        if (
+            self.delay is not None
+            and (status or outcome is OVERTAKEN)
+            and self.backend.connections.answered > self._heads_before
+        ):
+            self.delay.observe(now - self.started)
+        if self._stopwatch is not None:
+            self._stopwatch.stop(outcome, status, now)
+
+    def end(self, outcome: Outcome, status: int, now: float) -> None:
+        worker, backend, request = self._worker, self.backend, self.request
+        worker.state.loads.own[backend.slot] -= 1
+        if not self.over:
+            self._stop_waiting(outcome, status, now)
+        if worker.state.counts_attempts:
+            worker.state.strategy.finished(backend, outcome, now - self.started, self._first_byte, now)
+        backend.counters.codes[CODES_CELL[status]] += 1
+        worker.used(backend)
+        judge(
+            worker,
+            worker.state,
+            backend,
+            outcome,
+            status,
+            method=request.method,
+            target=request.target,
+            first_byte=self._first_byte,
+            excused=status == 503 and self.exchange.fell_back,
+            trial=self.trial,
+            now=now,
+        )
+        worker.machine.queue.attempt_ended(self, outcome, status, now)

@@ -1,0 +1,106 @@
+"""The simulated queue of a pool. Requests of all workers wait in it while all backends are full.
+
+`QueueOrder` and `Patience` decide the order, as in `balancer.proxy.upstream.wait_queue`. The workers of the daemon
+agree on one order, so the simulated workers simply share one queue object.
+
+Invariant: a request in the queue has no attempt under way.
+"""
+
+from typing import TYPE_CHECKING
+
+from balancer.balancing.backend import BackendState
+from balancer.balancing.patience import Patience
+from balancer.balancing.queue_order import LATE, QueueOrder, Ticket
+from balancer.config import model
+from balancer.diagnosis.simulation.timeline import Ticker, Timeline
+from balancer.errors import CLIENT_GONE, Outcome
+from balancer.proxy.upstream.wait_queue import LEARNS, TICK
+
+if TYPE_CHECKING:
+    from balancer.diagnosis.simulation.exchange import Attempt, Exchange
+
+
+class PoolQueue:
+    """A request waits for at most `seconds`. If no backend has a `max_connections`, the queue's capacity is 0."""
+
+    __slots__ = ("_duration", "_most", "_order", "_patience", "_ticker", "_timeline", "seconds")
+
+    def __init__(self, pool: model.Pool, workers: int, timeline: Timeline) -> None:
+        self.seconds = pool.queue_timeout or 0.0
+        self._most = pool.queue_max * workers if self.seconds and pool.can_be_full else 0
+        self._timeline = timeline
+        self._ticker = Ticker(timeline, TICK, self._tick)
+        self._order: QueueOrder[Exchange] = QueueOrder(lambda _client: 0.0)
+        self._patience = Patience()
+        self._duration = 0.0  # the usual duration of an attempt in seconds
+
+    def __len__(self) -> int:
+        return len(self._order.tickets)
+
+    def can_wait(self) -> bool:
+        return len(self) < self._most
+
+    def is_busy(self, now: float) -> bool:
+        return bool(self._order.tickets)
+
+    def is_awaited(self, home: BackendState | None = None) -> bool:
+        return self._order.has_lane(home)
+
+    def longest_wait(self, now: float) -> float:
+        return self._order.longest_wait(now)
+
+    def join(self, exchange: "Exchange", lane: object) -> bool:
+        """Let a request wait. If the queue is full, the request may push out a late request. If it cannot, return
+        False.
+        """
+        ticket = Ticket(exchange, self._timeline.now, lane=lane)
+        if not self.can_wait():
+            displaced = self._order.displaced_by(ticket)
+            if displaced is None:
+                return False
+            self._refuse(displaced.request, full=True)
+        self._order.add(ticket)
+        self._ticker.wake()
+        return True
+
+    def leave(self, exchange: "Exchange") -> None:
+        ticket = self._order.remove(exchange)
+        if ticket is not None and ticket.level == LATE:
+            self._patience.left_late(self._timeline.now)
+
+    def attempt_ended(self, attempt: "Attempt", outcome: Outcome, status: int, now: float) -> None:
+        if 0 < status < 400:
+            seconds = now - attempt.started
+            self._duration += (seconds - self._duration) * LEARNS if self._duration else seconds
+        arrived = attempt.request.time
+        if attempt.started > arrived and status:
+            self._patience.answered()
+        elif outcome is CLIENT_GONE:
+            self._patience.wasted(attempt.started - arrived, now - arrived, now)
+
+    def wake(self) -> None:
+        """Send requests from the queue to backends, as long as a backend is free."""
+        while self._order.tickets and self._serve_one():
+            pass
+
+    def _serve_one(self) -> bool:
+        firsts = self._order.firsts(self._patience.late(self._duration, self._timeline.now))
+        for ticket in sorted(firsts, key=lambda ticket: (-ticket.level, ticket.rank)):
+            if ticket.request.start_from_queue(self._timeline.now):
+                self._order.remove(ticket.request)
+                return True
+        return False
+
+    def _tick(self, now: float) -> bool:
+        self.wake()
+        while self._order.tickets:
+            ticket = next(iter(self._order.tickets.values()))
+            full = bool(ticket.request.worker.state.eligible)
+            if full and now < ticket.since + self.seconds:
+                return True
+            self._refuse(ticket.request, full=full)
+        return False
+
+    def _refuse(self, exchange: "Exchange", *, full: bool) -> None:
+        self._order.remove(exchange)
+        exchange.refuse(full=full)

@@ -1,0 +1,10 @@
+"""Decisions about failing backends. No I/O.
+
+- `checks` judges health checks.
+- `outliers`, `failure_rate` and `latency_outliers` judge real traffic, and `ejection` decides for how long a backend
+  gets no traffic. `trials` lets workers test it. `page_faults` distinguishes broken pages from broken backends.
+- `eligibility` and `pool_standings` combine all rules: panic, roles, backups, drains and weights.
+- `headroom` finds out whether the other backends can carry the traffic that these rules move to them.
+- `retry` and `retry_budget` decide which requests are sent again, and how often.
+- `recent_failures` lists the backends that have just failed, so that requests can avoid them.
+"""

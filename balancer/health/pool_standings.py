@@ -1,0 +1,507 @@
+"""The standings of one pool: which backends workers may pick, and with which share of the traffic. They depend on
+health checks, ejections, the settings of operators, slow start and panic.
+
+Each call that may change something returns the events for logs and metrics. `take_changes` then returns the changed
+standings. A change costs O(1). All backends are checked only if the state of the whole pool changes (panic, down,
+backups instead of primaries). Memory use depends only on the size of the configuration.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence, Set
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from balancer.config import model
+from balancer.health.checks import Health, HealthTracker
+from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
+from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of
+from balancer.health.known_backend import BackendFacts, Happening, History, KnownBackend, State, Wanted, What
+from balancer.health.latency_outliers import AnswerTimes
+from balancer.health.outliers import OutlierDetector
+from balancer.health.retry import UNREACHABLE, RetryRule
+from balancer.health.slow_start import SlowStart
+from balancer.health.standing import TRIAL_PATIENCE, Standing
+from balancer.health.trials import TrialKind
+
+if TYPE_CHECKING:
+    from random import Random
+
+# After this many windows without traffic, there is no data left to judge backends.
+_QUIET_WINDOWS = 2.0
+_MARGIN = 1.0  # ticks continue for this many seconds after the last change is expected
+# A backend is busy if it has answered a request within the timeout of a check plus these seconds. Workers report their
+# successes only once per second.
+_ANSWERED_WITHIN = 3.0
+# Seconds for which an ejected backend keeps its sessions. Many troubles are shorter, and a session that moves loses its
+# login and crowds another backend for good.
+SESSION_GRACE = 5.0
+
+# One tick raises the shares of at most this many backends. So no tick takes long, and 10,000 backends in slow start
+# still get their next share within four ticks.
+SLOW_STARTS_PER_TICK = 2500
+
+
+class PoolStandings:
+    """The standings of one pool's backends. No I/O. `now` is in seconds and never decreases."""
+
+    def __init__(self, name: str, rng: "Random") -> None:
+        self.name = name
+        self._rng = rng
+        self._threshold = 0.0
+        self._role: str | None = None  # the role that backends need to serve; the health checks ask for it
+        self._settings: model.OutlierDetection | None = None
+        self._wanted: dict[str, Wanted] = {}  # by name
+        self._known: dict[int, KnownBackend] = {}  # by slot
+        self._detector: OutlierDetector | None = None
+        self._slow = SlowStart(None)
+        self._tally = Tally()
+        self._ruling = EMPTY
+        self._touched: dict[int, KnownBackend] = {}
+        self._changes: dict[int, Standing] = {}
+        self._watched: set[int] = set()  # ejected or slowed backends, whose state can change just because time passes
+        self._trials: set[int] = set()
+        self._grace: dict[int, float] = {}  # by slot: when an ejected backend loses its sessions
+        self._retry: RetryRule | None = None
+        self._sticky: model.Sticky | None = None
+        self._quiet_from = 0.0
+
+    # ---- queries
+
+    @property
+    def panic(self) -> bool:
+        return self._ruling.panic
+
+    @property
+    def down(self) -> bool:
+        return self._ruling.down
+
+    @property
+    def role(self) -> str | None:
+        return self._role
+
+    @property
+    def names(self) -> Set[str]:
+        """The names of the backends in the order of the file. The view follows later changes."""
+        return self._wanted.keys()
+
+    @property
+    def slots(self) -> Set[int]:
+        """The slots of all backends. The view follows later changes."""
+        return self._known.keys()
+
+    @property
+    def trials(self) -> Set[int]:
+        """The slots of backends that wait for a trial request. The view follows later changes."""
+        return self._trials
+
+    def trial_kind(self, slot: int) -> TrialKind | None:
+        if slot not in self._trials or self._detector is None:
+            return None
+        return TrialKind.FINAL if self._detector.is_half_open(slot) else TrialKind.EARLY
+
+    def trackers(self) -> dict[int, HealthTracker]:
+        return {slot: known.tracker for slot, known in self._known.items() if known.tracker is not None}
+
+    def standings(self) -> tuple[Standing, ...]:
+        """Return all standings, without `trial`: the supervisor selects one worker for each trial request."""
+        return tuple(known.standing for known in self._known.values() if known.standing is not None)
+
+    def standing(self, slot: int) -> Standing:
+        """Return the standing of one backend. Raises KeyError for a slot of another pool."""
+        standing = self._known[slot].standing
+        assert standing is not None  # `configure` creates one for each backend
+        return standing
+
+    def take_changes(self) -> tuple[Standing, ...]:
+        """Return the standings that have changed since the last call."""
+        changes = tuple(self._changes.values())
+        self._changes = {}
+        return changes
+
+    def awake(self, now: float) -> bool:
+        """Whether `tick` is needed, because some state may change just as time passes."""
+        return bool(self._watched) or not self._slow.idle or now < self._quiet_from
+
+    def wanted(self, name: str) -> Wanted:
+        """Return the settings for a backend. Callers must not change them. Raises KeyError for an unknown name."""
+        return self._wanted[name]
+
+    def is_up(self, name: str) -> bool:
+        """Whether at least one address of the backend is up: it is not ejected, and it passes any health checks.
+
+        The settings of operators do not matter. Raises KeyError for an unknown name.
+        """
+        known = self._known
+        return any(known[slot].up for slot in self._wanted[name].slots)
+
+    def facts(self, name: str, in_flight: Callable[[int], int] | None = None) -> tuple[BackendFacts, ...]:
+        """Return the data about a backend for operators, one item per address.
+
+        `in_flight(slot)` returns the number of requests in flight. A draining backend is shown as drained when this
+        number is 0. Raises KeyError for an unknown name.
+        """
+        return tuple(self._known[slot].facts(in_flight) for slot in self._wanted[name].slots)
+
+    # ---- the configuration
+
+    def configure(
+        self, pool: model.Pool, backends: Sequence[model.ResolvedBackend], now: float, *, starting: bool
+    ) -> list[Happening]:
+        """Use a configuration. `backends` has the backends of this pool. O(backends).
+
+        A backend with the same slot and address keeps all its data, also under a new name. An operator's live settings
+        for a backend stay in effect until more than its name changes in the file. `starting` means that the process
+        starts. Then no backend has a slow start.
+        """
+        self.name = pool.name
+        self._threshold = pool.panic_threshold
+        self._sticky = pool.sticky
+        self._retry = None if pool.retry is None else RetryRule(pool.retry)
+        self._role = None if pool.health_check is None else pool.health_check.role
+        former = {one.name: self._known[one.slot].name for one in backends if one.slot in self._known}
+        self._wanted = {entry.name: self._still_wanted(entry, former.get(entry.name, "")) for entry in pool.backends}
+        new = self._take_in(backends, now, added=not starting)
+        kept = self._known.keys() - {known.slot for known in new}
+        self._slow.keep(kept)
+        self._slow.reconfigure(pool.slow_start, now)
+        detection = pool.outlier_detection
+        if detection is not None and pool.sticky is not None and pool.sticky.by == "address":
+            detection = replace(detection, latency=False)  # each change of a share would move sessions
+        self._configure_detector(detection, kept)
+        self._configure_checks(pool.health_check)
+        for known in new:
+            if known.added and known.tracker is None:
+                self._slow.begin(known.slot, now)
+                known.added = False
+        self._recount(now)
+        return self.tick(now)
+
+    def _still_wanted(self, entry: model.Backend, former_name: str) -> Wanted:
+        for name in (entry.name, former_name):
+            if name in self._wanted and self._wanted[name].entry.differs_only_in_name(entry):
+                wanted = self._wanted.pop(name)
+                wanted.entry = entry
+                wanted.slots.clear()
+                return wanted
+        return Wanted(entry)
+
+    def _take_in(self, backends: Sequence[model.ResolvedBackend], now: float, *, added: bool) -> list[KnownBackend]:
+        before, self._known = self._known, {}
+        new = []
+        for backend in backends:
+            wanted = self._wanted[backend.name]
+            known = before.get(backend.slot)
+            if known is None or known.address != backend.address:
+                known = KnownBackend(backend, wanted, now, added=added)
+                new.append(known)
+            known.name, known.wanted = backend.name, wanted
+            wanted.slots.append(backend.slot)
+            self._known[backend.slot] = known
+        return new
+
+    def _configure_detector(self, settings: model.OutlierDetection | None, kept: Collection[int]) -> None:
+        self._settings = settings
+        if settings is None:
+            self._detector = None
+            return
+        if self._detector is None:
+            self._detector = OutlierDetector(settings, self._rng, self._is_usable, self._is_backup)
+        else:
+            # First keep only the backends that stay. Otherwise a new backend in an old slot would inherit the history
+            # of this slot.
+            self._detector.keep(kept)
+            self._detector.reconfigure(settings)
+        self._detector.keep(self._known)
+
+    def _configure_checks(self, check: model.HealthCheck | None) -> None:
+        for known in self._known.values():
+            if check is None:
+                known.tracker = None
+                continue
+            # If the request of the health check has changed, the old result does not show whether the backend has the
+            # role. In a pool without a role, the old result is still good enough.
+            before, known.question = known.question, (*check.question, known.wanted.entry.check_port)
+            if known.tracker is None or (check.role is not None and known.question != before):
+                known.tracker = HealthTracker(check)
+            else:
+                known.tracker.reconfigure(check)
+
+    def _recount(self, now: float) -> None:
+        self._tally = Tally()
+        self._changes = {slot: change for slot, change in self._changes.items() if slot in self._known}
+        self._grace = {slot: until for slot, until in self._grace.items() if slot in self._known}
+        self._watched.clear()
+        self._trials.clear()
+        for known in self._known.values():
+            known.use = Use.BARRED
+            self._tally.add(Use.BARRED, backup=known.backup)
+            self._judge(known, now)
+
+    # ---- events
+
+    def failed(self, slot: int, reason: str, succeeded: int, now: float) -> list[Happening]:
+        """Report a failed attempt after `succeeded` successful attempts. Slots of other pools are ignored."""
+        if self._detector is None or slot not in self._known:
+            return []
+        self._stir(now)
+        before = self._detector.reason(slot)
+        decisions = self._detector.failed(slot, reason, succeeded, now)
+        if reason != before and slot in self._watched:  # the reason decides about trials
+            self._judge(self._known[slot], now)
+        return self._apply(decisions, now) + self._settle()
+
+    def succeeded(self, slot: int, count: int, times: AnswerTimes, now: float) -> list[Happening]:
+        if slot not in self._known:
+            return []
+        self._known[slot].answered_at = now
+        if self._detector is None:
+            return []
+        self._stir(now)
+        return self._decided(self._detector.succeeded(slot, count, times, now), now)
+
+    def answered(self, slot: int, now: float) -> list[Happening]:
+        return [] if self._detector is None else self._decided(self._detector.answered(slot, now), now)
+
+    def checked(
+        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
+    ) -> list[Happening]:
+        """Report the result of a health check. `unanswered` means that it got neither an answer nor a refusal. Slots
+        without health checks are ignored.
+        """
+        known = self._known.get(slot)
+        if known is None or known.tracker is None:
+            return []
+        before = known.tracker.state
+        became = known.tracker.result(passed)
+        busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
+        if not passed and (unanswered, busy) != (known.unanswered, known.busy):
+            known.unanswered, known.busy = unanswered, busy
+            self._judge(known, now)
+        happenings = []
+        if became is Health.HEALTHY:
+            if known.added:
+                self._slow.begin(slot, now)
+            elif before is Health.UNHEALTHY:
+                self._returned(slot, now)
+            known.added = False
+            happenings.append(Happening(What.BECAME_HEALTHY, slot, evidence=evidence))
+        elif became is Health.UNHEALTHY:
+            happenings.append(Happening(What.BECAME_UNHEALTHY, slot, evidence=evidence))
+        if happenings:
+            known.evidence = evidence
+            self._judge(known, now)
+        if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
+            failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
+            happenings += self._apply(self._detector.checked_healthy(slot, now, failed_before=failed_before), now)
+        return happenings + self._settle()
+
+    def histories(self) -> Iterator[History]:
+        for slot, known in self._known.items():
+            ejection = None if self._detector is None else self._detector.ejection(slot)
+            until, times = (None, 0) if ejection is None else ejection
+            healthy = None if known.health in (None, Health.CHECKING) else known.health is Health.HEALTHY
+            yield History(known.name, known.address, healthy, known.evidence, known.since, until, times)
+
+    def resume(self, slot: int, history: History, now: float) -> list[Happening]:
+        known = self._known[slot]
+        if known.tracker is not None and history.healthy is not None:
+            known.tracker.resume(healthy=history.healthy)
+        if self._detector is not None and history.ejected_until is not None:
+            self._detector.resume(slot, history.ejected_until, history.ejections)
+        self._judge(known, now)
+        known.evidence, known.since = history.evidence, history.since
+        return self._settle()
+
+    def set_weight(self, name: str, weight: int, now: float) -> list[Happening]:
+        self._wanted[name].weight = weight
+        return self._wished(name, now)
+
+    def set_drained(self, name: str, drained: bool, now: float, *, keeps_sessions: bool = False) -> list[Happening]:
+        """Start or end a drain. With `keeps_sessions`, clients with a session at the backend may stay there."""
+        wanted = self._wanted[name]
+        wanted.drained = drained
+        wanted.keeps_sessions = drained and keeps_sessions
+        wanted.sessions_ended = False
+        return self._wished(name, now)
+
+    def end_sessions(self, name: str, now: float) -> list[Happening]:
+        self._wanted[name].sessions_ended = True
+        return self._wished(name, now)
+
+    def tick(self, now: float) -> list[Happening]:
+        """Apply the changes that depend only on time."""
+        happenings = []
+        if self._detector is not None:
+            happenings = self._apply(self._detector.tick(now), now)
+        for slot in [slot for slot, until in self._grace.items() if until <= now]:
+            del self._grace[slot]
+            self._touched[slot] = self._known[slot]
+        for slot in self._slow.due(now, SLOW_STARTS_PER_TICK):
+            self._touched[slot] = self._known[slot]
+        return happenings + self._settle()
+
+    # ---- decisions
+
+    def _stir(self, now: float) -> None:
+        if self._settings is not None:
+            self._quiet_from = max(self._quiet_from, now + _QUIET_WINDOWS * self._settings.window + _MARGIN)
+
+    def _wished(self, name: str, now: float) -> list[Happening]:
+        for slot in self._wanted[name].slots:
+            self._judge(self._known[slot], now)
+        return self._settle()
+
+    def _decided(self, decisions: Sequence[Decision], now: float) -> list[Happening]:
+        return self._apply(decisions, now) + self._settle() if decisions else []
+
+    def _apply(self, decisions: Iterable[Decision], now: float) -> list[Happening]:
+        happenings = []
+        for decision in decisions:
+            known = self._known.get(decision.slot)
+            if known is None:
+                continue
+            self._grace.pop(decision.slot, None)
+            if decision.verdict is Verdict.RETURNED and decision.cause != OTHERS_FAIL:
+                self._returned(decision.slot, now)
+            elif decision.verdict is Verdict.EJECTED and self._deserves_grace(decision):
+                self._grace[decision.slot] = now + SESSION_GRACE
+            if known.state is not State.UNHEALTHY:  # for an unhealthy backend, the failed health check stays the reason
+                known.evidence = decision.evidence
+            if decision.verdict is Verdict.SPARED and self._detector is not None:
+                known.kept = self._detector.spared_until(decision.slot), decision.evidence
+            else:
+                known.kept = 0.0, ""
+            # Ticks are needed until the end of the ejection, even in the mode `observe`.
+            self._quiet_from = max(self._quiet_from, now + decision.seconds + _MARGIN)
+            what = What(decision.verdict.value)
+            happenings.append(Happening(what, decision.slot, decision.cause, decision.evidence, decision.seconds))
+            self._judge(known, now)
+        return happenings
+
+    def _returned(self, slot: int, now: float) -> None:
+        """A slow start would keep sessions away from their backend, or crowd them at the others for good."""
+        if self._sticky is None:
+            self._slow.begin(slot, now)
+
+    def _deserves_grace(self, ejection: Decision) -> bool:
+        # A backup would attract the client addresses of the regular backends.
+        if self._sticky is None or (self._sticky.by == "address" and self._is_backup(ejection.slot)):
+            return False
+        has_relapsed = self._detector is not None and self._detector.has_relapsed(ejection.slot)
+        return ejection.cause != "trial" and not has_relapsed
+
+    def _may_keep_sessions(self, slot: int) -> bool:
+        """A backend that answers with errors still knows its sessions. A refusal costs nothing if a retry follows."""
+        reason = "" if self._detector is None else self._detector.reason(slot)
+        return reason.startswith("status_") or (reason == "connect_failed" and self._gets_early_trials(slot))
+
+    def _is_backup(self, slot: int) -> bool:
+        return self._known[slot].backup
+
+    def _is_usable(self, slot: int) -> bool:
+        return self._known[slot].use is Use.USABLE
+
+    def _gets_early_trials(self, slot: int) -> bool:
+        """Trials cost the clients nothing if a retry hides their failure."""
+        return self._detector is not None and self._retry is not None and self._retry.hides(self._detector.reason(slot))
+
+    def _trial_patience(self, slot: int) -> float | None:
+        if self.trial_kind(slot) is not TrialKind.EARLY:
+            return TRIAL_PATIENCE
+        return 0.0 if self._is_unreachable(slot) else None  # a refused request of any method can be repeated
+
+    def _is_unreachable(self, slot: int) -> bool:
+        return self._detector is not None and self._detector.reason(slot) in UNREACHABLE
+
+    def _takes_overflow(self, known: KnownBackend) -> bool:
+        return known.use is Use.EJECTED and not known.backup and not self._is_unreachable(known.slot)
+
+    def _judge(self, known: KnownBackend, now: float) -> None:
+        slot, wanted, health, detector = known.slot, known.wanted, known.health, self._detector
+        ejected = detector is not None and detector.is_ejected(slot)
+        half_open = ejected and detector is not None and detector.is_half_open(slot)
+        known.up = not ejected and (health is None or health is Health.HEALTHY)
+        if health is None or health is Health.HEALTHY:
+            known.proven = True
+        use = use_of(
+            weight=wanted.weight,
+            drained=wanted.drained,
+            health=health,
+            ejected=ejected and not (self._role is not None and health is Health.CHECKING),
+            half_open=half_open,
+            proven=known.proven,
+            added=known.added,
+            busy=known.busy,
+        )
+        if use is not known.use:
+            self._tally.remove(known.use, backup=known.backup)
+            self._tally.add(use, backup=known.backup)
+            known.use = use
+        known.enter(ejected=ejected, half_open=half_open, now=now)
+        self._watched.discard(slot)
+        self._trials.discard(slot)
+        if ejected or (detector is not None and detector.share(slot) < 1.0):
+            self._watched.add(slot)
+            if use is Use.EJECTED and (half_open or self._gets_early_trials(slot)):
+                self._trials.add(slot)
+        self._touched[slot] = known
+
+    def _settle(self) -> list[Happening]:
+        """Decide again which backends are eligible, and update the standings that change. Returns the events of the
+        pool.
+        """
+        if not self._touched and self._known:
+            return []
+        before = self._ruling
+        ruling = rule(self._tally, self._threshold) if self._role is None else rule_by_role(self._tally)
+        self._ruling = ruling
+        affected = self._touched if ruling == before else self._known
+        for slot, known in affected.items():
+            share = self._slow.share(slot) * (1.0 if self._detector is None else self._detector.share(slot))
+            eligible = ruling.admits(known.use, backup=known.backup)
+            overflow = not eligible and self._takes_overflow(known)
+            doubtful = known.use is Use.EJECTED or (eligible and known.use in (Use.UNHEALTHY, Use.BUSY))
+            reserve = known.backup and not eligible and known.use is Use.USABLE
+            keeps = known.wanted.has_sessions and known.wanted.weight > 0 and known.up
+            keeps = keeps or (slot in self._grace and known.use is Use.EJECTED and self._may_keep_sessions(slot))
+            standing = Standing(
+                slot,
+                eligible,
+                known.wanted.weight,
+                share,
+                doubtful=doubtful,
+                reserve=reserve,
+                keeps_sessions=keeps,
+                ends_connections=self._role is not None and known.health is Health.UNHEALTHY,
+                unhealthy=not eligible and known.health is Health.UNHEALTHY and known.unanswered,
+                overflow=overflow,
+                backup=known.backup,
+                starting=self._slow.share(slot) < 1.0,
+                trial_patience=self._trial_patience(slot),
+            )
+            if standing != known.standing:
+                known.standing = self._changes[slot] = standing
+        self._touched = {}
+        happenings = []
+        if ruling.down != before.down:
+            what = What.WENT_DOWN if ruling.down else What.CAME_BACK
+            happenings.append(Happening(what, evidence=_counts(self._tally)))
+        if ruling.panic != before.panic:
+            what = What.PANIC_BEGAN if ruling.panic else What.PANIC_ENDED
+            happenings.append(Happening(what, evidence=_counts(self._tally)))
+        return happenings
+
+
+def _counts(tally: Tally) -> str:
+    """Describe the tally: "1 of 3 usable, 1 unhealthy, 1 ejected; of the backups 0 of 1 usable, 1 unhealthy"."""
+    primaries = _counted(tally.primaries)
+    return f"{primaries}; of the backups {_counted(tally.backups)}" if any(tally.backups) else primaries
+
+
+def _counted(counts: Sequence[int]) -> str:
+    others = [
+        f", {counts[use]} {use.name.lower().replace('_', ' ')}"
+        for use in (Use.UNHEALTHY, Use.BUSY, Use.NEVER_HEALTHY, Use.EJECTED, Use.FAILING, Use.CHECKING, Use.NEW)
+        if counts[use]
+    ]
+    return f"{counts[Use.USABLE]} of {sum(counts) - counts[Use.BARRED]} usable{''.join(others)}"

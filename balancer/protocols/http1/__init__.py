@@ -1,0 +1,12 @@
+"""Reads and writes HTTP/1.1 heads and bodies. Nothing here does I/O.
+
+- `request`, `request_fields`, `response` and `target` decide which heads are valid.
+- `plain_heads` parses usual heads in C. `tests/support/plain_heads_twins.py` specifies this code.
+- `framing` decides where a body ends.
+- `forwarding` decides which fields are passed on.
+- `client_view`, `client_fields`, `host_fields` and `proxy_fields` find the address of a client behind other proxies.
+- `trusted_proxies` and `mapped_addresses` read addresses.
+- `dates` and `accept_encoding` read the values of fields.
+- `conditions` and `ranges` answer conditional requests and requests for parts.
+- `loop_mark` detects loops.
+"""

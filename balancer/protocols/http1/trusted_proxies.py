@@ -1,0 +1,65 @@
+"""Decides which peers are trusted proxies, and reads the addresses that they report."""
+
+import functools
+from collections.abc import Iterable
+from ipaddress import ip_address
+from typing import Final
+
+from balancer.protocols.http1.mapped_addresses import Address, plain_address, plain_network
+
+UNIX: Final = "unix"
+"""In `trusted_proxies`, this word stands for every peer on a Unix socket."""
+
+# Entries with more bytes than this are not read. The limit has room for an IPv6 address in brackets (41 bytes) with a
+# zone and a port.
+NODE_BYTES_MAX: Final = 128
+# This many parsed entries are kept, with about 300 bytes each. Parsing an entry takes microseconds, and most clients
+# send many requests.
+NODES_REMEMBERED: Final = 1024
+
+
+class TrustedProxies:
+    """The `trusted_proxies` of a listener."""
+
+    __slots__ = ("_networks", "unix")
+
+    def __init__(self, entries: Iterable[str] = ()) -> None:
+        entries = tuple(entries)
+        self.unix = UNIX in entries
+        self._networks = tuple(plain_network(entry) for entry in entries if entry != UNIX)
+
+    def trusts_peer(self, address: str) -> bool:
+        """Whether the peer at `address` is a trusted proxy. "" means a peer on a Unix socket. O(networks)."""
+        if not address:
+            return self.unix
+        return bool(self._networks) and self.trusts(ip_address(address))
+
+    def trusts(self, address: Address) -> bool:
+        """Whether one of the networks contains `address`. An IPv4-mapped IPv6 address counts as IPv4. O(networks)."""
+        address = plain_address(address)
+        return any(address in network for network in self._networks)
+
+
+def node_address(node: bytes) -> Address | None:
+    """Return the address in an entry of X-Forwarded-For or in a `for` parameter of Forwarded. Returns None if the entry
+    has no address, for example `unknown`.
+
+    The entry may have a port, brackets around IPv6, and quotes. A zone after % is dropped, because it can be any text
+    and has a meaning on only one machine. An IPv4-mapped IPv6 address is returned as IPv4.
+    """
+    return _node_address(node) if len(node) <= NODE_BYTES_MAX else None
+
+
+@functools.lru_cache(maxsize=NODES_REMEMBERED)
+def _node_address(node: bytes) -> Address | None:
+    text = node.strip(b' \t"').decode("latin-1")
+    if text.startswith("["):
+        text, closed, behind = text[1:].partition("]")
+        if not closed or behind[:1] not in ("", ":"):
+            return None
+    elif text.count(":") == 1:
+        text = text.partition(":")[0]
+    try:
+        return plain_address(ip_address(text.partition("%")[0]))
+    except ValueError:
+        return None

@@ -1,0 +1,18 @@
+"""The connections of clients: how they begin and end, and how requests come in and responses go out.
+
+Only this folder knows the protocols of clients. All other folders work in the same way for HTTP/1.1, HTTP/2 and TCP.
+
+- `listeners` accepts connections, and `connection_server` counts them for the limits.
+- `handshakes`, `proxy_headers` and `protocol_choice` are the steps before the first request.
+- `client_connection` is the part of a connection that does not depend on its protocol.
+- `downstream` is a connection of HTTP/1.1, and `response_writer` writes its responses.
+- `http2_connection` is a connection of HTTP/2, `http2_stream` one request on it, and `http2_ending` its end. The frames
+  are in `balancer/protocols/http2/`.
+- `tcp_connection` is a connection to a TCP listener, and `tcp_exchange` connects it to a backend.
+- `idle_connections` closes idle connections to make room for new clients.
+- `request_turns` shares the event loop among connections with many requests.
+- `busiest_clients` finds the client that floods a listener with requests.
+- `floods` reports clients that misuse HTTP/2, and `unread_responses` limits the memory for responses.
+- `refused_requests` answers requests that cannot be read.
+- `retired_generations` keeps parts of old configurations as long as connections need them.
+"""

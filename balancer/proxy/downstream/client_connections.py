@@ -1,0 +1,64 @@
+"""Counts the connections of each client in this worker, for `max_connections_per_client`.
+
+A client's own connection counts until it closes. A connection from a trusted proxy carries requests of several clients.
+Such a connection counts for a client only while a request of this client is under way. Clients without a known address
+are not counted: they use a Unix socket, or the trusted proxy does not know their address.
+"""
+
+from typing import TYPE_CHECKING, Protocol
+
+from balancer.protocols.http1.client_view import UNKNOWN
+from balancer.telemetry import metrics
+from balancer.telemetry.registry import Registry
+
+if TYPE_CHECKING:
+    from balancer.proxy.plans.snapshot import ListenerPlan
+
+
+class Counted(Protocol):
+    """A connection that is counted, or a stream of an HTTP/2 connection that carries requests of several clients."""
+
+    listener: "ListenerPlan"
+    counted_for: tuple[str, str] | None
+
+
+class ClientConnections:
+    """The number of connections of each client. Only this class changes `ClientConnection.counted_for`."""
+
+    __slots__ = ("_counts", "_registry")
+
+    def __init__(self, registry: Registry) -> None:
+        self._counts: dict[tuple[str, str], int] = {}  # by listener and client
+        self._registry = registry
+
+    def enter(self, downstream: Counted, client: str) -> int:
+        """Count the connection for `client`. Return how many connections this client has now, or 0 if it is not
+        counted.
+        """
+        listener = downstream.listener
+        if listener.limits.max_connections_per_client is None or client in ("", UNKNOWN):
+            return 0
+        key = downstream.counted_for = (listener.name, client)
+        count = self._counts[key] = self._counts.get(key, 0) + 1
+        return count
+
+    def leave(self, downstream: Counted) -> None:
+        key, downstream.counted_for = downstream.counted_for, None
+        if key is None:
+            return
+        left = self._counts[key] - 1
+        if left:
+            self._counts[key] = left
+        else:
+            del self._counts[key]
+
+    def admit(self, downstream: Counted, client: str) -> bool:
+        """Count a connection from a trusted proxy towards the limit of `client`, which has just sent a request. Return
+        False, and count nothing, if `client` has too many connections.
+        """
+        count = self.enter(downstream, client)
+        if not count or count <= (downstream.listener.limits.max_connections_per_client or 0):
+            return True
+        self.leave(downstream)
+        self._registry.cells(metrics.LIMIT_REJECTIONS, "max_connections_per_client")[0] += 1
+        return False

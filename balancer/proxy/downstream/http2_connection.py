@@ -1,0 +1,569 @@
+"""One HTTP/2 connection of a client. It gives each request to a stream, and sends the responses of all streams.
+`http2_ending` has the steps in which the connection ends.
+
+Invariant: only `_flush` writes to the transport, except for the last frame after an error (`_give_up`). `_flush` runs
+once per turn of the event loop, or immediately when the last open stream ends. So several responses share a write and a
+TLS record.
+"""
+
+import asyncio
+import math
+import re
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, Final, cast
+
+from balancer.clock import monotonic
+from balancer.errors import CLIENT_STALLED, FRAME_FLOOD, HEAD_TOO_LARGE, Outcome, ProtocolError
+from balancer.protocols.http1.request import parse_translated_head
+from balancer.protocols.http2.misuse import CHECK_EVERY, PATIENT, Counts, Misuse
+from balancer.protocols.http2.session import (
+    CANCEL,
+    CLOSED,
+    CONNECTION_CREDIT,
+    DATA,
+    ENHANCE_YOUR_CALM,
+    INTERNAL_ERROR,
+    MALFORMED,
+    REFUSED_STREAM,
+    REQUEST,
+    STREAM_CREDIT,
+    TOO_LARGE,
+    Session,
+    goaway,
+)
+from balancer.proxy.downstream.client_connection import ClientConnection
+from balancer.proxy.downstream.connection_server import LOST_STREAMS, SPARE_STREAMS
+from balancer.proxy.downstream.http2_ending import (
+    AGE_SHARE,
+    ANNOUNCED,
+    ENDED,
+    LEAST_PATIENCE,
+    LEAVING,
+    LINGERING,
+    OPEN,
+    PRESSED,
+    SETTLING,
+    EndingConnection,
+)
+from balancer.proxy.downstream.http2_stream import ENOUGH, Http2Stream
+from balancer.proxy.downstream.misdirected import check_name
+from balancer.proxy.downstream.refused_requests import record_malformed, refuse
+from balancer.proxy.downstream.request_turns import AT_ONCE, Event, put_off
+from balancer.proxy.downstream.unread_responses import Reader
+from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream.small_reads import SMALL
+from balancer.proxy.upstream.upstream import FULL_READ, HIGH_WATER
+from balancer.telemetry import metrics
+from balancer.transport.sockets.socket_state import limit_unsent
+
+if TYPE_CHECKING:
+    from balancer.proxy.downstream.connection_server import ConnectionServer
+    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.transport.sockets.proxy_protocol import ConnectionEnds
+
+# Matches a request whose client did not send the length of the body.
+_IN_CHUNKS: Final = re.compile(rb"\r\ntransfer-encoding:", re.IGNORECASE)
+FLOOD_SECONDS: Final = 1.0  # after a flood, we stop reading, and close the connection after this many seconds
+# At most this number of unsent bytes wait in the kernel. Without this limit, the kernel would buffer several MiB for a
+# client that reads nothing.
+IN_KERNEL: Final = 512 * 1024
+KEPT_HEAD: Final = 4096  # bytes; a stream with a larger request head is not kept for another request
+# Large request heads may use at most this many bytes in total. The limit is needed because a client can compress a head
+# of 64 KiB to a few bytes.
+HEADS: Final = 1024 * 1024
+
+# Bytes per write for a client that reads everything immediately. Large writes save time with large responses. Slower
+# clients get smaller writes, because an urgent response would have to wait behind a large write.
+FAST_PIECE: Final = 256 * 1024
+
+
+class Http2Connection(EndingConnection):
+    __slots__ = (
+        "_completed",
+        "_counter",
+        "_flushing",
+        "_free_resets",
+        "_later",
+        "_misuse",
+        "_piece",
+        "_reader",
+        "_refusal",
+        "_slow",
+        "blocked",
+        "server",
+    )
+
+    def __init__(
+        self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
+    ) -> None:
+        super().__init__(server, listener, reported)
+        self.server = server
+        self._slow: list[Http2Stream] = []  # streams whose backend waits until the client has read more
+        self._refusal: Outcome | None = None
+        self._later: dict[int, Event] = {}  # requests that have not begun yet, by stream number
+        self._completed = 0  # the value of `session.completed` when `serve_next` last began a request
+        self._flushing = False  # whether a call of `_flush` is planned
+        self.blocked = False  # whether the transport's buffer is full
+        self._piece = HIGH_WATER  # the maximum number of bytes to write at once
+        self._misuse: Misuse | None = None  # created when there is a first sign of misuse
+        self._free_resets = 0.0  # what the client has earned by waiting, since `_misuse` last judged it
+        self._reader: Reader | None = None  # None as long as the client has read everything immediately
+
+    # The beginning.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Accept the client, or refuse it if a limit is reached."""
+        self._open(transport)
+        now = monotonic()
+        self._refusal = self.server.admit(self, now)
+        self.refused = self._refusal is not None
+        self._limit_age(now)
+        self._watch_until(now + self.listener.timeouts.head)
+        if self.refused and not self.server.may_linger():
+            self._end(now)
+        else:
+            self._flush()
+
+    def take_over(self, other: ClientConnection, data: bytes, refusal: Outcome | None) -> None:
+        """Take over a connection that was accepted as HTTP/1.1, but whose first bytes (`data`) turned out to be HTTP/2.
+        `refusal` is the reason if the connection was refused.
+        """
+        self._open(other.transport)
+        self._refusal = refusal
+        self.refused = other.refused
+        self.server.replace(other, self)
+        self.transport.set_protocol(cast(asyncio.Protocol, self))
+        self._flush()  # SETTINGS must come first, even if the first frames of the client are refused
+        now = monotonic()
+        self._limit_age(now)
+        self._watch_until(now + self.listener.timeouts.head)
+        self.data_received(data)
+
+    def _open(self, transport: asyncio.BaseTransport) -> None:
+        self._attach(transport)
+        limit_unsent(self.transport, IN_KERNEL)
+        limits = self.listener.limits
+        http2 = self.listener.http2
+        assert http2 is not None
+        self._counter = self.server.registry.cells(metrics.HTTP2_REQUESTS, self.listener.name)
+        self.session = Session(
+            http2.max_streams, STREAM_CREDIT, CONNECTION_CREDIT, limits.head_bytes, limits.header_count
+        )
+
+    # Receiving.
+
+    def data_received(self, data: bytes) -> None:
+        self.listener.bytes_in[0] += len(data)
+        if self._state == LINGERING:
+            return
+        session = self.session
+        try:
+            events = session.feed(data)
+        except ConnectionError as error:
+            if error.args[0] == ENHANCE_YOUR_CALM:
+                self._stop_flood(FRAME_FLOOD, "too many frames at once, or a head that does not end")
+            else:
+                self._give_up(error.args[0])
+            return
+        if session.idle >= CHECK_EVERY and self._is_flood(events):
+            return
+        if events and (self._later or len(events) > 1 or session.unsent > ENOUGH or self._state == SETTLING):
+            events = self._in_turn(events)
+        if events:
+            self._serve(events)
+        elif session.in_head and not self._streams:
+            self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
+        if session.pending and not self._flushing:
+            self._flush()
+        if session.behind:
+            self.transport.pause_reading()
+            self.server.loop.call_soon(self._read_rest)
+        elif len(data) >= FULL_READ and not self.transport.is_closing():
+            self.transport.pause_reading()  # see Upstream._let_others
+            self.server.loop.call_soon(self._read_on)
+
+    def _read_rest(self) -> None:
+        """Process the remaining frames, which were too many for one turn of the event loop."""
+        if self.session.behind and not self.closed and not self.transport.is_closing():
+            self.transport.resume_reading()
+            self.data_received(b"")
+
+    # Requests.
+
+    def _serve(self, events: list[Event]) -> None:
+        streams = self._streams
+        for kind, number, value in events:
+            if kind == REQUEST:
+                self._begin(number, value)
+                continue
+            stream = streams.get(number)
+            if kind == DATA:
+                if stream is not None:
+                    stream.content_arrived()
+            elif kind == TOO_LARGE:
+                self._refuse(number, HEAD_TOO_LARGE, "over head_bytes or header_count", value)
+            elif stream is not None:
+                del streams[number]
+                self._free_resets += min(1.0, (monotonic() - stream.began) / PATIENT)
+                (stream.malformed if kind == MALFORMED else stream.lost)()
+                self._keep(stream)
+                if not streams:
+                    self._rest(monotonic())
+            else:
+                _, _, begun = self._later.pop(number, (kind, number, value))
+                if kind == MALFORMED and begun:
+                    record_malformed(self, begun)
+
+    def _in_turn(self, events: list[Event]) -> list[Event]:
+        """If there are many requests, queue some of them for later. Return the events to process now."""
+        turns = self.server.request_turns
+        waited = bool(self._later)
+        if self._state == SETTLING:
+            events = put_off(events, self._later, 0)
+            self._limit_waiting()
+            return events
+        if not waited and len(events) <= AT_ONCE and not turns.busy and self.session.unsent <= ENOUGH:
+            return events
+        events = put_off(events, self._later, 0 if self.behind else 1 if turns.busy else AT_ONCE)
+        self._limit_waiting()
+        if self._later and not waited:
+            turns.enter(self)
+        return events
+
+    def _waits_for_turn(self) -> bool:
+        return bool(self._later)
+
+    def _drop_waiting(self) -> bool:
+        """Forget the waiting requests if their client can repeat all of them. Return whether this was possible.
+
+        A client can usually repeat a request whose body has a known length. A proxy cannot repeat any body, because it
+        does not keep bodies.
+        """
+        if self.trusted or any(_IN_CHUNKS.search(raw) for _, _, raw in self._later.values()):
+            return not self._later
+        self._later.clear()
+        return True
+
+    def _take_turns(self) -> None:
+        self.server.request_turns.enter(self)
+
+    @property
+    def behind(self) -> bool:
+        """Whether the client reads too slowly. This means that much data waits for the client, and that no response was
+        completed since its last request began.
+        """
+        session = self.session
+        return (session.unsent > ENOUGH or session.credit(0) < SMALL) and session.completed == self._completed
+
+    def serve_next(self) -> bool:
+        """Begin one waiting request. Return whether more requests wait."""
+        if self._later and self._state != SETTLING:
+            self._completed = self.session.completed
+            event = self._later.pop(next(iter(self._later)))
+            try:
+                self._serve([event])
+            except Exception:  # abort the connection, as the event loop does when `data_received` raises
+                self.transport.abort()
+                raise
+            self.send_soon()
+        return bool(self._later)
+
+    def _limit_waiting(self) -> None:
+        """Refuse the newest waiting requests if the heads of all waiting requests need too much memory."""
+        size = 0
+        for number, (_, _, raw) in list(self._later.items()):
+            size += len(raw)
+            if size > HEADS:
+                del self._later[number]
+                self.session.reset(number, REFUSED_STREAM)
+
+    def _begin(self, number: int, raw: bytes) -> None:
+        """Serve a request with the head `raw`."""
+        listener = self.listener
+        if listener.outdated:
+            listener = self.server.retired.renew(self)
+        self.requests = count = self.requests + 1
+        self._counter[0] += 1
+        limits = listener.limits
+        ends = self._state != OPEN or count >= limits.max_requests_per_connection or self.server.closing
+        if (ends or self._refusal is not None) and not self._may_begin(number, raw):
+            return
+        try:
+            head = parse_translated_head(raw, limits)
+            if listener.passthrough is not None:
+                check_name(listener, head, self.peer)
+        except ProtocolError as error:
+            self._refuse(number, error.outcome, error.detail, raw)
+            return
+        if len(raw) > KEPT_HEAD and not self._has_room(len(raw)):
+            self.session.reset(number, REFUSED_STREAM)
+            return
+        spare = self.server.spare_streams
+        stream: Http2Stream = spare.pop() if spare else Http2Stream(self.server)
+        self._streams[number] = stream
+        stream.begin(self, number, head)
+
+    def _may_begin(self, number: int, raw: bytes) -> bool:
+        """Whether to serve a request although the connection was refused or must end."""
+        now = monotonic()
+        if self._refusal is not None:
+            self._refuse(number, self._refusal, "", raw)
+            self._leave(now, 0.0)
+            return False
+        if self._state >= ENDED:
+            self.session.reset(number, REFUSED_STREAM)
+            return False
+        if self._state == OPEN or self.server.closing:
+            self._leave(now, self.server.patience)
+        self._press(now)
+        return True
+
+    def _has_room(self, size: int) -> bool:
+        """Whether one more large head may be kept. If not, the client can repeat its request later."""
+        sizes = (len(stream.head.raw) for stream in self._streams.values())
+        return size + sum(size for size in sizes if size > KEPT_HEAD) <= HEADS
+
+    def _refuse(self, number: int, outcome: Outcome, detail: str, begun: bytes) -> None:
+        out = refuse(self, outcome, detail, begun, 0.0, close=False)
+        self.session.respond(number, out, b"", True, b"")
+        if len(self._streams) == 1 and self._state == LEAVING:
+            self._hold_last()
+
+    def stream_ended(self, stream: Http2Stream, now: float) -> None:
+        streams = self._streams
+        streams.pop(stream.number, None)
+        if self.closed:
+            self._keep(stream)
+            return
+        if now >= self._next_step:
+            self._leave(now, max(LEAST_PATIENCE, AGE_SHARE * self._greatest_age))
+        self._keep(stream)
+        if streams:
+            if len(streams) == 1 and self._state == LEAVING:
+                self._hold_last()
+            self.send_soon()
+            return
+        self._rest(now)
+        if not self._flushing:
+            self._flush()
+
+    def _keep(self, stream: Http2Stream) -> None:
+        """Keep a stream object for reuse by any connection, if possible."""
+        spare = self.server.spare_streams
+        if stream.reusable and len(stream.exchange.head.raw) <= KEPT_HEAD and len(spare) < SPARE_STREAMS:
+            spare.append(stream)
+        else:
+            stream.free()
+
+    def _rest(self, now: float) -> None:
+        """Called when the last stream has ended, so the connection is idle."""
+        self._streams.clear()  # without this, the empty dictionary would keep the memory of its largest size
+        self.forwarder.forget_view()  # the forwarder keeps the latest request head
+        if self._stalled_size < 0 and self._state != ANNOUNCED:
+            idle = self.listener.timeouts.keepalive_idle if self._state == OPEN else self._idle_seconds()
+            self._watch_until(now + idle)
+
+    # Sending.
+
+    def send_soon(self) -> None:
+        """Send the ready data of the session in the next turn of the event loop."""
+        if not self._flushing:
+            self._flushing = True
+            self.server.loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._flushing = False
+        session = self.session
+        if self.closed or self._state == LINGERING or self.transport.is_closing():
+            return
+        while not self.blocked:
+            most = self._piece
+            out = session.pull(most)
+            whole = len(out) < most
+            if out:
+                self.transport.write(out)
+            if whole:
+                break
+            if not self.blocked:
+                self._piece = FAST_PIECE
+        if self._slow:
+            slow, self._slow = self._slow, []
+            self._slow += [stream for stream in slow if not stream.catch_up()]
+        if not session.pending:
+            return
+        if session.unsent:
+            self._watch_reader()
+        if session.late is not None:
+            self._serve(session.take_late())
+        if session.over:
+            self._linger()
+
+    def drop(self, number: int, outcome: Outcome) -> None:
+        """Reset a stream, because the client does not read the response."""
+        stream = self._streams.get(number)
+        if stream is not None:
+            stream.drop(outcome)
+        else:
+            if outcome is CLIENT_STALLED:  # floods are counted where they are found
+                self._count_end(outcome)
+            self.session.reset(number, CANCEL)
+            self.send_soon()
+
+    @property
+    def has_unread(self) -> bool:
+        return self.session.behind or self._has_news()
+
+    def slowed_down(self, stream: Http2Stream) -> None:
+        """Record that the client reads this stream slowly."""
+        if not self.closed:  # otherwise the connection and the stream would refer to each other, and stay in memory
+            self._slow.append(stream)
+
+    def pause_writing(self) -> None:
+        """Called when the client reads slowly. The streams of this client keep their data until it reads again."""
+        self.blocked = True
+        self._piece = HIGH_WATER
+        self._watch_until(self._watch_stall(monotonic(), self.listener.timeouts.send))
+
+    def resume_writing(self) -> None:
+        self.blocked = False
+        self._stalled_size = -1
+        now = monotonic()
+        if self._state >= PRESSED or not self._streams:
+            self._watch_until(now + self._idle_seconds())
+        self._flush()
+
+    def _watch_reader(self) -> None:
+        """Watch how fast the client reads, because it has not read everything at once."""
+        if self._reader is None:
+            self._reader = Reader(self, self.server.unread_responses)
+        if self._reader.deadline == math.inf:
+            self._reader.wait(monotonic())
+        if self.session.unread > self.server.unread_responses.limit:
+            self.server.unread_responses.relieve()
+
+    # Clients that break the rules.
+
+    def _is_flood(self, events: list[Event]) -> bool:
+        """Whether the client misuses the connection. If so, end the connection. `events` are not served yet."""
+        # The session has counted these resets already, and they may be free. Serving them again has no effect.
+        self._serve([event for event in events if event[0] == CLOSED and event[1] in self._streams])
+        now = monotonic()
+        if self._misuse is None:
+            self._misuse = Misuse(now)
+        exceeded = self._misuse.judge(Counts(*self.session.counts()), now, self._free_resets)
+        self._free_resets = 0.0
+        if exceeded is not None:
+            self._stop_flood(exceeded.outcome, exceeded.detail)
+        return exceeded is not None
+
+    def _stop_flood(self, outcome: Outcome, detail: str) -> None:
+        self.server.floods.stopped(self.listener.name, self.peer, outcome, detail)
+        self._give_up(ENHANCE_YOUR_CALM)
+        if not self.transport.is_closing():
+            self.transport.pause_reading()
+            self._watch_until(monotonic() + FLOOD_SECONDS)
+
+    def _give_up(self, code: int) -> None:
+        """End the connection because the client broke the rules of the protocol. Its frames are unreadable now."""
+        self.transport.write(goaway(self.session.last, code))
+        self._linger()
+
+    # The end.
+
+    def eof_received(self) -> bool:
+        """Called when the client has sent a FIN. Unless `half_close` allows it, the client counts as gone."""
+        under_way = self._streams or self._later
+        if under_way and self._state != LINGERING and self.listener.half_close and self.listener.tls is None:
+            self._end(monotonic())
+            return True
+        return False
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.closed = True
+        self._state = LINGERING  # no further step follows
+        self._later.clear()
+        self._slow.clear()  # these streams refer to the connection
+        self.server.wheel.forget(self)
+        if self._reader is not None:
+            self._reader.end()
+            self._reader = None
+        if len(self._streams) > LOST_STREAMS:
+            self.server.lost_connections.enter(self)
+        else:
+            while self.lose_next():
+                pass
+
+    def lose_next(self) -> bool:
+        """End one stream of a client that is gone, or release the connection if no stream is left. Return whether to
+        call this method again.
+        """
+        if self._streams:
+            self._lose_newest(None)
+            return True
+        if self.logins is not None:
+            self.logins.close()
+        self.server.released(self)
+        return False
+
+    def _lose_streams(self, outcome: Outcome | None) -> None:
+        self._later.clear()
+        self._slow.clear()  # these streams refer to the connection
+        while self._streams:
+            self._lose_newest(outcome)
+
+    def _lose_newest(self, outcome: Outcome | None) -> None:
+        """End the newest stream. An older stream that waits in the queue can then use the freed backend."""
+        _, stream = self._streams.popitem()
+        stream.lost(outcome)  # this can also end other streams, which remove themselves from `_streams`
+        stream.free()
+
+    # Called by the server.
+
+    @property
+    def exchanges(self) -> Collection[int]:
+        return self._streams
+
+    @property
+    def holds_plan(self) -> bool:
+        """Always False, because each stream keeps its own reference to the plan that it needs."""
+        return False
+
+    @property
+    def in_tunnel(self) -> bool:
+        """HTTP/2 connections carry no tunnels."""
+        return False
+
+    def use(self, plan: "ListenerPlan") -> None:
+        before, now = self.listener.http2, monotonic()
+        self.free_exchange()
+        self.listener = plan
+        self.follow(plan)
+        if self._state == OPEN and plan.http2 != before:
+            self._limit_age(now)
+        self.session.limit_heads(plan.limits.head_bytes, plan.limits.header_count)
+
+    def end_now(self, outcome: Outcome) -> None:
+        if self.closed:
+            self._lose_streams(outcome)
+            return
+        for number in self._streams:
+            self.session.reset(number, INTERNAL_ERROR)
+        for number in self._later:
+            self.session.reset(number, REFUSED_STREAM)
+        cut = bool(self._streams)
+        self._lose_streams(outcome)
+        if self.blocked or self.transport.is_closing() or self._state == LINGERING:
+            self._abort(whole=not cut)
+        else:
+            self._end(monotonic())
+            self.transport.close()
+
+    def under_way(self) -> Iterator[Exchange]:
+        """Yield the exchange of each stream. Exchanges that end during the iteration are skipped."""
+        for number in list(self._streams):
+            stream = self._streams.get(number)
+            if stream is not None and stream.held is None:
+                yield stream.exchange
+
+    def free_exchange(self) -> None:
+        self.forwarder.forget_view()

@@ -1,0 +1,184 @@
+"""The listening sockets of one worker: accepts connections, and assigns them to a listener's plan.
+
+Invariant: a socket is closed only immediately after its accept queue was found empty. When the last process closes a
+socket, the kernel resets all connections that are still in the queue.
+"""
+
+import asyncio
+import itertools
+import socket
+from typing import TYPE_CHECKING, cast
+
+from balancer.clock import monotonic
+from balancer.config import model
+from balancer.proxy.downstream.downstream import Downstream
+from balancer.proxy.downstream.handshakes import Handshakes
+from balancer.proxy.downstream.protocol_choice import PriorKnowledge, ProtocolChoice
+from balancer.proxy.downstream.tcp_connection import TcpConnection
+from balancer.proxy.downstream.tcp_exchange import head_for
+from balancer.proxy.plans.snapshot import ListenerPlan
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+from balancer.transport.sockets import listening as sockets
+from balancer.transport.sockets.connection_balancing import SocketServer, UnreadConnection
+from balancer.transport.sockets.proxy_protocol import ConnectionEnds
+
+if TYPE_CHECKING:
+    from balancer.proxy.downstream.connection_server import ConnectionServer
+
+log = get_logger()
+
+# nginx uses 511, and HAProxy uses its maxconn. The kernel caps the value at net.core.somaxconn (default 4096).
+BACKLOG = 4096
+QUEUE_SECONDS = 2.0  # the time limit for emptying the accept queues, after new connections were blocked
+QUEUE_POLL = 0.005
+GREETING_SECONDS = 2.0  # a stopping worker waits at most this many seconds for handshakes in progress
+
+
+class WorkerListeners:
+    def __init__(self, server: "ConnectionServer") -> None:
+        self._server = server
+        self._listening: dict[int, tuple[str, bool, asyncio.Server | SocketServer, socket.socket]] = {}
+        self._keys = itertools.count(1)
+        self._handshakes = Handshakes(server)
+        self._greetings: set[asyncio.Task[None]] = set()
+
+    async def listen(self, listener: str, bind: model.Bind, sock: socket.socket) -> int:
+        """Accept connections for `listener` on a bound socket. Return a key for `unlisten`."""
+        sockets.allow_new(sock)
+        tls = self._server.snapshot.listeners[listener].tls is not None
+
+        def accepted() -> asyncio.Protocol:
+            plan = self._plan(listener, tls=tls)
+            if plan.proxy_protocol is not None:  # a reload has added `proxy_protocol`, so a header comes first
+                return UnreadConnection(lambda connection: self._greet(listener, connection))
+            return self._downstream(plan)
+
+        handover = self._server.handover
+        factory = accepted if handover is None else handover.balanced(listener, accepted)
+        server: asyncio.Server | SocketServer
+        if tls or self._server.snapshot.listeners[listener].proxy_protocol is not None:
+            sock.listen(BACKLOG)
+            if handover is not None:
+                server = handover.accept(listener, sock, _accept_failed)
+            else:
+                server = SocketServer(sock, lambda connection: self._greet(listener, connection), _accept_failed)
+        elif bind.path:
+            server = await self._server.loop.create_unix_server(factory, sock=sock, backlog=BACKLOG)
+        else:
+            server = await self._server.loop.create_server(factory, sock=sock, backlog=BACKLOG)
+        key = next(self._keys)
+        self._listening[key] = (listener, tls, server, sock)
+        return key
+
+    def _downstream(self, plan: ListenerPlan, ends: ConnectionEnds | None = None) -> asyncio.Protocol:
+        """Return the object for a new connection. `ends` are the addresses that a load balancer reported."""
+        if plan.carries_tcp:
+            return cast(asyncio.Protocol, TcpConnection(self._server, plan, ends))
+        if plan.http2 is None:
+            return cast(asyncio.Protocol, Downstream(self._server, plan, ends))
+        if plan.tls is not None:
+            return ProtocolChoice(self._server, plan, ends)
+        return cast(asyncio.Protocol, PriorKnowledge(self._server, plan, ends))
+
+    def listening(self) -> set[tuple[str, bool]]:
+        """Return the listeners that have sockets in this worker. For each listener, also return whether it uses TLS."""
+        return {(listener, tls) for listener, tls, _, _ in self._listening.values()}
+
+    def _plan(self, listener: str, *, tls: bool) -> ListenerPlan:
+        """Return the plan for a connection that `listener` accepted, even if this listener was removed meanwhile."""
+        plan = self._server.snapshot.listeners.get(listener)
+        if plan is None or (plan.tls is not None) is not tls:
+            plan = self._server.retired.plan(listener, tls=tls) or plan
+        assert plan is not None
+        return plan
+
+    async def adopt(self, listener: str, connection: socket.socket) -> None:
+        """Serve a connection that this worker or another one accepted. Raises OSError."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._greetings.add(task)
+        try:
+            await self._adopt(listener, connection)
+        finally:
+            self._greetings.discard(task)
+
+    async def _adopt(self, listener: str, connection: socket.socket) -> None:
+        plan = self._server.snapshot.listeners.get(listener)
+        for tls in (False, True):
+            plan = plan or self._server.retired.plan(listener, tls=tls)
+        if plan is None:  # the worker that sent the connection uses a much older configuration
+            connection.close()
+            return
+        ends = await self._handshakes.ends(plan, connection)
+        if plan.tls is None:
+            await self._server.loop.connect_accepted_socket(lambda: self._downstream(plan, ends), connection)
+            return
+        client = "" if ends is None else ends.client
+        if not self._handshakes.may_open(plan, connection, client):
+            connection.close()  # no answer is possible before the handshake, and a handshake would cost much
+            return
+        if plan.passthrough is not None:
+            name = await self._handshakes.server_name(plan, connection, client)
+            route = plan.passthrough.find(head_for(name), client)
+            if route is not None:
+                passed = TcpConnection(self._server, plan, ends, passed=(name, route))
+                await self._server.loop.connect_accepted_socket(lambda: cast(asyncio.Protocol, passed), connection)
+                return
+        await self._handshakes.shake(plan, connection, lambda: self._downstream(plan, ends), client)
+
+    def _greet(self, listener: str, connection: socket.socket) -> None:
+        task = self._server.loop.create_task(self._adopt_or_close(listener, connection))
+        self._greetings.add(task)
+        task.add_done_callback(self._greetings.discard)
+
+    async def _adopt_or_close(self, listener: str, connection: socket.socket) -> None:
+        try:
+            await self.adopt(listener, connection)
+        except OSError:
+            connection.close()  # the client closed the connection meanwhile
+
+    async def greeted(self, grace: float = 0.0) -> None:
+        """Wait for the handshakes in progress, so that a stopping worker still serves these clients. If clients are
+        queued for a handshake, this can take `grace` seconds longer.
+        """
+        give_up = monotonic() + grace
+        while self._greetings:
+            late = self._server.is_busy()
+            await asyncio.wait(set(self._greetings), timeout=GREETING_SECONDS)
+            if not late or monotonic() >= give_up:
+                break
+
+    async def unlisten(self, key: int) -> None:
+        """Stop accepting on one socket.
+
+        Serve its queued connections, because there may be no other process for them.
+        """
+        listener, _, server, sock = self._listening.pop(key)
+        last = sockets.accept_all(sock)
+        server.close()
+        for connection in last:
+            self._greet(listener, connection)
+
+    async def close(self) -> None:
+        """Block new connections, accept the connections that are already queued, and close the sockets."""
+        listening = list(self._listening.values())
+        self._listening.clear()
+        for *_, sock in listening:
+            sockets.refuse_new(sock)
+        give_up = monotonic() + QUEUE_SECONDS
+        while any(sockets.queued(sock) for *_, sock in listening) and monotonic() < give_up:
+            await asyncio.sleep(QUEUE_POLL)
+        last = []
+        for listener, _, server, sock in listening:
+            # Some sockets cannot block new connections. So the event loop must not run between the last accept and the
+            # close.
+            last += [self.adopt(listener, connection) for connection in sockets.accept_all(sock)]
+            server.close()
+        await asyncio.gather(*last, return_exceptions=True)  # an OSError means that the client closed its connection
+        await self.greeted()
+        await asyncio.sleep(QUEUE_POLL)  # give the last connections time to reach their protocol
+
+
+def _accept_failed(error: OSError) -> None:
+    log.warning(events.LIBRARY_LOGGED, logger="accept", message=str(error))

@@ -1,0 +1,76 @@
+"""Shares the event loop among HTTP/2 connections that bring many requests at once.
+
+An HTTP/1.1 connection brings one request in a turn of the event loop. An HTTP/2 connection can bring 100 requests, and
+all other clients would wait until these requests have begun. So only a few of these requests begin at once. The other
+requests wait here, and the connections take turns.
+"""
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from balancer.protocols.http2.session import CLOSED, MALFORMED, REQUEST, TOO_LARGE
+from balancer.transport.scheduling.turns import Turns
+
+if TYPE_CHECKING:
+    from balancer.proxy.downstream.http2_connection import Http2Connection
+
+# At most this many requests of one connection begin as soon as they arrive. Most clients never open more at once.
+AT_ONCE: Final = 10
+PER_TURN: Final = 4  # the number of waiting requests that begin in one turn of the event loop
+# Requests from clients with unread responses begin this many seconds apart. Beginning a request takes up to 0.5 ms.
+PAUSE: Final = 0.002
+
+Event = tuple[int, int, Any]
+"""An event of balancer/protocols/http2/session.py. The type of its value depends on the kind of the event."""
+
+
+def put_off(events: list[Event], later: dict[int, Event], at_once: int) -> list[Event]:
+    """Return the events to process now, with at most `at_once` requests. Move the other requests to `later`, which
+    holds the waiting requests by stream number.
+    """
+    now: list[Event] = []
+    begun = 0
+    for event in events:
+        kind, number, _ = event
+        if number in later:  # the request still waits, so the session keeps its body
+            if kind in (CLOSED, MALFORMED):
+                del later[number]
+        elif kind in (REQUEST, TOO_LARGE) and (later or begun >= at_once):
+            later[number] = event
+        else:
+            begun += kind in (REQUEST, TOO_LARGE)
+            now.append(event)
+    return now
+
+
+class RequestTurns:
+    """The connections of one worker whose requests wait.
+
+    Clients that are behind with reading their responses have a separate queue, which starts one request every PAUSE
+    seconds. New responses could not be sent to these clients yet, so their requests should not delay other clients.
+    """
+
+    __slots__ = ("_behind", "_connections")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._connections: Turns[Http2Connection] = Turns(loop, self._serve, PER_TURN, careful=True)
+        self._behind: Turns[Http2Connection] = Turns(loop, self._serve_behind, 1, pause=PAUSE)
+
+    @property
+    def busy(self) -> bool:
+        return self._connections.busy or self._behind.busy
+
+    def enter(self, connection: "Http2Connection") -> None:
+        """Let `connection` take turns with the other connections until its `serve_next` returns False."""
+        self._connections.enter(connection)
+
+    def _serve(self, connection: "Http2Connection") -> bool:
+        if connection.behind:
+            self._behind.enter(connection)
+            return False
+        return connection.serve_next()
+
+    def _serve_behind(self, connection: "Http2Connection") -> bool:
+        if connection.serve_next():
+            self._connections.enter(connection)
+        return False

@@ -1,0 +1,71 @@
+"""Decides which backend of a pool belongs to a request. Only pools with `sticky` or the strategy `consistent_hash` have
+an `Affinity`, so other pools have no extra cost.
+
+- With `sticky: cookie`, the cookie names the backend (`session_cookies`).
+- With `sticky: address`, the strategy finds the backend by the client's address.
+- The strategy `consistent_hash` gets the text of `hash_by` as its key. The key does not fix the backend: under load,
+  the strategy may choose different backends for the same key.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from balancer.balancing.pool import PoolState
+from balancer.config import model
+from balancer.config.model.value_names import is_known
+from balancer.errors import ProtocolError
+from balancer.proxy.upstream.session_cookies import SessionCookies
+from balancer.routing.networks import client_identity
+from balancer.routing.values import Getter, Text, getter, unescaped
+from balancer.telemetry.registry import Registry
+
+if TYPE_CHECKING:
+    from balancer.proxy.exchange.exchange import Exchange
+
+_CLIENT: Final = "{client}"
+
+
+class Affinity:
+    """The rule by which one pool finds the backend that belongs to a request. `secret` signs the cookies."""
+
+    __slots__ = ("_text", "cookies", "secret")
+
+    def __init__(self, pool: model.Pool, state: PoolState, secret: bytes, registry: Registry) -> None:
+        self.secret = secret
+        self.cookies: SessionCookies | None = None
+        if pool.sticky is not None and pool.sticky.by == "cookie":
+            self.cookies = SessionCookies(pool.name, pool.sticky, state, secret, registry)
+        by_address = pool.sticky is not None and pool.sticky.by == "address"
+        text = _CLIENT if by_address else pool.hash_by if pool.strategy == "consistent_hash" else ""
+        self._text = Text(text, unescaped, known=is_known, getter_of=key_getter) if text else None
+
+    def key(self, exchange: "Exchange") -> bytes | None:
+        """Return the key for the strategy. None means that the strategy needs no key, or that the request has none."""
+        if self._text is None:
+            return None
+        try:
+            return self._text.fill(exchange.values()) or None
+        # The path is invalid. Routing did not notice this, because no route checks the path. Let the backend decide how
+        # to answer.
+        except ProtocolError:
+            return None
+
+
+def affinity_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Registry) -> Affinity | None:
+    """Return the rule of a pool, or None if any backend may serve any request."""
+    if pool.sticky is None and pool.strategy != "consistent_hash":
+        return None
+    return Affinity(pool, state, secret, registry)
+
+
+def key_getter(name: str) -> Getter:
+    """Return the function that computes the value `name` of a request.
+
+    The value must be the same for all requests of one client, or for all requests for one page. A client may change the
+    second half of its IPv6 address, so only the first half counts. Parameters such as `;jsessionid=1` are removed from
+    a path.
+    """
+    if name == "client":
+        return lambda values: client_identity(values.view.address).encode("ascii")
+    if name == "path":
+        return lambda values: values.head.path
+    return getter(name)

@@ -1,0 +1,138 @@
+"""The counters of one backend in this worker: for the metrics, and for the reports to the supervisor."""
+
+import math
+from typing import Final
+
+from balancer.errors import Outcome
+from balancer.health.latency_outliers import NO_TIMES, AnswerTimes
+from balancer.health.retry import TIMEOUTS
+from balancer.health.streak import NO_STREAK, Streak, one_failure
+from balancer.telemetry import metrics
+from balancer.telemetry.failures import attempt_failure, shows_trouble
+from balancer.telemetry.registry import Cells, Registry, observe
+
+CODES_CELL: Final = tuple(min(status // 100, 5) for status in range(1000))
+"""Maps each status to its cell in a counter of kind CODES. For example, cell 2 counts the statuses 2xx. Cell 0 counts
+attempts without a status.
+"""
+
+
+class BackendCounters:
+    """The counters of one backend. `codes` counts its attempts by the class of the status, such as 2xx, and `duration`
+    is a histogram of their durations.
+
+    Two sums cover only responses with a status below 300: `first_byte` adds up the times to the first byte, and
+    `first_byte_logs` the logarithms of these times. `spoiled` counts attempts that failed although their status was
+    good. `answered_at` is the time when `take_successes` last found a success. `overtaken` counts attempts that were
+    cancelled because another backend answered first. They are not in `codes`, where they would look like errors.
+    `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
+
+    `succeeded_at` is the time of the last success. `rejected` counts the attempts that the backend ended without a
+    response, for example with a reset.
+    """
+
+    __slots__ = (
+        "_failures",
+        "_labels",
+        "_registry",
+        "_reported",
+        "_reported_first_byte",
+        "_reported_logs",
+        "_reported_success",
+        "_reported_timed",
+        "answered_at",
+        "codes",
+        "duration",
+        "first_byte",
+        "first_byte_logs",
+        "last_first_byte",
+        "open_streams",
+        "overtaken",
+        "rejected",
+        "spoiled",
+        "succeeded_at",
+    )
+
+    def __init__(self, registry: Registry, pool: str, backend: str) -> None:
+        self.codes: Cells = registry.cells(metrics.BACKEND_REQUESTS, pool, backend)
+        self.duration: Cells = registry.cells(metrics.BACKEND_DURATION, pool, backend)
+        self.first_byte = self.last_first_byte = 0.0
+        self.first_byte_logs = 0.0
+        self.spoiled = self.overtaken = self.open_streams = 0
+        self.answered_at = -math.inf
+        self._reported = self.successes()
+        self._reported_timed = self.timed()
+        self._reported_first_byte = 0.0
+        self._reported_logs = 0.0
+        self._registry = registry
+        self._labels = pool, backend
+        self.rejected = 0
+        self.succeeded_at = self._reported_success = 0.0
+        self._failures = NO_STREAK  # those that were not reported yet
+
+    def count_unusual(self, outcome: Outcome, status: int, head_at: float, now: float, *, excused: bool) -> None:
+        """Count an attempt that did not end with a whole response below 500. Its head arrived at `head_at`."""
+        reason = attempt_failure(outcome, status, excused=excused)
+        if reason:
+            self._registry.cells(metrics.FAILED_ATTEMPTS, *self._labels)[0] += 1
+            if not status and reason not in TIMEOUTS:
+                self.rejected += 1
+        if reason and shows_trouble(outcome, status, excused=excused):
+            self._failures = self._failures.after(self.succeeded_at).merged(one_failure(reason, now))
+        elif status:
+            self.succeeded_at = max(self.succeeded_at, head_at)
+
+    def take_results(self) -> tuple[float, Streak] | None:
+        """Return the time of the last success and the new failures, or None if nothing has changed."""
+        failures = self._failures
+        if self.succeeded_at == self._reported_success and not failures.count:
+            return None
+        self._reported_success, self._failures = self.succeeded_at, NO_STREAK
+        return self.succeeded_at, failures
+
+    def answered_since(self, time: float) -> bool:
+        """Whether the backend has successfully answered a request since `time`. The check is not exact: an answer up to
+        one second before `time` may count, too.
+        """
+        return self.successes() > self._reported or self.answered_at >= time
+
+    def count_overtaken(self) -> None:
+        self.overtaken += 1
+
+    def count_stream(self, status: int, seconds: float, answered_at: float) -> None:
+        self.succeeded_at = max(self.succeeded_at, answered_at)  # the stream may last for days
+        self.codes[CODES_CELL[status]] += 1
+        observe(self.duration, seconds)
+        self.open_streams += 1
+
+    def stream_ended(self) -> None:
+        self.open_streams -= 1
+
+    def ended(self) -> int:
+        return int(sum(self.codes)) + self.overtaken - self.open_streams
+
+    def take_successes(self, now: float) -> tuple[int, AnswerTimes]:
+        """Return the number of successful attempts since the last call, and their response times. The times include
+        only responses with a status below 300.
+        """
+        good, timed = self.successes(), self.timed()
+        count = good - self._reported
+        if count <= 0:
+            return 0, NO_TIMES
+        self.answered_at = now
+        times = AnswerTimes(
+            max(timed - self._reported_timed, 0),
+            self.first_byte - self._reported_first_byte,
+            self.first_byte_logs - self._reported_logs,
+        )
+        self._reported, self._reported_timed = good, timed
+        self._reported_first_byte, self._reported_logs = self.first_byte, self.first_byte_logs
+        return count, times
+
+    def successes(self) -> int:
+        codes = self.codes
+        return int(codes[1] + codes[2] + codes[3] + codes[4]) - self.spoiled - self.open_streams
+
+    def timed(self) -> int:
+        """Return the number of responses in `first_byte`."""
+        return int(self.codes[1] + self.codes[2]) - self.spoiled - self.open_streams

@@ -1,0 +1,162 @@
+"""Runs the `PoolWatch` of each pool many times per second, and logs what it finds."""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from balancer.balancing.backend import BackendState
+from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
+from balancer.clock import monotonic
+from balancer.telemetry import events, metrics
+from balancer.telemetry.logs import get_logger
+from balancer.telemetry.registry import Registry
+
+if TYPE_CHECKING:
+    from balancer.proxy.plans.snapshot import Snapshot
+    from balancer.proxy.upstream.attempt import Attempt
+    from balancer.proxy.upstream.pool_plan import PoolPlan
+
+log = get_logger()
+
+LOG_EVERY = 10.0  # seconds between two equal events about the same backend
+NAMES_LOGGED = 10
+HANGS_AFTER = 5.0  # seconds of silence after which a backend is reported as a problem; shorter pauses are common
+SLOW_UPLOAD = 1.0  # an upload of this many seconds may be the reason for a silence
+UPLOADS_EVERY = 1.0  # seconds between two searches for uploads, which cost O(clients)
+
+
+@dataclass(slots=True)
+class _Pool:
+    plan: "PoolPlan"
+    watch: PoolWatch
+    looked_at: float = -math.inf
+    suspension_logged_at: float = -math.inf
+    held: set[BackendState] = field(default_factory=set)
+    logged_at: dict[tuple[str, BackendState], float] = field(default_factory=dict)  # by event and backend
+
+
+class SilenceWatch:
+    """`attempts(slots)` returns the running attempts of clients at these backends."""
+
+    def __init__(self, registry: Registry, attempts: "Callable[[set[int]], Iterable[Attempt]]" = lambda _: ()) -> None:
+        self._registry = registry
+        self._attempts = attempts
+        self._searched_at = -math.inf
+        self._suspects: dict[int, tuple[_Pool, BackendState]] = {}  # by slot: the backends that may hang
+        self._pools: list[_Pool] = []
+        self._next = 0
+        self._longest = EVERY  # the longest time between two looks at the same pool
+
+    def take_over(self, snapshot: "Snapshot") -> None:
+        before = {pool.plan.state: pool for pool in self._pools}
+        self._pools, self._next = [], 0
+        for settings in snapshot.config.pools:
+            plan = snapshot.pools[settings.name]
+            pool = before.get(plan.state) or _Pool(plan, PoolWatch(plan.state, settings))
+            pool.plan, recent = plan, monotonic() - LOG_EVERY
+            pool.logged_at = {key: time for key, time in pool.logged_at.items() if time > recent}
+            pool.watch.configure(settings)
+            if pool.watch.is_on:
+                self._pools.append(pool)
+        count = sum(len(pool.plan.state.backends) for pool in self._pools)
+        self._longest = EVERY * (1 + count // BACKENDS_PER_LOOK)
+
+    async def run(self) -> None:
+        looked = 0
+        while True:
+            await asyncio.sleep(EVERY * max(1.0, looked / BACKENDS_PER_LOOK))
+            looked = self.look(monotonic())
+
+    def look(self, now: float) -> int:
+        """Check the next pools. Return the number of backends checked. O(BACKENDS_PER_LOOK + backends of one pool)."""
+        looked = 0
+        for _ in range(len(self._pools)):
+            pool = self._pools[self._next]
+            self._next = (self._next + 1) % len(self._pools)
+            self._look_at(pool, now)
+            looked += len(pool.plan.state.backends)
+            if looked >= BACKENDS_PER_LOOK:
+                break
+        if self._suspects and now >= self._searched_at + UPLOADS_EVERY:
+            self._log_hangs(now)
+        return looked
+
+    def _log_hangs(self, now: float) -> None:
+        """Log the suspects at which requests wait. While a client still sends its request, the backend waits."""
+        suspects, self._suspects, self._searched_at = self._suspects, {}, now
+        by_slot: dict[int, list[Attempt]] = {slot: [] for slot in suspects}
+        for attempt in self._attempts(set(suspects)):
+            if attempt.backend is not None and not attempt.exchange.status:
+                by_slot[attempt.backend.slot].append(attempt)
+        for slot, (pool, backend) in suspects.items():
+            silence, attempts = pool.watch.silent.get(backend), by_slot[slot]
+            asked = [each.started if each.will_resume() else each.asked for each in attempts]
+            waiting = _waiting(pool, backend) - asked.count(math.inf)
+            seconds = 0.0 if silence is None else silence.seconds
+            if any(each.asked - each.started >= SLOW_UPLOAD for each in attempts):
+                seconds = min(seconds, now - min(asked))
+            if waiting > 0 and seconds >= HANGS_AFTER:
+                _log_hang(pool, backend, waiting, seconds, now)
+
+    def _look_at(self, pool: _Pool, now: float) -> None:
+        elapsed = min(now - pool.looked_at, self._longest)
+        pool.looked_at = now
+        queue = pool.plan.queue
+        changed = pool.watch.look(now, elapsed, 0.0 if queue is None else queue.longest_wait(now))
+        for backend, silence in pool.watch.silent.items():
+            if backend.silent and backend not in pool.held:
+                self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1
+                if _is_due(pool, events.BACKEND_SILENT, backend, now):
+                    _log_silent(pool, backend, _waiting(pool, backend), silence.seconds, now)
+            # A backend without waiting requests may have recovered.
+            is_due = _is_due(pool, events.BACKEND_HANGS, backend, now)
+            if silence.seconds >= HANGS_AFTER and is_due and _waiting(pool, backend):
+                self._suspects[backend.slot] = pool, backend
+        if pool.plan.state.overloaded and now >= pool.suspension_logged_at + LOG_EVERY:
+            _log_suspension(pool, now)
+        if changed:
+            pool.held = {backend for backend in pool.watch.silent if backend.silent}
+            if queue is not None and len(queue):
+                queue.wake(now)
+
+
+def _log_suspension(pool: _Pool, now: float) -> None:
+    names = [each.name for each in pool.plan.state.eligible if each.overflow or each.silent or each.share < 1.0]
+    if names:
+        pool.suspension_logged_at = now
+        log.warning(events.PROTECTIONS_SUSPENDED, pool=pool.plan.name, backends=", ".join(names[:NAMES_LOGGED]))
+
+
+def _waiting(pool: _Pool, backend: BackendState) -> int:
+    """Return the number of attempts in flight that have no response head."""
+    return pool.plan.state.loads.own[backend.slot] - backend.answering
+
+
+def _is_due(pool: _Pool, event: str, backend: BackendState, now: float) -> bool:
+    return now >= pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY
+
+
+def _log_silent(pool: _Pool, backend: BackendState, waiting: int, seconds: float, now: float) -> None:
+    pool.logged_at[events.BACKEND_SILENT, backend] = now
+    log.warning(
+        events.BACKEND_SILENT,
+        pool=backend.pool,
+        backend=backend.name,
+        address=str(backend.address),
+        waiting=waiting,
+        silent_ms=round(seconds * 1000),
+    )
+
+
+def _log_hang(pool: _Pool, backend: BackendState, waiting: int, seconds: float, now: float) -> None:
+    pool.logged_at[events.BACKEND_HANGS, backend] = now
+    log.warning(
+        events.BACKEND_HANGS,
+        pool=backend.pool,
+        backend=backend.name,
+        address=str(backend.address),
+        waiting=waiting,
+        silent_ms=round(seconds * 1000),
+    )

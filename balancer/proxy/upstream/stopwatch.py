@@ -1,0 +1,41 @@
+"""Reports to the strategy how long a backend needs for a response head.
+
+The measurement begins when the whole request was sent, and ends when the response head arrives. So a slow upload, a
+long download and a WebSocket do not make a backend look slow.
+"""
+
+from balancer.balancing.backend import BackendState
+from balancer.balancing.response_times import Question, ResponseTimes
+from balancer.errors import COMPLETED, Outcome
+from balancer.health.retry import TOO_MANY_REQUESTS, failure_reason
+
+
+class Stopwatch:
+    """Measures the response time of one attempt."""
+
+    __slots__ = ("_backend", "_question", "_route", "_times")
+
+    def __init__(self, times: ResponseTimes, backend: BackendState, route: str) -> None:
+        self._times = times
+        self._backend = backend
+        self._route = route
+        self._question: Question | None = None
+
+    def start(self, now: float) -> None:
+        """Called when the whole request is on its way."""
+        if self._question is None:
+            self._question = self._times.asked(self._backend, self._route, now)
+
+    def stop(self, outcome: Outcome, status: int, now: float) -> None:
+        """Called once: when the head has arrived, or when the attempt has ended without a head."""
+        question = self._question
+        if status == TOO_MANY_REQUESTS or failure_reason(outcome, status):
+            self._times.failed(question or self._times.asked(self._backend, self._route, now), now)
+        elif question is None:
+            return  # the upload had not ended, so the time depends on the client
+        elif status >= 400:
+            self._times.rejected(question)
+        elif outcome is COMPLETED:
+            self._times.answered(question, now)
+        else:
+            self._times.withdrawn(question, now)

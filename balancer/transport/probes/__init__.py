@@ -1,0 +1,1 @@
+"""Health checks: `probe` makes one, and `farewell` closes its connection without a reset."""

@@ -1,0 +1,450 @@
+"""One health check of a backend: connect, make a TLS handshake if the check has TLS, and for HTTP send one request.
+
+Invariant: whatever the backend does, the check ends in time with a ProbeResult. A check keeps at most one head and 64
+KiB in memory. All checks together use at most about 10 ms in each turn of the event loop. Time in which this process
+was blocked does not count against the backend.
+
+The check uses a socket and a callback instead of a transport. This has three advantages. The check can wait for the
+next turn of the event loop. It can distinguish a failed connection from a failed TLS handshake. And it can finish
+without reading the whole answer.
+"""
+
+import asyncio
+import errno
+import os
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Final, Literal, NamedTuple
+from weakref import WeakKeyDictionary
+
+from balancer import __version__
+from balancer.clock import monotonic
+from balancer.config.model import HealthCheck
+from balancer.errors import ProtocolError
+from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder
+from balancer.protocols.http1.message import CHUNKED, NO_BODY, UNTIL_CLOSE
+from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
+from balancer.transport.probes.farewell import close, farewells
+from balancer.transport.scheduling.timers import LATE
+from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
+from balancer.transport.sockets.socket_state import RESET, machine_is_full
+
+CONTENT_BYTES: Final = 64 * 1024  # the expected text must be within this many bytes from the start of the content
+# All checks together may use this many seconds in one turn of the event loop. A handshake takes half a millisecond, and
+# hundreds of handshakes may be ready at the same time.
+TURN: Final = 0.01
+# The number of bytes for one read. This is the size of the largest TLS record: if a read returned only a part of a
+# record, the event loop would not report the rest.
+_READ: Final = 16 * 1024
+_HTTP: Final = b"HTTP/1."
+# Statuses with which servers refuse an unknown Host: 400 (Django, ASP.NET), 403 (Rails) and 421 (HTTP/2 servers).
+_HOST_UNKNOWN: Final = frozenset({400, 403, 421})
+_NO_WAY: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ETIMEDOUT})
+_BODY_METHODS: Final = frozenset({"POST", "PUT", "PATCH"})
+
+Tls = tuple[ssl.SSLContext, str | None]
+"""The client context of the check, and the name that the backend's certificate must have."""
+
+
+class Target(NamedTuple):
+    """The address to check: (IP, port, "") or ("", 0, path of a Unix socket). `host` is for the Host field."""
+
+    address: tuple[str, int, str]
+    host: str
+    proxy_protocol: Literal["off", "v1", "v2"] = "off"
+
+
+class ProbeResult(NamedTuple):
+    """The result of a check. `evidence` is a short text for operators. `ours` means that this machine could not make
+    the check, so the result says nothing about the backend. `unanswered` means that nothing came back, not even a
+    refusal.
+    """
+
+    passed: bool
+    evidence: str
+    seconds: float
+    ours: bool = False
+    unanswered: bool = False
+
+
+class _FailedError(Exception):
+    """The check failed. The message is the evidence."""
+
+
+async def probe(target: Target, check: HealthCheck, tls: Tls | None) -> ProbeResult:
+    """Make one check within `check.timeout` seconds. Raises only CancelledError.
+
+    If the backend has answered, but has not closed the connection yet, the connection stays open for a short time.
+    """
+    running = _Probe(asyncio.get_running_loop(), target, check, tls)
+    try:
+        running.begin()
+        return await running.done
+    finally:
+        running.abort()
+
+
+class _Turn:
+    """The time that all checks together may use in one turn of the event loop."""
+
+    __slots__ = ("_ends",)
+
+    def __init__(self) -> None:
+        self._ends = 0.0  # 0 means that no check ran in this turn yet
+
+    def is_over(self, loop: asyncio.AbstractEventLoop) -> bool:
+        now = monotonic()
+        if not self._ends:
+            self._ends = now + TURN
+            loop.call_soon(self._next)
+            return False
+        return now >= self._ends
+
+    def _next(self) -> None:
+        self._ends = 0.0
+
+
+_turns: WeakKeyDictionary[asyncio.AbstractEventLoop, _Turn] = WeakKeyDictionary()
+
+
+class _Probe:
+    """A running check. `waiting` describes what the check is waiting for."""
+
+    __slots__ = (
+        "_began",
+        "_buffer",
+        "_check",
+        "_content",
+        "_deadline",
+        "_decoder",
+        "_deferred",
+        "_fd",
+        "_head_bytes",
+        "_left",
+        "_loop",
+        "_request",
+        "_sock",
+        "_step",
+        "_target",
+        "_text",
+        "_timer",
+        "_tls",
+        "_turn",
+        "_writing",
+        "done",
+        "waiting",
+    )
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, target: Target, check: HealthCheck, tls: Tls | None) -> None:
+        self._loop = loop
+        self._target = target
+        self._check = check
+        self._tls = tls
+        self._turn = _turns.get(loop) or _turns.setdefault(loop, _Turn())
+        self._began = monotonic()
+        self._deadline = self._began + check.timeout
+        self._timer: asyncio.TimerHandle | None = loop.call_later(check.timeout, self._on_timeout, False)
+        self._sock: socket.socket | None = None
+        self._fd = -1
+        # This is a plain function, because a bound method would create a reference cycle.
+        self._step: Callable[[_Probe, socket.socket], None] = _Probe._connected
+        # Whether the event loop waits for the socket to become writable. Otherwise it waits for data to read.
+        self._writing = True
+        self._deferred = False
+        self._request = b""
+        self._buffer = bytearray()
+        self._head_bytes = 0  # the size of all interim responses (1xx) so far
+        self._content: bytearray | None = None  # None until the head is complete
+        self._left = NO_BODY
+        self._decoder: ChunkedDecoder | None = None
+        self._text = b""
+        self.waiting = "connection"
+        self.done: asyncio.Future[ProbeResult] = loop.create_future()
+
+    def begin(self) -> None:
+        """Start to connect. If this fails at once, the check has already ended when this method returns."""
+        host, port, path = self._target.address
+        try:
+            if path:
+                family, address = socket.AF_UNIX, path
+            else:
+                family = socket.AF_INET6 if ":" in host else socket.AF_INET
+                # This raises OSError for a host name; a DNS lookup would block.
+                socket.inet_pton(family, host.partition("%")[0])
+                address = host, self._check.port or port  # type: ignore[assignment]
+            sock = self._sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            self._fd = sock.fileno()
+            number = sock.connect_ex(address)
+            self._loop.add_writer(self._fd, self._on_event)
+        except OSError as error:
+            self._fail_by(error)
+        else:
+            if number not in (0, errno.EINPROGRESS):
+                self._fail_by(OSError(number, os.strerror(number)))
+
+    def abort(self) -> None:
+        """Close the connection with a reset. Further calls do nothing."""
+        sock = self._let_go()
+        if sock is not None:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+            sock.close()
+
+    def _let_go(self) -> socket.socket | None:
+        """Stop watching the socket and return it. Return None if the check has already ended."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        sock, self._sock = self._sock, None
+        if sock is not None:
+            if self._writing:
+                self._loop.remove_writer(self._fd)
+            else:
+                self._loop.remove_reader(self._fd)
+        return sock
+
+    def _finish(
+        self, passed: bool, evidence: str, *, ours: bool = False, answered: bool = False, unanswered: bool = False
+    ) -> None:
+        """End the check. If the backend has not `answered`, reset the connection."""
+        sock = self._let_go() if answered else None
+        if sock is None:
+            self.abort()
+        elif self._check.type == "tcp":
+            close(sock)
+        else:
+            farewells(self._loop).take(sock, self._left)
+        if not self.done.done():
+            self.done.set_result(ProbeResult(passed, evidence, monotonic() - self._began, ours, unanswered))
+
+    def _pass(self, what: str) -> None:
+        self._finish(True, f"{what} in {_shown(max(0.001, monotonic() - self._began))}", answered=True)
+
+    def _fail_by(self, error: OSError) -> None:
+        ours = machine_is_full(error, self._target.address[0])
+        if error.errno == errno.EAGAIN:
+            text = "its queue of connections is full"  # only a Unix socket causes this error
+        elif error.errno is not None and error.errno > 0:
+            text = os.strerror(error.errno).lower()
+        else:
+            text = str(error)
+        if ours:
+            text = f"this machine cannot make the check: {text}"
+        elif self.waiting != "connection":
+            text = f"{text}, no {self.waiting}"
+        self._finish(False, text, ours=ours, unanswered=error.errno in _NO_WAY)
+
+    def _on_timeout(self, extended: bool) -> None:
+        now = monotonic()
+        late = now - self._deadline
+        if late > LATE and not extended:
+            self._timer = self._loop.call_later(late, self._on_timeout, True)
+        else:
+            self._finish(False, f"no {self.waiting} within {_shown(self._check.timeout)}", unanswered=True)
+
+    def _on_event(self) -> None:
+        if self._deferred or self._sock is None:
+            return
+        if self._turn.is_over(self._loop):
+            self._deferred = True
+            self._loop.call_soon(self._on_deferred)
+            return
+        try:
+            self._step(self, self._sock)
+        except _FailedError as failed:
+            self._finish(False, str(failed), answered=True)
+        except BlockingIOError:
+            pass
+        except ssl.SSLWantReadError:
+            self._watch(writing=False)
+        except ssl.SSLWantWriteError:
+            self._watch(writing=True)
+        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            self._finish(False, f"the connection ended, no {self.waiting}")
+        except ssl.SSLError as error:
+            self._finish(False, _tls_evidence(error))
+        except OSError as error:
+            self._fail_by(error)
+        except ProtocolError as error:
+            self._finish(False, f"not valid HTTP: {error.detail or error.outcome.reason}", answered=True)
+
+    def _on_deferred(self) -> None:
+        self._deferred = False
+        self._on_event()
+
+    def _watch(self, *, writing: bool) -> None:
+        if writing == self._writing:
+            return
+        self._writing = writing
+        if writing:
+            self._loop.add_writer(self._fd, self._on_event)
+            self._loop.remove_reader(self._fd)
+        else:
+            self._loop.add_reader(self._fd, self._on_event)
+            self._loop.remove_writer(self._fd)
+
+    def _connected(self, sock: socket.socket) -> None:
+        number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if number:
+            raise OSError(number, os.strerror(number))
+        version = self._target.proxy_protocol
+        if version != "off":
+            # The buffer of a new connection has space for the whole header.
+            sock.send(header_for(version, _ends(sock) if version == "v1" else None))
+        if self._tls is None:
+            self._ask(sock)
+            return
+        self.waiting = "TLS handshake"
+        context, name = self._tls
+        try:
+            secure = context.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
+        except ValueError as error:  # the configured server name is not valid for a certificate
+            raise _FailedError(f"TLS: {error}") from None
+        self._sock = secure
+        self._step = _Probe._shake_hands
+        self._shake_hands(secure)
+
+    def _shake_hands(self, sock: socket.socket) -> None:
+        if isinstance(sock, ssl.SSLSocket):
+            sock.do_handshake()
+        self._ask(sock)
+
+    def _ask(self, sock: socket.socket) -> None:
+        if self._check.type == "tcp":
+            self._pass("connected" if self._tls is None else "connected with TLS")
+            return
+        self.waiting = "answer"
+        self._request = _request_of(self._check, self._target.host)
+        self._step = _Probe._send
+        self._send(sock)
+
+    def _send(self, sock: socket.socket) -> None:
+        self._request = self._request[sock.send(self._request) :]
+        if self._request:
+            self._watch(writing=True)
+            return
+        self._step = _Probe._receive
+        self._watch(writing=False)
+
+    def _receive(self, sock: socket.socket) -> None:
+        data = sock.recv(_READ)
+        if not data:
+            if self._content is not None and self._left == UNTIL_CLOSE:
+                raise self._without_text(self._content)
+            raise _FailedError(f"the connection ended, no {self.waiting}")
+        self.waiting = "complete answer"
+        if self._content is None:
+            self._read_head(data)
+        else:
+            self._read_content(self._content, data)
+
+    def _read_head(self, data: bytes) -> None:
+        buffer = self._buffer
+        searched = max(0, len(buffer) - 3)
+        buffer += data
+        if not _HTTP.startswith(bytes(buffer[: len(_HTTP)])):
+            raise _FailedError(f"not HTTP: it begins with {ascii(bytes(buffer[:20]))[1:]}")
+        while (end := buffer.find(b"\r\n\r\n", searched) + 4) > 3:
+            head = parse_response_head(bytes(buffer[:end]), self._check.method.encode())
+            del buffer[:end]
+            if head.status >= 200 or head.status == 101:
+                self._judge(head.status, head.length)
+                return
+            self._head_bytes += end
+            searched = 0
+        if self._head_bytes + len(buffer) > HEAD_BYTES:
+            raise _FailedError(f"no end of the head within {HEAD_BYTES // 1024} KiB")
+
+    def _judge(self, status: int, length: int) -> None:
+        """Called when the head of the response is complete. Check the status. If a text is expected, go on to read the
+        content.
+        """
+        check = self._check
+        if length >= 0 or self._buffer.endswith(LAST_CHUNK):
+            self._left = max(0, length - len(self._buffer))
+        else:
+            self._left = length
+        if not any(low <= status <= high for low, high in check.expect_status):
+            evidence = f"status {status}, expected {_ranges(check.expect_status)}"
+            if status in _HOST_UNKNOWN and not check.host:
+                host = self._target.host
+                evidence += f"; it was asked for {host}: if it serves certain names only, write health_check.host"
+            raise _FailedError(evidence)
+        if check.expect_text is None:
+            self._pass(str(status))
+            return
+        self._text = check.expect_text.encode("utf-8", "replace")
+        self._content = bytearray()
+        self._left = length
+        if length == CHUNKED:
+            self._decoder = ChunkedDecoder()
+        data, self._buffer = bytes(self._buffer), bytearray()
+        if data or length == NO_BODY:
+            self._read_content(self._content, data)
+
+    def _read_content(self, content: bytearray, data: bytes) -> None:
+        """Search the received content. The check passes as soon as the text is found."""
+        broken: ProtocolError | None = None
+        ended = False
+        if self._decoder is not None:
+            pieces: list[bytes] = []
+            try:
+                ended = self._decoder.feed(data, 0, pieces) >= 0
+            except ProtocolError as error:
+                broken = error
+            data = b"".join(pieces)
+        elif self._left != UNTIL_CLOSE:
+            data = data[: self._left]
+            self._left -= len(data)
+            ended = not self._left
+        searched = max(0, len(content) - len(self._text) + 1)
+        content += data
+        if content.find(self._text, searched, CONTENT_BYTES) >= 0:
+            self._pass("text found")
+        elif broken is not None:
+            raise broken
+        elif ended or len(content) >= CONTENT_BYTES:
+            raise self._without_text(content)
+
+    def _without_text(self, content: bytearray) -> _FailedError:
+        where = f"{len(content)} bytes of content" if len(content) < CONTENT_BYTES else "first 64 KiB"
+        return _FailedError(f"text {_cut(repr(self._check.expect_text))} not in the {where}")
+
+
+def _ends(sock: socket.socket) -> ConnectionEnds | None:
+    """Return the addresses of our own connection, or None for a Unix socket.
+
+    A health check has no client, so it needs no addresses. But some servers refuse a PROXY header of version 1 without
+    addresses.
+    """
+    if sock.family == socket.AF_UNIX:
+        return None
+    return ConnectionEnds(*sock.getsockname()[:2], *sock.getpeername()[:2])
+
+
+def _request_of(check: HealthCheck, host: str) -> bytes:
+    lines = [f"{check.method} {check.path} HTTP/1.1", f"Host: {check.host or host}", "Connection: close"]
+    if not any(name.lower() == "user-agent" for name in check.headers):
+        lines.append(f"User-Agent: balancer/{__version__} health check")
+    lines += [f"{name}: {value}" for name, value in check.headers.items()]
+    if check.method in _BODY_METHODS:
+        lines.append("Content-Length: 0")
+    return ("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "replace")
+
+
+def _tls_evidence(error: ssl.SSLError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"TLS: certificate verify failed: {_cut(error.verify_message.rstrip('.'))}"
+    return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
+
+
+def _ranges(statuses: tuple[tuple[int, int], ...]) -> str:
+    return ", ".join(str(low) if low == high else f"{low}-{high}" for low, high in statuses)
+
+
+def _shown(seconds: float) -> str:
+    return f"{seconds:g} s" if seconds >= 1 and seconds == round(seconds, 1) else f"{seconds * 1000:.0f} ms"
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= 80 else f"{text[:77]}..."

@@ -1,0 +1,3 @@
+"""Time in the event loop: `timers` has the timeouts, `client_time` limits how long a client may take, and `turns`
+shares the loop among clients that cause much work.
+"""

@@ -1,0 +1,65 @@
+"""Asks the kernel about a connection: which events the event loop has not reported yet, and how much data is unsent."""
+
+import asyncio
+import errno
+import fcntl
+import select
+import socket
+import struct
+import sys
+import termios
+from typing import Final
+
+from balancer.transport.sockets.linux import TCP_NOTSENT_LOWAT
+
+# With this value of the option SO_LINGER, closing a connection sends a reset. So the peer notices that the end is not
+# normal.
+RESET: Final = struct.pack("ii", 1, 0)
+
+_FULL: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+_poll = select.poll()
+
+
+def machine_is_full(error: OSError, host: str) -> bool:
+    """Whether connecting to `host` failed because this machine has no descriptors, memory or ports left."""
+    if error.errno == errno.EADDRNOTAVAIL:
+        return ":" not in host  # with IPv6, the reason may be that this machine has no IPv6 address
+    return error.errno in _FULL
+
+
+def readable(fd: int) -> bool:
+    """Whether `fd` has data, an error or the end of the connection that the event loop has not reported yet."""
+    _poll.register(fd, select.POLLIN | select.POLLRDHUP)
+    try:
+        return bool(_poll.poll(0))
+    finally:
+        _poll.unregister(fd)
+
+
+def hung_up(fd: int, *, half_close: bool) -> bool:
+    """Whether the peer has ended the connection. With `half_close`, a FIN alone does not count as the end."""
+    _poll.register(fd, 0 if half_close else select.POLLRDHUP)
+    try:
+        return bool(_poll.poll(0))  # `poll` always reports POLLHUP and POLLERR, too
+    finally:
+        _poll.unregister(fd)
+
+
+def unsent(transport: asyncio.Transport) -> int:
+    """Return the bytes that the peer has not received yet: those in our buffer, and those in the kernel's buffer.
+
+    The kernel accepts more data only when a large part of its buffer is free. So our buffer may stay unchanged for a
+    long time although a slow peer reads. See tcp(7), SIOCOUTQ.
+    """
+    size = transport.get_write_buffer_size()
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.fileno() < 0:
+        return size
+    return size + int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+def limit_unsent(transport: asyncio.Transport, size: int) -> None:
+    """Limit the unsent data in the kernel's buffer to `size` bytes (tcp(7), TCP_NOTSENT_LOWAT)."""
+    sock = transport.get_extra_info("socket")
+    if sock is not None and sock.family != socket.AF_UNIX:
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, size)

@@ -1,0 +1,65 @@
+"""Encoders, read back by the decoders of their libraries."""
+
+import sys
+import zlib
+from collections.abc import Callable
+from typing import Any
+
+import brotli
+import pytest
+import zstandard
+
+from balancer.protocols.compression.codings import EVENTS, UNKNOWN, Coding, coding
+
+TEXT = b"".join(b'{"id": %d, "name": "user %d"}\n' % (number, number * 7919) for number in range(3000))
+
+
+def decoder(name: str) -> Callable[[bytes], bytes]:
+    """A function that decodes a body part by part."""
+    made: Any = {
+        "gzip": lambda: zlib.decompressobj(31).decompress,
+        "br": lambda: brotli.Decompressor().process,
+        "zstd": lambda: zstandard.ZstdDecompressor().decompressobj().decompress,
+    }
+    return made[name]()  # type: ignore[no-any-return]
+
+
+def made(name: str) -> Coding:
+    found = coding(name)
+    assert found is not None
+    assert found.name == name.encode()
+    return found
+
+
+@pytest.mark.parametrize("name", ["gzip", "br", "zstd"])
+def test_whole_bodies_can_be_decoded(name: str) -> None:
+    for body in (b"", b"a", TEXT):
+        assert decoder(name)(made(name).encode(body)) == body
+    assert len(made(name).encode(TEXT)) < len(TEXT) / 3
+
+
+@pytest.mark.parametrize("length", [UNKNOWN, EVENTS, len(TEXT) + 4])
+@pytest.mark.parametrize("name", ["gzip", "br", "zstd"])
+def test_each_part_can_be_decoded_at_once(name: str, length: int) -> None:
+    encoder, decode = made(name).encoder(length), decoder(name)
+    for start in range(0, len(TEXT), 5000):
+        part = TEXT[start : start + 5000]
+        assert decode(encoder.add(part)) == part
+    assert decode(encoder.end(b"last")) == b"last"
+
+
+@pytest.mark.parametrize("name", ["gzip", "br", "zstd"])
+def test_several_bodies_can_be_encoded_at_the_same_time(name: str) -> None:
+    one, two = made(name).encoder(UNKNOWN), made(name).encoder(UNKNOWN)
+    outs = [b"", b""]
+    for _ in range(3):
+        outs[0] += one.add(TEXT)
+        outs[1] += two.add(TEXT[::-1])
+        made(name).encode(TEXT)
+    assert decoder(name)(outs[0] + one.end(b"")) == TEXT * 3
+    assert decoder(name)(outs[1] + two.end(b"")) == TEXT[::-1] * 3
+
+
+def test_an_algorithm_without_its_package_is_not_available(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "brotli", None)
+    assert coding.__wrapped__("br") is None

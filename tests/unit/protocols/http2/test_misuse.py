@@ -1,0 +1,104 @@
+"""How much misuse of an HTTP/2 connection is allowed before the connection ends."""
+
+import re
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from balancer.protocols.http2.misuse import (
+    CHECK_EVERY,
+    FRAMES,
+    FRAMES_PAID,
+    PROVOKED,
+    RESETS,
+    Allowance,
+    Counts,
+    Misuse,
+)
+from balancer.protocols.http2.session import CONNECTION_CREDIT, STREAM_CREDIT
+from tests.support.session_client import MORE_CREDIT
+
+NOTHING = Counts(idle=0, resets=0, provoked=0, requests=0, responses=0, parts=0)
+ONE = {
+    FRAMES: NOTHING._replace(idle=1),
+    RESETS: NOTHING._replace(resets=1),
+    PROVOKED: NOTHING._replace(provoked=1),
+}
+
+
+def times(counts: Counts, factor: int) -> Counts:
+    return Counts(*(factor * count for count in counts))
+
+
+@pytest.mark.parametrize("allowance", ONE, ids=lambda one: one.outcome.reason)
+def test_a_burst_of_the_allowed_size_passes_and_a_larger_burst_does_not(allowance: Allowance) -> None:
+    client = Misuse(0.0)
+    assert client.judge(times(ONE[allowance], allowance.burst), 0.0) is None
+    assert client.judge(ONE[allowance], 0.0) is allowance
+
+
+@pytest.mark.parametrize("allowance", ONE, ids=lambda one: one.outcome.reason)
+def test_a_client_may_stay_at_the_allowed_rate_forever(allowance: Allowance) -> None:
+    client = Misuse(0.0)
+    for second in range(1, 1000):
+        assert client.judge(times(ONE[allowance], allowance.rate), second) is None
+    spent = next(n for n in range(1000) if client.judge(times(ONE[allowance], 2 * allowance.rate), 1000 + n))
+    assert spent <= allowance.burst / allowance.rate + 1
+
+
+@pytest.mark.parametrize("allowance", ONE, ids=lambda one: one.outcome.reason)
+def test_a_client_that_was_idle_for_long_may_send_only_one_burst(allowance: Allowance) -> None:
+    client = Misuse(0.0)
+    assert client.judge(times(ONE[allowance], allowance.burst + 1), 1e6) is allowance
+
+
+PAGE = (Path(__file__).parents[4] / "docs/how-to/https.md").read_text(encoding="utf-8")
+
+
+def test_the_documented_memory_limits_for_uploads_match_the_code() -> None:
+    rows = re.findall(r"^\| ([^|]+) \| (\d+) (KiB|MiB)\b", PAGE, re.MULTILINE)
+    limits = {row: int(number) * (1024 if unit == "KiB" else 1024**2) for row, number, unit in rows}
+    assert limits["a request body that its backend does not read"] == STREAM_CREDIT
+    assert limits["a request body whose backend read everything at once until now"] == MORE_CREDIT
+    assert limits["all such additions of a worker"] == 4 * MORE_CREDIT
+    assert limits["all request bodies of a connection, if those of the worker exceed 32 MiB"] == CONNECTION_CREDIT
+
+
+def test_the_documented_limits_for_misuse_match_the_code() -> None:
+    rows = re.findall(r"^\| `\w+_flood` \| .* \| ([\d,]+) \| ([\d,]+) \|$", PAGE, re.MULTILINE)
+    limits = [(int(burst.replace(",", "")), int(rate.replace(",", ""))) for burst, rate in rows]
+    assert limits == [(allowance.burst, allowance.rate) for allowance in ONE]
+    assert "each part of a response allows ten more" in PAGE
+    assert FRAMES_PAID == 10
+
+
+def test_a_client_may_send_extra_frames_at_any_rate_if_it_makes_useful_requests() -> None:
+    client = Misuse(0.0)
+    download = Counts(idle=3 * 1000, resets=0, provoked=0, requests=1, responses=1, parts=1000)
+    proxy = Counts(idle=4 * 1000, resets=500, provoked=0, requests=1000, responses=500, parts=500)
+    for _ in range(1000):
+        assert client.judge(download, 0.0) is None
+        assert client.judge(proxy, 0.0) is None
+
+
+def test_useful_requests_do_not_build_up_an_allowance_for_later_frames() -> None:
+    client = Misuse(0.0)
+    client.judge(NOTHING._replace(requests=10**6, responses=10**6), 0.0)
+    assert client.judge(NOTHING._replace(idle=FRAMES.burst + 1), 0.0) is FRAMES
+
+
+def test_a_client_that_stays_above_its_limit_is_always_stopped() -> None:
+    """In any period, a client can send only the burst, the frames that the rate allows, and the frames that its
+    requests allow.
+    """
+    rng = Random(17)
+    for _ in range(200):
+        client, now, sent, paid = Misuse(0.0), 0.0, 0, 0
+        while True:
+            now += rng.choice((0.0, 0.01, 1.0))
+            counts = NOTHING._replace(idle=CHECK_EVERY + rng.randrange(200), requests=rng.randrange(3))
+            sent, paid = sent + counts.idle, paid + FRAMES_PAID * counts.requests
+            if client.judge(counts, now):
+                break
+            assert sent <= FRAMES.burst + FRAMES.rate * now + paid
