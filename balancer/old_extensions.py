@@ -21,7 +21,8 @@ def leave_out(package: str, folders: tuple[str, ...] = FOLDERS) -> None:
     """Block the import of each outdated extension in these `folders` of `package`, and write a warning."""
     for folder in folders:
         path = os.path.join(package, folder)
-        names = [name for name in os.listdir(path) if name[0] == "_" and name.endswith((".c", ".h", ".so"))]
+        found = os.listdir(path) if os.path.isdir(path) else []
+        names = [name for name in found if name[0] == "_" and name.endswith((".c", ".h", ".so"))]
         sources = [name for name in names if name.endswith(".c")]
         changed = {name: os.stat(os.path.join(path, name)).st_mtime for name in names}
         headers = [name for name in names if name.endswith(".h")]

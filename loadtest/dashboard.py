@@ -18,12 +18,12 @@ from statistics import mean
 from typing import Any
 
 from loadtest.processes import cpu_seconds_by_process
-from tests.support.browser_page import Page
-from tests.support.daemon import Daemon
-from tests.support.dashboard import open_dashboard
-from tests.support.ports import free_ports
-from tests.support.queries import get
-from tests.support.steady_load import SteadyLoad
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.queries import get
+from tests.support.monitoring.dashboard import open_dashboard
+from tests.support.network.ports import free_ports
+from tests.support.real_parts.browser_page import Page
 
 LIMIT = 0.02  # of a core
 EVERY = 5.0  # seconds between two requests to one backend, so that it has traffic at each point of its plots

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from loadtest.coordination import ask
-from tests.support.coordination_own import Own
+from tests.support.cluster.coordination_own import Own
 
 GATE_MS = 50.0
 PER_TXN = 128

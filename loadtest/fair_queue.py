@@ -29,7 +29,7 @@ from time import monotonic
 import uvloop
 
 from loadtest.processes import come_first
-from tests.support.daemon import Daemon
+from tests.support.daemons.daemon import Daemon
 
 WORKERS, BACKENDS, PLACES = 4, 2, 2
 GREEDY, MODEST = 500, 20

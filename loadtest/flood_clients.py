@@ -6,9 +6,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from tests.support.frame_client import FrameClient, credit, reset
-from tests.support.frames import CONTINUATION, DATA, END_STREAM, HEADERS, PING, SETTINGS, frame
-from tests.support.scripted import CutError, Talk
+from tests.support.clients.frame_client import FrameClient, credit, reset
+from tests.support.clients.frames import CONTINUATION, DATA, END_STREAM, HEADERS, PING, SETTINGS, frame
+from tests.support.daemons.scripted import CutError, Talk
 
 Connect = Callable[[], Talk]
 STREAMS: Final = 100  # that a client may have at the same time

@@ -26,9 +26,9 @@ from loadtest.flood_clients import FLOODS, attack
 from loadtest.load import LOAD_CORE, PROXY_CORE
 from loadtest.origin import running_origin
 from loadtest.processes import RunError, cpu_seconds, tree
-from tests.support.daemon import Daemon
-from tests.support.frame_client import FrameClient
-from tests.support.scripted import Talk, request
+from tests.support.clients.frame_client import FrameClient
+from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.scripted import Talk, request
 
 SLOWER = 3.0
 MEMORY = 256 * 1024 * 1024

@@ -29,8 +29,8 @@ import uvloop
 
 from loadtest.processes import come_first
 from tests.integration.faults.load import OK, Load, Size
-from tests.support.daemon import Daemon
-from tests.support.faulty_origin import body_of
+from tests.support.daemons.daemon import Daemon
+from tests.support.origins.faulty_origin import body_of
 
 BACKENDS = 3
 AT_ONCE, QUEUE = 4, 4

@@ -22,8 +22,8 @@ from typing import Any, cast
 import uvloop
 
 from balancer.client import Coordination
-from tests.support.coordination_etcd import Etcd
-from tests.support.three_balancers import Three
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.three_balancers import Three
 
 GATE_MS = 100.0
 PREFIX = "/services/api/"

@@ -22,8 +22,8 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling, Scheduling
 from xdist.workermanage import WorkerController
 
-from tests.support.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
-from tests.support.programs import require_program as _require_program
+from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
+from tests.support.real_parts.programs import require_program as _require_program
 
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):

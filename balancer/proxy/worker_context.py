@@ -16,7 +16,7 @@ from balancer.proxy.exchange.encoded_turns import EncodingTurns
 from balancer.proxy.exchange.recorder import Recorder
 from balancer.proxy.exchange.refusals import Refusals
 from balancer.proxy.exchange.tracer import Tracer
-from balancer.proxy.files.disk.cache import FileCache
+from balancer.proxy.files.disk.file_cache import FileCache
 from balancer.proxy.gates.password_checks import PasswordChecks
 from balancer.proxy.gates.rate_limits import RateLimits
 from balancer.proxy.upstream.outcome_reports import OutcomeReports

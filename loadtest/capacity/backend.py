@@ -8,7 +8,7 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from tests.support.faulty_origin import body_of
+from tests.support.origins.faulty_origin import body_of
 
 SLOW_PAGE, SLOW_PAGE_SECONDS = "/report", 1.0
 _NUMBER = re.compile(rb"\r\nx-number: (\d+)", re.IGNORECASE)

@@ -14,7 +14,7 @@ from httptools import HttpRequestParser, HttpResponseParser
 
 from balancer.config.model import ListenerLimits
 from balancer.protocols.http1 import plain_heads, request, response
-from tests.support.plain_heads_twins import plain_request_twin, plain_response_twin
+from tests.support.samples.plain_heads_twins import plain_request_twin, plain_response_twin
 
 GATE = 1 / 3
 READS, ROUNDS = 20_000, 9

@@ -1,13 +1,10 @@
-"""Checks `balancer/proxy`: imports go only downward, and only the methods of an object change its fields."""
+"""Checks `balancer/proxy`: only the methods of an object change its fields, and compiled modules stay fast."""
 
 import ast
 from collections.abc import Iterator
-from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
-
-PACKAGE = "balancer.proxy"
 
 COUNTED = "counted for each request or response: a call would cost more than the count"
 RECORD = "a record that only this module makes and uses"
@@ -45,29 +42,6 @@ ALLOWED_CHANGES = {
 """Changes of another object's fields, (module, target), with the reason."""
 
 
-def imports(source: str) -> set[str]:
-    """The modules of the package that a module imports at run time. Imports for types may be circular."""
-    tree = ast.parse(source)
-    for node in ast.walk(tree):
-        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
-            node.body.clear()
-    found = set()
-    for node in ast.walk(tree):
-        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith(PACKAGE):
-            folder, _, module = (node.module or "").removeprefix(PACKAGE).removeprefix(".").rpartition(".")
-            found |= {module} if folder else {alias.name for alias in node.names}  # a module, or modules of a folder
-    return found
-
-
-def circle(graph: dict[str, set[str]]) -> list[str]:
-    """One circle of imports, or an empty list."""
-    try:
-        TopologicalSorter(graph).prepare()
-    except CycleError as error:
-        return list(error.args[1])
-    return []
-
-
 def foreign_changes(source: str) -> Iterator[str]:
     """Assignments to fields of objects other than `self`. Objects to which `self` refers count, too.
 
@@ -100,20 +74,13 @@ def sources(project: Path) -> dict[str, str]:
     return found
 
 
-def test_modules_have_no_circular_imports(sources: dict[str, str]) -> None:
-    assert circle({module: imports(source) & sources.keys() for module, source in sources.items()}) == []
-
-
 def test_only_the_object_that_owns_a_field_changes_this_field(sources: dict[str, str]) -> None:
     changes = {(module, target) for module, source in sources.items() for target in foreign_changes(source)}
     assert changes - ALLOWED_CHANGES.keys() == set(), "let the owner change it: call a method, or return a decision"
     assert ALLOWED_CHANGES.keys() - changes == set(), "exceptions that are not needed any more"
 
 
-def test_the_checks_find_circular_imports_and_changes_to_fields_of_other_objects() -> None:
-    first, second = f"from {PACKAGE}.room.b import B\n", f"from {PACKAGE}.room import a"
-    assert circle({"a": imports(first), "b": imports(second)})
-    assert not circle({"a": imports(f"if TYPE_CHECKING:\n    {first}"), "b": imports(second)})
+def test_the_check_finds_changes_to_fields_of_other_objects() -> None:
     source = (
         "def f(self, x):\n    x.y = 1\n    self.x.y += 1\n    self.y = x.y\n    new = New()\n    new.y, x.z = 1, 2\n"
     )

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from balancer.telemetry.metrics import FAMILIES, Kind
-from tests.support.monitoring_files import FOLDER, alert_rules, board
+from tests.support.monitoring.monitoring_files import FOLDER, alert_rules, board
 
 _OF_PROMETHEUS = {"job", "instance"}  # labels that every series gets
 

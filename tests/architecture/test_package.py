@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from balancer.protocols.http2 import session
-from tests.support.scripted import Origin
+from tests.support.daemons.scripted import Origin
 
 
 def test_type_checkers_see_the_types_of_an_installed_package(project: Path) -> None:

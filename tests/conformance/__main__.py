@@ -17,7 +17,7 @@ from tests.conformance.catalogue import CASES
 from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.session import AnyCase, Session
 from tests.conformance.table import TargetResult, render, render_cases
-from tests.support.peers import TARGETS, TargetError
+from tests.support.real_parts.peers import TARGETS, TargetError
 
 PROJECT = Path(__file__).resolve().parents[2]
 PAGE = PROJECT / "docs/reference/conformance.md"

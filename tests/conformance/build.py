@@ -20,7 +20,7 @@ from tests.conformance.model import (
     Step,
     Upstream,
 )
-from tests.support.raw_origin import Reply as Reply
+from tests.support.origins.raw_origin import Reply as Reply
 
 DATE = "Date: Sat, 21 Nov 2026 10:00:00 GMT"
 REPLY = f"HTTP/1.1 200 OK\r\n{DATE}\r\nContent-Length: 2\r\n\r\nok".encode()

@@ -14,7 +14,7 @@ from tests.conformance.build import (
     sent_on,
 )
 from tests.conformance.model import AwaitClient, AwaitUpstreamEnd, Case, Cut, Send, Upstream
-from tests.support.raw_origin import ClientSaw
+from tests.support.origins.raw_origin import ClientSaw
 
 _SPLITTING = "4.4/response-splitting"
 _LINE = "HTTP/1.1 200 OK"

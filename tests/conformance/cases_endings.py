@@ -24,7 +24,7 @@ from tests.conformance.model import (
     Reset,
     Send,
 )
-from tests.support.raw_origin import RequestComplete
+from tests.support.origins.raw_origin import RequestComplete
 
 _LINE = "HTTP/1.1 200 OK"
 _MAYBE_CLOSE = relayed(_LINE, DATE, "Content-Length: 2", "<maybe-close>")

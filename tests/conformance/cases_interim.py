@@ -17,7 +17,7 @@ from tests.conformance.build import (
     sent_on,
 )
 from tests.conformance.model import AwaitClient, AwaitOrigin, Case, Interim, Own, Partial, Send
-from tests.support.raw_origin import ClientSaw, RequestComplete
+from tests.support.origins.raw_origin import ClientSaw, RequestComplete
 
 _INTERIM = "4.2/9110-15.2-interim 4.3/interim-whole-messages"
 _EXPECT = "4.2/9110-10.1.1-expect 4.4/expect"

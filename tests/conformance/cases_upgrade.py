@@ -17,7 +17,7 @@ from tests.conformance.build import (
     sent_on,
 )
 from tests.conformance.model import AwaitClient, AwaitOrigin, Case, Interim, Own, Send
-from tests.support.raw_origin import OriginSaw
+from tests.support.origins.raw_origin import OriginSaw
 
 _UPGRADE = "4.2/9110-7.8-upgrade"
 _HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.conformance.session import Session
-from tests.support.peers import BalancerTarget
+from tests.support.real_parts.peers import BalancerTarget
 
 
 def _chosen(items: Iterable[pytest.Item], module: ModuleType, test: str) -> Iterator[dict[str, Any]]:

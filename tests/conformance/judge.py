@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from tests.conformance.judge_origin import OriginVerdict, short
 from tests.conformance.model import Answer, Case, Cut, Interim, Own, Relayed
 from tests.conformance.runner import Observation
-from tests.support.raw_messages import Message
+from tests.support.clients.raw_messages import Message
 
 PROBE_ANSWERS = 1
 

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from tests.conformance.model import PLACEHOLDERS, Forwarded, Partial, Upstream
 from tests.conformance.origin_side import Arrived, OriginSide
-from tests.support.raw_messages import Message
+from tests.support.clients.raw_messages import Message
 
 # Fields that proxies add or change, depending on their configuration. For nginx and HAProxy, they are compared only if
 # `compared` names them.

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
-from tests.support.raw_origin import Reply
+from tests.support.origins.raw_origin import Reply
 
 PLACEHOLDERS: dict[bytes, bytes] = {
     b"<id>": rb"[A-Za-z0-9._:/+=\-]{1,128}",

@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from tests.conformance.model import AwaitOrigin, Finish, Mode, Reset, Send
-from tests.support.peers import Lane as Addresses
-from tests.support.raw_client import Pulse, Wire
-from tests.support.raw_messages import Message
-from tests.support.raw_origin import PROBE_TARGET, OriginConnection, RawOrigin, Reply
+from tests.support.clients.raw_client import Pulse, Wire
+from tests.support.clients.raw_messages import Message
+from tests.support.origins.raw_origin import PROBE_TARGET, OriginConnection, RawOrigin, Reply
+from tests.support.real_parts.peers import Lane as Addresses
 
 PATIENCE = 4.0
 """Seconds to wait for an expected event. All targets need much less, and all default timeouts are much longer."""

@@ -13,8 +13,8 @@ from tests.conformance.model import (
     Relayed,
 )
 from tests.conformance.origin_side import PATIENCE, PROBE, Lane, OriginRun, OriginSide
-from tests.support.raw_client import Wire
-from tests.support.raw_messages import Message, read_response
+from tests.support.clients.raw_client import Wire
+from tests.support.clients.raw_messages import Message, read_response
 
 
 @dataclass(kw_only=True)

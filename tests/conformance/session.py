@@ -16,8 +16,8 @@ from tests.conformance.judge import Verdict, describe
 from tests.conformance.model import Case, Mode, every_mode
 from tests.conformance.origin_side import Lane
 from tests.conformance.runner import Run
-from tests.support.peers import Target
-from tests.support.raw_origin import RawOrigin
+from tests.support.origins.raw_origin import RawOrigin
+from tests.support.real_parts.peers import Target
 
 LANES = 12
 """The number of cases that run at the same time. Each lane has its own origin and listeners."""

@@ -12,7 +12,7 @@ from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.model import Case
 from tests.conformance.rows import GROUPS, ROWS
 from tests.conformance.session import AnyCase, Modes, Session, all_modes, by_rule, further_modes, plain_mode, report
-from tests.support.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci
 
 ALL_CASES: tuple[AnyCase, ...] = (*CASES, *HTTP2_CASES)
 RULES = by_rule(CASES)

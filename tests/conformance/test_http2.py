@@ -6,7 +6,7 @@ from balancer.protocols.http2.session import MISSING, VERSION
 from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.http2.model import Http2Case
 from tests.conformance.session import Modes, Session, all_modes, by_rule, further_modes, plain_mode, report
-from tests.support.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING)
 

@@ -13,8 +13,8 @@ from tests.conformance.judge_origin import filled
 from tests.conformance.model import Case, Cut, Forwarded, Relayed
 from tests.conformance.origin_side import Arrived
 from tests.conformance.runner import Observation
-from tests.support.raw_client import Pulse, Wire, unread_at_peer
-from tests.support.raw_messages import Message, read_request, read_response
+from tests.support.clients.raw_client import Pulse, Wire, unread_at_peer
+from tests.support.clients.raw_messages import Message, read_request, read_response
 
 VALUES = {b"<port>": b"80", b"<proto>": b"http", b"<client>": b"127.0.0.1", b"<backend>": b"127.0.0.1:1"}
 CHUNKED = case(

@@ -22,7 +22,7 @@ from tests.fuzz.grammar import Grammar, pieces
 from tests.fuzz.in_memory import HEADER_COUNT, URI_BYTES, InMemoryLoop, Proxy
 from tests.fuzz.requests import RequestInput, fuzz_request
 from tests.fuzz.responses import REQUESTS, ResponseInput, fuzz_response
-from tests.support.plain_heads_twins import plain_request_twin, plain_response_twin
+from tests.support.samples.plain_heads_twins import plain_request_twin, plain_response_twin
 
 Kind = Literal["requests", "responses"]
 Input = RequestInput | ResponseInput

@@ -20,8 +20,8 @@ from balancer.cluster.storage.wal_record import (
     encode_header,
     sequence_of,
 )
-from tests.support.simulated_disk import SimulatedDisk
-from tests.support.storage_workload import FIRST, WHO, Expected, Workload
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.cluster.storage_workload import FIRST, WHO, Expected, Workload
 
 Files = list[tuple[str, bytes]]
 SAMPLES = 24

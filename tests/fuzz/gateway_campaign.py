@@ -30,7 +30,7 @@ from tests.fuzz.gateway_judge import judge
 from tests.fuzz.gateway_messages import METHODS, STREAMS
 from tests.fuzz.gateway_requests import Given, make_input
 from tests.fuzz.gateway_world import World
-from tests.support.virtual_loop import VirtualLoop
+from tests.support.running.virtual_loop import VirtualLoop
 
 BATCH = 256
 ACCEPTED_SHARE = 0.2

@@ -26,8 +26,8 @@ from balancer.transport.api.http_server import BodyStream, Request, Response
 from tests.fuzz.findings import check
 from tests.fuzz.gateway_grammar import LEASES, PASSWORD, SESSION, USER
 from tests.fuzz.gateway_requests import Given
-from tests.support.etcd_memory_service import UNNUMBERED, MemoryService
-from tests.support.virtual_loop import VirtualLoop
+from tests.support.etcd.etcd_memory_service import UNNUMBERED, MemoryService
+from tests.support.running.virtual_loop import VirtualLoop
 
 TURNS_MAX = 20_000
 PERMITTED = (b"foo", b"bar", b"a/b", b"a/c", b"lock/7")  # keys of the role

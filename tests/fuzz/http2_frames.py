@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TypeVar
 
-from tests.support.frames import (
+from tests.support.clients.frames import (
     CONTINUATION,
     DATA,
     END_HEADERS,

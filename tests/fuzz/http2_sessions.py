@@ -19,7 +19,7 @@ from balancer.protocols.http2.session import CLOSED, DATA, MALFORMED, REQUEST, T
 from tests.fuzz.findings import check
 from tests.fuzz.http2_frames import Conversation, converse, damage, pick
 from tests.fuzz.numbered import Campaign
-from tests.support.frames import GOAWAY, RST_STREAM, WINDOW_UPDATE, frame
+from tests.support.clients.frames import GOAWAY, RST_STREAM, WINDOW_UPDATE, frame
 
 VALID = 0.2
 VARIANTS = 10  # inputs made of the same session, because making one costs more than damaging it

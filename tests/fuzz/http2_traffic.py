@@ -44,7 +44,7 @@ from balancer.proxy.upstream.upstream import AWAITING_HEAD, IN_BODY, Upstream
 from tests.fuzz.findings import check
 from tests.fuzz.in_memory import InMemoryLoop, Proxy, Wire, end_wire, wire_of
 from tests.fuzz.numbered import Campaign
-from tests.support.frames import (
+from tests.support.clients.frames import (
     ACK,
     DATA,
     END_HEADERS,

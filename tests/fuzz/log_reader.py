@@ -17,7 +17,7 @@ from balancer.cluster.storage.wal_replay import Recovered, Replayed, recovered_f
 from tests.fuzz.damaged_logs import Damaged, make_input
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign
-from tests.support.storage_workload import Expected
+from tests.support.cluster.storage_workload import Expected
 
 
 def judge_input(given: Damaged) -> str:

@@ -30,7 +30,7 @@ from balancer.cluster.storage.wal import Wal
 from balancer.cluster.storage.wal_record import Identity
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign
-from tests.support.simulated_disk import SimulatedDisk
+from tests.support.cluster.simulated_disk import SimulatedDisk
 from tests.unit.cluster.engine import memory
 from tests.unit.cluster.paxos.alone import Alone
 

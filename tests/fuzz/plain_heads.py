@@ -17,7 +17,7 @@ from balancer.protocols.http1.plain_heads import plain_request, plain_response
 from tests.fuzz.drafts import one
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign
-from tests.support.usual_heads import REQUESTS, RESPONSES
+from tests.support.samples.usual_heads import REQUESTS, RESPONSES
 
 URI_BYTES, HEADER_COUNT = 200, 30
 BLOCK = 100  # inputs from the same generator of random numbers, because making one takes longer than making a head

@@ -22,7 +22,7 @@ from tests.fuzz.request_model import Answered, Forwarded, Rejected, Unfinished, 
 from tests.fuzz.requests import RequestInput
 from tests.fuzz.response_model import Asked, read_responses
 from tests.fuzz.responses import REQUESTS, ResponseInput
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 SEED = 20261121
 

@@ -37,7 +37,7 @@ from tests.fuzz.findings import FindingError
 from tests.fuzz.gateway_campaign import ACCEPTED_SHARE, Tally, input_of, run
 from tests.fuzz.gateway_messages import METHODS, STREAMS
 from tests.fuzz.gateway_world import World
-from tests.support.virtual_loop import run_virtually
+from tests.support.running.virtual_loop import run_virtually
 
 SEED = 20261121
 NOT_WITHOUT_MEMBERS = {"member_add", "member_remove", "member_promote", "move_leader"}

@@ -12,7 +12,7 @@ from random import Random
 from hpack import Decoder, HPACKError
 
 from tests.fuzz.drafts import Draft, one
-from tests.support.frames import (
+from tests.support.clients.frames import (
     DATA,
     END_HEADERS,
     END_STREAM,

@@ -18,9 +18,9 @@ from tests.fuzz.forwarding_model import EXTRA_METHODS
 from tests.fuzz.twin_backends import PAUSE, Backend, RawBackend, ScriptBackend
 from tests.fuzz.twin_http2 import Http2Client
 from tests.fuzz.twin_streams import MAX_BODY, Responses, Stream
-from tests.support.daemon import Daemon
-from tests.support.ports import free_ports
-from tests.support.queries import get
+from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.queries import get
+from tests.support.network.ports import free_ports
 
 ADDRESSES = {"interpreted": "127.0.0.1", "compiled": "127.0.0.2"}
 PATIENCE = 20.0  # seconds for one stream; the timeouts of the daemons are shorter

@@ -9,7 +9,7 @@ from tests.mutation.patch import Patch, PatchError, applied, parse
 from tests.mutation.suite import NAMED, NUMBERS, PATCHES, missing, needed_tests, patches
 from tests.mutation.tree import read_source
 from tests.simulation.cluster.test_cluster import SEEDS as HISTORIES
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 from tests.unit.cluster.engine.test_storm import SEEDS as STORMS
 
 KNOWN = patches()

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.consistent_hash import ConsistentHash
-from tests.support.backends import make_backends, make_loads
+from tests.support.samples.backends import make_backends, make_loads
 
 UNTIMED = settings(deadline=None)
 WEIGHTS = st.lists(st.sampled_from([1, 1, 1, 2, 5, 100, 65535]), min_size=2, max_size=20)

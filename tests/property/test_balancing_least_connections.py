@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.least_connections import LeastConnections
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 
 class PlainLeastConnections:

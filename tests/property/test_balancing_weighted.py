@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from balancer.balancing.backend import BackendState
 from balancer.balancing.weighted import Weighted
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 UNTIMED = settings(deadline=None)  # the duration of an example depends only on the machine
 

@@ -24,7 +24,7 @@ from balancer.cluster.store.requests import (
 from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.watches import WatchHub
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 from tests.unit.cluster.store.machine import copy_of
 
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c1"]

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.routing.match import compile_match
-from tests.support.labelled import Made, container
+from tests.support.containers.labelled import Made, container
 
 WORDS = st.sampled_from(
     [

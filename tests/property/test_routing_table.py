@@ -10,7 +10,7 @@ from balancer.errors import ProtocolError
 from balancer.protocols.http1.target import normalise_path
 from balancer.routing import table as table_module
 from balancer.routing.table import RoutingTable
-from tests.support.requests import FakeRequest
+from tests.support.samples.requests import FakeRequest
 
 UNTIMED = settings(deadline=None)  # the duration of an example depends only on the machine
 

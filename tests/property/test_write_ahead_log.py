@@ -9,7 +9,7 @@ from balancer.cluster.engine.log_entry import Entry, EntryKind, HardState, Membe
 from balancer.cluster.storage.snapshot_format import decode_snapshot_file, encode_snapshot_file
 from balancer.cluster.storage.wal import Wal
 from balancer.cluster.storage.wal_record import Identity
-from tests.support.simulated_disk import SimulatedDisk
+from tests.support.cluster.simulated_disk import SimulatedDisk
 
 WHO = Identity(2**64 - 1, 2**63 - 1, b"\xff" * 16)
 SETTINGS = settings(deadline=None, max_examples=150, suppress_health_check=[HealthCheck.too_slow])

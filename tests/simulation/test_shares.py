@@ -15,9 +15,9 @@ from balancer.balancing.pool import PoolState, strategy_of
 from balancer.config import model
 from balancer.config.model.sticky import Sticky
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends
-from tests.support.promised_shares import CONDITIONS, STARTING, STRATEGIES, State, promised, slack
-from tests.support.rows import failing
+from tests.support.running.rows import failing
+from tests.support.samples.backends import make_backends
+from tests.support.samples.promised_shares import CONDITIONS, STARTING, STRATEGIES, State, promised, slack
 
 NAMES = "abcd"
 

@@ -5,7 +5,7 @@ from email.utils import formatdate
 import pytest
 
 from balancer import clock
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def test_the_date_field_equals_the_text_of_the_standard_library(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from balancer.old_extensions import FOLDERS, leave_out
-from tests.support.daemon import wait_until
-from tests.support.stalled_output import StalledOutput
+from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.stalled_output import StalledOutput
 
 BUILT = 1_700_000_000
 

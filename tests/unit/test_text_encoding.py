@@ -3,7 +3,7 @@
 import pytest
 
 from balancer.text_encoding import EncodingError, as_utf8, decoded, decoded_leniently
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 UNICODE = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be")
 

@@ -14,7 +14,7 @@ from balancer.config.load import Loaded
 from balancer.config.model.private_files import private_files
 from balancer.config.reading.source import Path
 from balancer.daemon.loading.tls_checks import Finding
-from balancer.proxy.files.disk.lookup import Lookup
+from balancer.proxy.files.disk.file_lookup import Lookup
 from balancer.proxy.files.disk.private_files import matching
 
 _ENTRIES_MAX: Final = 5000

@@ -1,7 +1,7 @@
 """Reads and writes HTTP/1.1 heads and bodies. Nothing here does I/O.
 
 - `request`, `request_fields`, `response` and `target` decide which heads are valid.
-- `plain_heads` parses usual heads in C. `tests/support/plain_heads_twins.py` specifies this code.
+- `plain_heads` parses usual heads in C. `tests/support/samples/plain_heads_twins.py` specifies this code.
 - `framing` decides where a body ends.
 - `forwarding` decides which fields are passed on.
 - `client_view`, `client_fields`, `host_fields` and `proxy_fields` find the address of a client behind other proxies.

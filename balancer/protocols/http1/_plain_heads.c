@@ -1,7 +1,7 @@
 /* The compiled parsers of balancer/protocols/http1/plain_heads.py. They read a plain head in one pass, and return None for any
  * other head.
  *
- * Their specification is in Python: tests/support/plain_heads_twins.py, and head_end_twin in plain_heads.py. For any
+ * Their specification is in Python: tests/support/samples/plain_heads_twins.py, and head_end_twin in plain_heads.py. For any
  * bytes, the functions here return the same as the Python functions. Tests compare them.
  *
  * No other parser reads a plain head. So the parsers here check each byte, and accept less than llhttp does.

@@ -1,4 +1,4 @@
-"""The compiled functions of plain_heads.py. tests/support/plain_heads_twins.py specifies them."""
+"""The compiled functions of plain_heads.py. tests/support/samples/plain_heads_twins.py specifies them."""
 
 from balancer.protocols.http1.plain_heads import PlainRequest, PlainResponse
 

@@ -11,7 +11,7 @@ Invariant: no other parser reads a plain head, so these parsers are stricter tha
 -m tests.fuzz.plain_heads` compares them with llhttp.
 
 The parsers are in `_plain_heads.c`. If that module was not built, COMPILED is false and the full parsers read every
-head. tests/support/plain_heads_twins.py specifies the compiled parsers in Python. Tests compare them with this
+head. tests/support/samples/plain_heads_twins.py specifies the compiled parsers in Python. Tests compare them with this
 specification and with the full parsers. The product does not use the specification, because it is slower than the full
 parsers.
 """

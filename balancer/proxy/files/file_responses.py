@@ -12,7 +12,7 @@ from balancer.protocols.http1.answers import STATUS_LINE
 from balancer.protocols.http1.conditions import Verdict, judge, range_is_current
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.ranges import Span, UnsatisfiableError, content_range, part_heads, requested
-from balancer.proxy.files.disk.lookup import Found
+from balancer.proxy.files.disk.file_lookup import Found
 from balancer.proxy.files.disk.precompressed import accepted
 from balancer.proxy.files.disk.stored_file import JOINED_MAX, StoredFile
 

@@ -7,7 +7,7 @@ begins with a colon, because the parser refuses it.
 
 from typing import TYPE_CHECKING
 
-from balancer.proxy.files.disk.lookup import Script
+from balancer.proxy.files.disk.file_lookup import Script
 from balancer.routing.edits import RouteEdits
 
 if TYPE_CHECKING:

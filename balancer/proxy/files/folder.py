@@ -11,8 +11,8 @@ from urllib.parse import unquote_to_bytes
 from balancer.clock import monotonic
 from balancer.config.model import FilesAction
 from balancer.protocols.http1.target import normalise_path, split_query
-from balancer.proxy.files.disk.cache import Entries, Entry
-from balancer.proxy.files.disk.lookup import Found, Look, Lookup, Nothing, Script
+from balancer.proxy.files.disk.file_cache import Entries, Entry
+from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.file_responses import READING, ReadyForms, Refusal, respond
 from balancer.proxy.files.file_scripts import with_script
 from balancer.proxy.files.file_source import send_file

@@ -19,8 +19,8 @@ from balancer.protocols.http1.dates import date_of
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange import local_replies
-from balancer.proxy.files.disk.cache import Entries, Entry
-from balancer.proxy.files.disk.lookup import Found, Lookup
+from balancer.proxy.files.disk.file_cache import Entries, Entry
+from balancer.proxy.files.disk.file_lookup import Found, Lookup
 from balancer.proxy.files.disk.stored_file import StoredFile
 from balancer.proxy.files.file_responses import Refusal, respond
 from balancer.proxy.files.file_source import send_file

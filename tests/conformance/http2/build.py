@@ -15,8 +15,8 @@ from tests.conformance.http2.model import (
     StreamError,
 )
 from tests.conformance.model import Forwarded, Framing, Partial, Send, Upstream
-from tests.support.frames import PREFACE
-from tests.support.raw_origin import Reply
+from tests.support.clients.frames import PREFACE
+from tests.support.origins.raw_origin import Reply
 
 START = PREFACE + settings()
 """What each client sends first."""

@@ -5,7 +5,7 @@ from tests.conformance.http2.build import OK, case, forwarded
 from tests.conformance.http2.frames import INTERNAL_ERROR, data, get, headers, post, pseudo
 from tests.conformance.http2.model import CutResponse, Http2Case, Refusal, Response
 from tests.conformance.model import AwaitOrigin, Partial, Send
-from tests.support.raw_origin import Reply
+from tests.support.origins.raw_origin import Reply
 
 _RESPONSE = "4.6/9113-8.3.2-response"
 _INTERIM = "4.6/interim"

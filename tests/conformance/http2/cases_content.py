@@ -5,7 +5,7 @@ from tests.conformance.http2.cases_heads import SMUGGLED
 from tests.conformance.http2.frames import PROTOCOL_ERROR, Field, block, data, get, headers, in_frames, post, pseudo
 from tests.conformance.http2.model import Http2Case, Refusal, Response, StreamError
 from tests.conformance.model import AwaitOrigin, Forwarded, Partial, Send
-from tests.support.frames import DATA, END_STREAM, HEADERS, PADDED, frame
+from tests.support.clients.frames import DATA, END_STREAM, HEADERS, PADDED, frame
 
 _LENGTH = "4.6/9113-8.1.1-length"
 _PADDING = "4.5/9113-6.1-padding"

@@ -25,7 +25,7 @@ from tests.conformance.http2.model import (
     Sent,
 )
 from tests.conformance.model import AwaitOrigin, Partial, Send
-from tests.support.frames import (
+from tests.support.clients.frames import (
     CONTINUATION,
     END_HEADERS,
     END_STREAM,

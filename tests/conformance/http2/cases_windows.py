@@ -33,7 +33,17 @@ from tests.conformance.http2.model import (
     StreamError,
 )
 from tests.conformance.model import AwaitOrigin, Partial, Send
-from tests.support.frames import ACK, END_HEADERS, GOAWAY, PING, PREFACE, PUSH_PROMISE, SETTINGS, WINDOW_UPDATE, frame
+from tests.support.clients.frames import (
+    ACK,
+    END_HEADERS,
+    GOAWAY,
+    PING,
+    PREFACE,
+    PUSH_PROMISE,
+    SETTINGS,
+    WINDOW_UPDATE,
+    frame,
+)
 
 _SETTINGS = "4.5/9113-6.5-settings"
 _PING = "4.5/9113-6.7-ping"

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import hpack
 from hyperframe.frame import DataFrame, HeadersFrame, SettingsFrame
 
-from tests.support.frames import CONTINUATION, END_HEADERS, END_STREAM, HEADERS, SETTINGS, frame
+from tests.support.clients.frames import CONTINUATION, END_HEADERS, END_STREAM, HEADERS, SETTINGS, frame
 
 # Error codes (RFC 9113 section 7).
 NO_ERROR, PROTOCOL_ERROR, INTERNAL_ERROR, FLOW_CONTROL_ERROR, SETTINGS_TIMEOUT, STREAM_CLOSED = range(6)

@@ -7,7 +7,7 @@ The origin speaks HTTP/1.1. So `Forwarded` and `Partial` are the same classes as
 from dataclasses import dataclass
 
 from tests.conformance.model import AwaitOrigin, Finish, Forwarded, Partial, Reset, Send, Upstream
-from tests.support.raw_origin import Reply
+from tests.support.origins.raw_origin import Reply
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from tests.conformance.http2.model import (
 from tests.conformance.http2.view import ServerView
 from tests.conformance.model import Mode, Partial
 from tests.conformance.origin_side import PATIENCE, Lane, OriginRun, OriginSide
-from tests.support.raw_client import Wire
+from tests.support.clients.raw_client import Wire
 
 PROBE_STREAM = 2**31 - 1
 """The highest stream number, so that cases can use all other numbers."""

@@ -15,10 +15,10 @@ from loadtest.origin import nginx_user
 from loadtest.processes import running, wait_listening
 from tests.integration.conditions.backends import Backend
 from tests.integration.conditions.table import STRATEGIES, Condition
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.queries import get
-from tests.support.reloads import by_request
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import get
+from tests.support.daemons.reloads import by_request
+from tests.support.network.ports import free_ports
 
 PATIENCE = 60.0
 NGINX_STRATEGIES = {

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_own import Own
-from tests.support.etcd_thread import ThreadedEtcd
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_own import Own
+from tests.support.etcd.etcd_thread import ThreadedEtcd
+from tests.support.running.tiers import others_in_ci
 
 
 @pytest.fixture(

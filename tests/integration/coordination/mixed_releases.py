@@ -17,11 +17,11 @@ from typing import Any, Self
 import pytest
 
 from balancer.cluster.storage.errors import EXIT_SUSPECT
-from tests.support.certificates import issued, tls_files
-from tests.support.daemon import wait_until
-from tests.support.installation import SOURCES, Installation
-from tests.support.ports import free_ports
-from tests.support.three_balancers import NAMES, PATIENCE
+from tests.support.cluster.three_balancers import NAMES, PATIENCE
+from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.installation import SOURCES, Installation
+from tests.support.network.certificates import issued, tls_files
+from tests.support.network.ports import free_ports
 
 RELEASED = "4896d45"
 """The commit of release 0.1.0."""

@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from typing import Protocol
 
-from tests.support.programs import find_program
+from tests.support.real_parts.programs import find_program
 
 SIZE = 64 * 1024 * 1024
 _MARK = "balancer-disk"

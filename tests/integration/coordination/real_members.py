@@ -28,8 +28,8 @@ from balancer.transport.ipc.message_channel import Channel, Received, pair
 from tests.integration.coordination.real_disks import Disk, make_disks
 from tests.integration.coordination.real_network import Namespaces, Network, NoNamespacesError
 from tests.integration.coordination.real_relays import Relays
-from tests.support.engines import chosen_engine
-from tests.support.pausing import pause
+from tests.support.cluster.engines import chosen_engine
+from tests.support.daemons.pausing import pause
 
 NAMES = ("n1", "n2", "n3")
 SECRET = b"a secret of the real members of a test"

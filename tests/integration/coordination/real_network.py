@@ -17,7 +17,7 @@ from random import SystemRandom
 from typing import Protocol
 
 from balancer.config.model import Bind
-from tests.support.programs import find_program
+from tests.support.real_parts.programs import find_program
 
 DESK = "desk"
 """The name for the place of the clients in the network."""

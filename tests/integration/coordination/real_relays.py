@@ -17,7 +17,7 @@ from balancer.cluster.peers.frames import FrameError, FrameReader
 from balancer.cluster.peers.hello import HELLO_MAX, Hello
 from balancer.config.model import Bind
 from tests.integration.coordination.real_network import Link
-from tests.support.ports import free_ports
+from tests.support.network.ports import free_ports
 
 _LOOPBACK = "127.0.0.1"
 _READ = 64 * 1024

@@ -31,10 +31,10 @@ from balancer.cluster.store.refusals import UNKNOWN_SESSION
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.revision_log import JUMP_LEAST
-from tests.support.coordination_own import Own
-from tests.support.daemon import Daemon, wait_until
-from tests.support.engines import chosen_engine, with_engine
-from tests.support.ports import free_ports
+from tests.support.cluster.coordination_own import Own
+from tests.support.cluster.engines import chosen_engine, with_engine
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.network.ports import free_ports
 
 RELEASE = Path(__file__).parents[2] / "released" / "4896d45"
 PATIENCE = 60.0

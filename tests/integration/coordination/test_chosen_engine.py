@@ -14,12 +14,12 @@ from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.wal_replay import replay
 from balancer.cluster.storage.wal_segment import read_segments
 from tests.integration.coordination.real_members import running_members
-from tests.support.coordination_own import Own
-from tests.support.daemon import Daemon, wait_until
-from tests.support.engines import VARIABLE
-from tests.support.etcd_member import MemberEtcd
-from tests.support.ports import free_ports
-from tests.support.three_balancers import PATIENCE, configuration, put
+from tests.support.cluster.coordination_own import Own
+from tests.support.cluster.engines import VARIABLE
+from tests.support.cluster.three_balancers import PATIENCE, configuration, put
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.etcd.etcd_member import MemberEtcd
+from tests.support.network.ports import free_ports
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.coordination_own import Own
-from tests.support.etcd_http import EtcdHttp
+from tests.support.cluster.coordination_own import Own
+from tests.support.etcd.etcd_http import EtcdHttp
 
 SECONDS = 60.0
 

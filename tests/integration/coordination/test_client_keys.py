@@ -27,7 +27,7 @@ from balancer.client.kv import (
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import Compare, WatchFilter
 from balancer.cluster.store.responses import Event, EventType
-from tests.support.coordination_etcd import Etcd
+from tests.support.cluster.coordination_etcd import Etcd
 
 Scenario = Callable[[Coordination], Awaitable[None]]
 

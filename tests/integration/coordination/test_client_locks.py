@@ -13,7 +13,7 @@ from balancer.client.http import Server
 from balancer.client.kv import put
 from balancer.client.lock import DELAY_PREFIX
 from balancer.cluster.store.responses import KeyValue
-from tests.support.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci
 
 Scenario = Callable[[Coordination], Awaitable[None]]
 

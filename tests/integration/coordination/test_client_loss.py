@@ -13,9 +13,9 @@ from balancer.client.claim import Grant
 from balancer.client.errors import LockLostError, NotReachedError, OutcomeUnknownError
 from balancer.client.kv import put
 from balancer.clock import monotonic
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_own import Own
-from tests.support.pausing import pause, resume
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_own import Own
+from tests.support.daemons.pausing import pause, resume
 
 KINDS = [pytest.param(Etcd, id="etcd"), pytest.param(Own, id="ours", marks=pytest.mark.full)]
 

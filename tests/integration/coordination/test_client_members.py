@@ -18,11 +18,11 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.large_deletions import LARGE
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import EventType
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_fake import FakeGateway, ok
-from tests.support.coordination_own import START_SECONDS, Own
-from tests.support.engines import terms_per_election
-from tests.support.ports import free_ports
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_fake import FakeGateway, ok
+from tests.support.cluster.coordination_own import START_SECONDS, Own
+from tests.support.cluster.engines import terms_per_election
+from tests.support.network.ports import free_ports
 
 LONG_ELECTION = 3.0
 """An election timeout in seconds. It is so long that a busy machine causes no elections."""

@@ -17,10 +17,10 @@ from balancer.client.errors import OutcomeUnknownError
 from balancer.client.kv import DELETE, PUT, TXN, missing, put
 from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.sessions import SESSIONS_MAX
-from tests.support.answer_proxy import AnswerProxy
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_own import Own
-from tests.support.etcd_http import EtcdHttp
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_own import Own
+from tests.support.etcd.etcd_http import EtcdHttp
+from tests.support.network.answer_proxy import AnswerProxy
 
 TIMEOUT = 30.0
 OPENING = 8

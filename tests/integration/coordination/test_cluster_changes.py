@@ -16,13 +16,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.coordination_etcd import Etcd
-from tests.support.daemon import Daemon, wait_until
-from tests.support.pausing import pause, resume
-from tests.support.scripted import Message, Origin, Talk, ok
-from tests.support.steady_load import SteadyLoad
-from tests.support.three_balancers import NAMES, PATIENCE, Three, members_of
-from tests.support.upgrades import upgrade
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, members_of
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.scripted import Message, Origin, Talk, ok
+from tests.support.daemons.upgrades import upgrade
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

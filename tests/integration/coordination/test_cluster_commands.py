@@ -18,9 +18,9 @@ from click.testing import CliRunner, Result
 from balancer.cli.main import main
 from balancer.client import Coordination
 from balancer.cluster.store.responses import KeyValue
-from tests.support.cables import Cable
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
+from tests.support.network.cables import Cable
 
 pytestmark = pytest.mark.real_part("etcd")
 

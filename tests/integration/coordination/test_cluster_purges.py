@@ -13,12 +13,12 @@ from click.testing import CliRunner, Result
 from balancer.cli.main import main
 from balancer.client import Coordination
 from balancer.daemon.cluster.cluster_purges import KEY, LIST_MAX
-from tests.support.cached_site import FRESH, Page
-from tests.support.daemon import Daemon, wait_until
-from tests.support.pausing import pause, resume
-from tests.support.scripted import Origin, ok
-from tests.support.three_balancers import PATIENCE, Three
-from tests.support.upgrades import upgrade
+from tests.support.cluster.three_balancers import PATIENCE, Three
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.scripted import Origin, ok
+from tests.support.daemons.upgrades import upgrade
+from tests.support.origins.cached_site import FRESH, Page
 
 pytestmark = pytest.mark.ci
 

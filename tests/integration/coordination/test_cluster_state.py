@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.coordination_etcd import Etcd
-from tests.support.daemon import Daemon, wait_until
-from tests.support.guarded_balancers import Guarded
-from tests.support.queries import get
-from tests.support.three_balancers import PATIENCE, ask
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.guarded_balancers import Guarded
+from tests.support.cluster.three_balancers import PATIENCE, ask
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import get
 
 pytestmark = pytest.mark.ci
 

@@ -9,12 +9,12 @@ import pytest
 from balancer.client.tls import Tls
 from tests.integration.coordination.mixed_releases import SECRET, asked, certificates, install_released
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
-from tests.support.daemon import Daemon, wait_until
-from tests.support.engines import chosen_engine
-from tests.support.ports import free_ports
-from tests.support.steady_load import SteadyLoad
-from tests.support.three_balancers import PATIENCE, Three, configuration, merged, put, value_at
-from tests.support.upgrades import upgrade
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.cluster.engines import chosen_engine
+from tests.support.cluster.three_balancers import PATIENCE, Three, configuration, merged, put, value_at
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.ports import free_ports
 
 
 @pytest.mark.ci

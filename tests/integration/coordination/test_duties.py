@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.coordination_etcd import Etcd
-from tests.support.daemon import Daemon, wait_until
-from tests.support.pausing import pause, resume
-from tests.support.queries import get, metric
-from tests.support.three_balancers import NAMES, PATIENCE, Three, ask, members_of
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, ask, members_of
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.queries import get, metric
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

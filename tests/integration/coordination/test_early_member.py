@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from balancer.daemon.cluster.early_member import FILE
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.three_balancers import PATIENCE, configuration, members_of, put, value_at
+from tests.support.cluster.three_balancers import PATIENCE, configuration, members_of, put, value_at
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.network.ports import free_ports
 
 
 def alone(folder: Path) -> dict[str, Any]:

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.three_balancers import NAMES, PATIENCE, configuration
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, configuration
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.network.ports import free_ports
 
 pytestmark = pytest.mark.real_part("curl")
 

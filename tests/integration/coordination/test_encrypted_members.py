@@ -16,8 +16,8 @@ from balancer.cluster.storage.storage import Storage
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.requests import PutRequest, RangeRequest
 from balancer.config.model import ClusterTls
-from tests.support.certificates import issued, tls_files
-from tests.support.engines import chosen_engine
+from tests.support.cluster.engines import chosen_engine
+from tests.support.network.certificates import issued, tls_files
 
 PATIENCE = 60.0
 SECRET = b"a secret of the members of a test"

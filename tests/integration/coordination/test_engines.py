@@ -20,8 +20,8 @@ from balancer.cluster.storage.errors import EXIT_SUSPECT
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
 from tests.integration.coordination.mixed_releases import RELEASED, SNAPSHOT_EVERY, MixedReleases
-from tests.support.installation import Installation
-from tests.support.three_balancers import NAMES, PATIENCE
+from tests.support.cluster.three_balancers import NAMES, PATIENCE
+from tests.support.daemons.installation import Installation
 
 pytestmark = pytest.mark.ci
 

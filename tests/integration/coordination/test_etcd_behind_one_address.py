@@ -10,9 +10,9 @@ import pytest
 from balancer.client import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.client.kv import exists
-from tests.support.coordination_etcd import Etcd
-from tests.support.etcd_versions import VERSIONS, require_etcd
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
+from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.real_part("etcd")
 

@@ -9,8 +9,8 @@ import pytest
 from balancer.client import Coordination
 from balancer.client.errors import RestoredError
 from balancer.cluster.store.responses import Event
-from tests.support.coordination_etcd import Etcd
-from tests.support.etcd_versions import require_etcd
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.etcd.etcd_versions import require_etcd
 
 pytestmark = pytest.mark.real_part("etcd")
 

@@ -15,12 +15,12 @@ from balancer.client import Coordination
 from balancer.client.errors import NotReachedError, RefusedError
 from balancer.client.tls import Tls
 from balancer.cluster.store.errors import Code
-from tests.support.certificates import authority, issued
-from tests.support.coordination_etcd import Etcd
-from tests.support.daemon import Daemon, wait_until
-from tests.support.etcd_users import ROOT, ROOT_PASSWORD, enable_users
-from tests.support.etcd_versions import VERSIONS, require_etcd
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.etcd.etcd_users import ROOT, ROOT_PASSWORD, enable_users
+from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
+from tests.support.network.certificates import authority, issued
+from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.real_part("etcd")
 

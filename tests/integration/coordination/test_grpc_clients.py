@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.three_balancers import PATIENCE
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.three_balancers import PATIENCE
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.network.ports import free_ports
+from tests.support.running.tiers import others_in_ci
 
 PROGRAM = shutil.which("etcdctl", path="/usr/bin:/usr/local/bin") or ""
 

@@ -16,13 +16,13 @@ from balancer.cli.main import main
 from balancer.client import Coordination
 from balancer.client.errors import RefusedError
 from balancer.client.kv import prefix_range
-from tests.support.certificates import Pair, authority, issued, tls_files
-from tests.support.daemon import Daemon, wait_until
-from tests.support.etcd_users import ROOT_PASSWORD
-from tests.support.guarded_balancers import Guarded
-from tests.support.queries import get, metric
-from tests.support.scripted import Message, Origin, Talk, ok
-from tests.support.three_balancers import PATIENCE, merged
+from tests.support.cluster.guarded_balancers import Guarded
+from tests.support.cluster.three_balancers import PATIENCE, merged
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import get, metric
+from tests.support.daemons.scripted import Message, Origin, Talk, ok
+from tests.support.etcd.etcd_users import ROOT_PASSWORD
+from tests.support.network.certificates import Pair, authority, issued, tls_files
 
 LB_PASSWORD = "the secret of lb"
 DUTY = 'balancer_cluster_duty{duty="compaction"}'

@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli.main import main
-from tests.support.daemon import wait_until
-from tests.support.queries import get, metric
-from tests.support.three_balancers import NAMES, PATIENCE, Three, ask, put
-from tests.support.upgrades import upgrade
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, ask, put
+from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.queries import get, metric
+from tests.support.daemons.upgrades import upgrade
 
 pytestmark = [pytest.mark.ci, pytest.mark.both_engines, pytest.mark.timeout(400)]
 

@@ -12,9 +12,9 @@ from balancer.client import Coordination
 from balancer.client.kv import put
 from balancer.cluster.store.responses import EventType
 from balancer.python_process import command
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_own import Own
-from tests.support.etcd_versions import VERSIONS, require_etcd
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_own import Own
+from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
 
 pytestmark = pytest.mark.real_part("etcd")
 

@@ -18,12 +18,8 @@ from balancer.config.model import Bind, EmbeddedCluster, Log
 from balancer.daemon.cluster import member_process
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.daemon import Daemon, wait_until
-from tests.support.engines import chosen_engine
-from tests.support.pausing import pause, resume
-from tests.support.ports import free_ports
-from tests.support.queries import get
-from tests.support.three_balancers import (
+from tests.support.cluster.engines import chosen_engine
+from tests.support.cluster.three_balancers import (
     NAMES,
     PATIENCE,
     Three,
@@ -34,6 +30,10 @@ from tests.support.three_balancers import (
     put,
     value_at,
 )
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.queries import get
+from tests.support.network.ports import free_ports
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

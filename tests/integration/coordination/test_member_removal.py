@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from balancer import __version__
-from tests.support.daemon import Daemon, wait_until
-from tests.support.pausing import pause, resume
-from tests.support.ports import free_ports
-from tests.support.queries import get
-from tests.support.three_balancers import PATIENCE, Three, configuration, members_of, put
+from tests.support.cluster.three_balancers import PATIENCE, Three, configuration, members_of, put
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.queries import get
+from tests.support.network.ports import free_ports
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

@@ -16,7 +16,7 @@ from tests.integration.coordination.mixed_releases import (
     install_released,
 )
 from tests.integration.coordination.steady_use import SteadyUse
-from tests.support.three_balancers import NAMES
+from tests.support.cluster.three_balancers import NAMES
 
 pytestmark = [pytest.mark.ci, pytest.mark.raft_only("release 0.1.0 has no other engine")]
 

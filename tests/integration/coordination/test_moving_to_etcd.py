@@ -10,11 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli.main import main
-from tests.support.coordination_etcd import Etcd
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.three_balancers import PATIENCE, ask, configuration, put, value_at
-from tests.support.upgrades import upgrade
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.three_balancers import PATIENCE, ask, configuration, put, value_at
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.ports import free_ports
 
 MANUAL = Path(__file__).parents[3] / "docs/how-to/running-a-cluster.md"
 LEASED = "bGVhc2Vk"

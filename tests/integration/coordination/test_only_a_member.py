@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.queries import get
-from tests.support.three_balancers import PATIENCE, put, value_at
-from tests.support.upgrades import upgrade
+from tests.support.cluster.three_balancers import PATIENCE, put, value_at
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import get
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.ports import free_ports
 
 pytestmark = pytest.mark.ci
 

@@ -20,11 +20,11 @@ from balancer.daemon.cluster.compaction import Bounds, Compaction
 from balancer.daemon.cluster.link import MEMBER
 from balancer.daemon.cluster.member_process import MemberProcess
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.engines import chosen_engine
-from tests.support.etcd_users import enable_users
-from tests.support.pausing import pause, resume
-from tests.support.ports import free_ports
-from tests.support.three_balancers import PATIENCE, members_below
+from tests.support.cluster.engines import chosen_engine
+from tests.support.cluster.three_balancers import PATIENCE, members_below
+from tests.support.daemons.pausing import pause, resume
+from tests.support.etcd.etcd_users import enable_users
+from tests.support.network.ports import free_ports
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

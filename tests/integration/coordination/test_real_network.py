@@ -17,7 +17,7 @@ from balancer.cluster.peers.hello import Hello
 from tests.integration.coordination.real_disks import Disk, Limited, make_disks
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError, links_of
 from tests.integration.coordination.real_relays import Relays
-from tests.support.daemon import wait_until
+from tests.support.daemons.daemon import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="cuts networks and fills disks as Linux has them")
 

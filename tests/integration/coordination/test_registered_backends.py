@@ -19,15 +19,15 @@ import pytest
 
 from balancer.client import Coordination
 from balancer.cluster.store.errors import CoordinationError
-from tests.support.coordination_etcd import Etcd
-from tests.support.daemon import Daemon, wait_until
-from tests.support.etcd_versions import require_etcd
-from tests.support.pausing import pause, resume
-from tests.support.programs import require_program
-from tests.support.queries import metric
-from tests.support.scripted import Message, Origin, Talk, ok
-from tests.support.steady_load import SteadyLoad
-from tests.support.three_balancers import NAMES, PATIENCE, Three, members_of
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, members_of
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.queries import metric
+from tests.support.daemons.scripted import Message, Origin, Talk, ok
+from tests.support.etcd.etcd_versions import require_etcd
+from tests.support.real_parts.programs import require_program
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

@@ -12,10 +12,10 @@ from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
-from tests.support.daemon import Daemon, wait_until
-from tests.support.ports import free_ports
-from tests.support.three_balancers import PATIENCE, Daemons, ask, configuration
-from tests.support.upgrades import upgrade
+from tests.support.cluster.three_balancers import PATIENCE, Daemons, ask, configuration
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.ports import free_ports
 
 MACHINES = ("n1", "n2", "n3", "n4", "n5")
 

@@ -8,13 +8,13 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli.main import main
-from tests.support.daemon import Daemon, wait_until
-from tests.support.engines import chosen_engine
-from tests.support.installation import Installation
-from tests.support.ports import free_ports
-from tests.support.queries import get
-from tests.support.three_balancers import PATIENCE, configuration, merged, put, value_at
-from tests.support.upgrades import upgrade
+from tests.support.cluster.engines import chosen_engine
+from tests.support.cluster.three_balancers import PATIENCE, configuration, merged, put, value_at
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.installation import Installation
+from tests.support.daemons.queries import get
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.ports import free_ports
 
 VALUE = "a2VwdA=="
 

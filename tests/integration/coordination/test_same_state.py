@@ -21,7 +21,7 @@ from balancer.cluster.store.requests import (
     TxnRequest,
 )
 from tests.integration.coordination.mixed_releases import install_released
-from tests.support.installation import SOURCES
+from tests.support.daemons.installation import SOURCES
 
 _PROGRAM = Path(__file__).with_name("state_of_any_release.py")
 _KEYS = 40

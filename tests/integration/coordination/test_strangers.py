@@ -28,14 +28,14 @@ from balancer.cluster.raft.message import Append, VoteRequest
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.store.refusals import INVALID_TOKEN, LOGIN_FAILED
 from balancer.cluster.store.users import OWN_USER
-from tests.support.certificates import Pair, issued
-from tests.support.daemon import wait_until
-from tests.support.engines import chosen_engine
-from tests.support.etcd_memory_service import MemoryService
-from tests.support.guarded_balancers import PATIENCE, Guarded
-from tests.support.recording_relay import RecordingRelay
-from tests.support.single_attempt import once
-from tests.support.unchecked_tls import UncheckedTls
+from tests.support.cluster.engines import chosen_engine
+from tests.support.cluster.guarded_balancers import PATIENCE, Guarded
+from tests.support.cluster.single_attempt import once
+from tests.support.cluster.unchecked_tls import UncheckedTls
+from tests.support.daemons.daemon import wait_until
+from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.network.certificates import Pair, issued
+from tests.support.network.recording_relay import RecordingRelay
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

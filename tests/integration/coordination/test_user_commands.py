@@ -18,10 +18,10 @@ from balancer.client import Coordination
 from balancer.client.errors import RefusedError
 from balancer.client.users import Permission, PermissionType
 from balancer.cluster.store.errors import Code
-from tests.support.coordination_etcd import Etcd
-from tests.support.coordination_own import Own
-from tests.support.etcd_versions import VERSIONS, require_etcd
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_own import Own
+from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
+from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.real_part("etcd")
 

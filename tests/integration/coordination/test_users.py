@@ -19,8 +19,8 @@ from balancer.client.json import refusal
 from balancer.cluster.member.restored_start import prepare
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.store.errors import Code
-from tests.support.coordination_own import Own
-from tests.support.etcd_users import ROOT, ROOT_PASSWORD, enable_users
+from tests.support.cluster.coordination_own import Own
+from tests.support.etcd.etcd_users import ROOT, ROOT_PASSWORD, enable_users
 
 PASSWORD = "the secret of app"
 DEADLINE = 60.0

@@ -30,7 +30,7 @@ from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT
 from tests.integration.coordination.real_members import PATIENCE, SECRET, RealMember, RealMembers, running_members
 from tests.integration.coordination.real_network import links_of
-from tests.support.engines import chosen_engine
+from tests.support.cluster.engines import chosen_engine
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="cuts networks as Linux has them"),

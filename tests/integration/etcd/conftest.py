@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from balancer.cluster.api import service
-from tests.support.coordination_etcd import Etcd
-from tests.support.etcd_thread import ThreadedEtcd
-from tests.support.etcd_versions import VERSIONS, require_etcd
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.etcd.etcd_thread import ThreadedEtcd
+from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
+from tests.support.running.tiers import others_in_ci
 
 
 class Etcds:

@@ -13,19 +13,19 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.support.coordination_etcd import Etcd
-from tests.support.etcd_differences import Differences
-from tests.support.etcd_http import EtcdHttp
-from tests.support.etcd_member import MemberEtcd
-from tests.support.etcd_memory_service import MemoryEtcd
-from tests.support.etcd_planned import PLANNED
-from tests.support.etcd_planned_users import PLANNED_USERS
-from tests.support.etcd_replay import Replay
-from tests.support.etcd_sequences import Sequence
-from tests.support.etcd_steps import Login, Step, shown
-from tests.support.etcd_user_sequences import UserSequence
-from tests.support.etcd_versions import VERSIONS, require_etcd
-from tests.support.etcd_waiting import LockSequence, WatchSequence
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.etcd.etcd_differences import Differences
+from tests.support.etcd.etcd_http import EtcdHttp
+from tests.support.etcd.etcd_member import MemberEtcd
+from tests.support.etcd.etcd_memory_service import MemoryEtcd
+from tests.support.etcd.etcd_planned import PLANNED
+from tests.support.etcd.etcd_planned_users import PLANNED_USERS
+from tests.support.etcd.etcd_replay import Replay
+from tests.support.etcd.etcd_sequences import Sequence
+from tests.support.etcd.etcd_steps import Login, Step, shown
+from tests.support.etcd.etcd_user_sequences import UserSequence
+from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
+from tests.support.etcd.etcd_waiting import LockSequence, WatchSequence
 
 KINDS: dict[str, Callable[[int], Sequence]] = {
     "keys": Sequence,

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from tests.integration.etcd.differential import KINDS, run, run_twice
-from tests.support.etcd_answers import Normal, Outcome
-from tests.support.etcd_differences import EXPLANATIONS, REDUCTIONS, REWRITES, Differences
-from tests.support.etcd_planned import PLANNED
-from tests.support.etcd_planned_users import PLANNED_USERS
-from tests.support.etcd_steps import Call
-from tests.support.etcd_streams import StreamFaultError, watched
-from tests.support.etcd_versions import VERSIONS
+from tests.support.etcd.etcd_answers import Normal, Outcome
+from tests.support.etcd.etcd_differences import EXPLANATIONS, REDUCTIONS, REWRITES, Differences
+from tests.support.etcd.etcd_planned import PLANNED
+from tests.support.etcd.etcd_planned_users import PLANNED_USERS
+from tests.support.etcd.etcd_steps import Call
+from tests.support.etcd.etcd_streams import StreamFaultError, watched
+from tests.support.etcd.etcd_versions import VERSIONS
 
 PLANNED_ONES = [(kind, 0) for kind in PLANNED | PLANNED_USERS]
 

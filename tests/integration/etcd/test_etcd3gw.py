@@ -14,10 +14,10 @@ import etcd3gw
 import pytest
 from etcd3gw.exceptions import Etcd3Exception
 
-from tests.support.coordination_etcd import Etcd
-from tests.support.etcd_users import enable_users
-from tests.support.etcd_versions import require_etcd
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.etcd.etcd_users import enable_users
+from tests.support.etcd.etcd_versions import require_etcd
+from tests.support.running.tiers import others_in_ci
 
 DEADLINE = 20.0
 

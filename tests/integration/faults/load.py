@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import cast
 
-from tests.support.faulty_origin import RESET_PREFIX, WARM_UP, body_of
+from tests.support.origins.faulty_origin import RESET_PREFIX, WARM_UP, body_of
 
 OK = "200"
 _CONNECTIONS_AT_START = 64

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from tests.integration.faults.load import Request, Result
-from tests.support.faulty_origin import NORMAL, Behaviour
+from tests.support.origins.faulty_origin import NORMAL, Behaviour
 
 ORIGINS = 4
 OUT_MAX = 2

@@ -15,8 +15,8 @@ from loadtest.builds import CHECKOUT
 from loadtest.origin import nginx_user
 from loadtest.processes import environment, tree
 from loadtest.templates import fill
-from tests.support.daemon import Daemon, children_of
-from tests.support.programs import find_program
+from tests.support.daemons.daemon import Daemon, children_of
+from tests.support.real_parts.programs import find_program
 
 OURS = "balancer"
 PEERS = ("nginx", "haproxy")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from tests.integration.faults.load import Result, Size
-from tests.support.faulty_origin import Journal
+from tests.support.origins.faulty_origin import Journal
 
 MOST_ATTEMPTS = 1.25  # per request, when all backends fail half of the time
 

@@ -13,7 +13,7 @@ from tests.integration.faults.load import Load, Size
 from tests.integration.faults.proxies import RunningProxy, running_proxy
 from tests.integration.faults.rows import Row
 from tests.integration.faults.scenarios import Scenario, Stage
-from tests.support.faulty_origin import FaultyOrigin, journal_of, running_faulty_origins
+from tests.support.origins.faulty_origin import FaultyOrigin, journal_of, running_faulty_origins
 
 BACKENDS = 4
 FULL = Size(gets=20_000, posts=5_000, seconds=25.0)

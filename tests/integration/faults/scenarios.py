@@ -12,9 +12,9 @@ from tests.integration.faults import bounds
 from tests.integration.faults.load import Load
 from tests.integration.faults.proxies import RunningProxy
 from tests.integration.faults.rows import Bound, Row
-from tests.support.faulty_origin import NORMAL, Behaviour, FaultyOrigin
-from tests.support.pausing import pause
-from tests.support.queries import client_ports_of
+from tests.support.daemons.pausing import pause
+from tests.support.daemons.queries import client_ports_of
+from tests.support.origins.faulty_origin import NORMAL, Behaviour, FaultyOrigin
 
 BEGIN, END = 0.12, 0.7  # shares of the load before the fault, and before it is over
 _RETURN = 0.6  # of all at once: what is left shows how long that goes unseen

@@ -15,7 +15,7 @@ from tests.integration.faults.rows import Row
 from tests.integration.faults.run import problems, run_row
 from tests.integration.faults.scenarios import SCENARIOS
 from tests.integration.faults.summaries import Summary
-from tests.support.faulty_origin import Journal
+from tests.support.origins.faulty_origin import Journal
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

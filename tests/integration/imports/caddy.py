@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 
 from tests.integration.imports.sites import KEY, NETWORK, PATHS, Site, Surroundings, requests
-from tests.support.programs import require_program
+from tests.support.real_parts.programs import require_program
 
 FILE = "Caddyfile"
 _HASH = "$2b$04$HbXOuIty678ouSUwlB72GeHr5WUmRYQe7F91Ld0.JmXc812J4dFBq"  # of "secret"

@@ -15,10 +15,10 @@ from balancer.migration.importing import Imported, import_file
 from tests.integration.imports import caddy, haproxy, nginx, traefik
 from tests.integration.imports.judge import Result, Seen, compare, seen
 from tests.integration.imports.sites import KEY, LONGER, RELEASE, USER, Asked, Site, Surroundings
-from tests.support.daemon import Daemon, wait_until
-from tests.support.php_fpm import PhpFpm
-from tests.support.ports import free_ports
-from tests.support.scripted import PATIENCE, CutError, Message, Origin, Talk, ok
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.scripted import PATIENCE, CutError, Message, Origin, Talk, ok
+from tests.support.network.ports import free_ports
+from tests.support.real_parts.php_fpm import PhpFpm
 
 PRODUCTS: dict[str, ModuleType] = {"nginx": nginx, "haproxy": haproxy, "caddy": caddy, "traefik": traefik}
 SITES = 50  # in one file

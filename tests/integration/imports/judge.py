@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from tests.support.scripted import Message
+from tests.support.daemons.scripted import Message
 
 REFUSALS = (401, 403, 404, 413, 429)
 LOGIN = "/login"

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 
 from tests.integration.imports.sites import FAR, KEY, NEAR, NETWORK, PATHS, RELEASE, Asked, Site, Surroundings, requests
-from tests.support.programs import require_program
+from tests.support.real_parts.programs import require_program
 
 FILE = "nginx.conf"
 _RELEASED = ("about.html", "photo.jpg", "docs/page.html")

@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 from tests.integration.imports.sites import KEY, NEAR, NETWORK, PATHS, USERS_FILE, Asked, Site, Surroundings, requests
-from tests.support.programs import require_program
+from tests.support.real_parts.programs import require_program
 
 FILE = "traefik.yml"
 _TESTS = (

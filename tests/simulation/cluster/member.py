@@ -28,7 +28,7 @@ from tests.simulation.cluster.durable import DurableLog
 from tests.simulation.cluster.laws import BrokenLawError
 from tests.simulation.cluster.wiped import CLUSTER
 from tests.simulation.cluster.writer import Writer
-from tests.support.simulated_disk import Operation, PowerLoss, SimulatedDisk
+from tests.support.cluster.simulated_disk import Operation, PowerLoss, SimulatedDisk
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World

@@ -12,7 +12,7 @@ import pytest
 
 from balancer.cluster.engine.interface import EngineName
 from tests.simulation.cluster.world import LAWS, HistoryFailedError, World, play
-from tests.support.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci
 
 SEEDS, CHUNK = 36, 6  # only a few, because the machine may be busy
 PAXOS_SEEDS = 24

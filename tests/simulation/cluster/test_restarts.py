@@ -13,7 +13,7 @@ from balancer.cluster.engine.interface import EngineName
 from tests.simulation.cluster.laws import BrokenLawError
 from tests.simulation.cluster.member import Member
 from tests.simulation.cluster.world import World
-from tests.support.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci
 
 TIMES = 5
 SECONDS = 8.0

@@ -8,7 +8,7 @@ from collections import Counter
 
 from tests.simulation.cluster.world import HistoryFailedError
 from tests.simulation.operations.world import play
-from tests.support.engines import ENGINES
+from tests.support.cluster.engines import ENGINES
 
 
 def main() -> int:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from tests.simulation.cluster.faults import partition
 from tests.simulation.cluster.network import Link
 from tests.simulation.operations.machine import Machine
-from tests.support.simulated_disk import Operation
+from tests.support.cluster.simulated_disk import Operation
 
 if TYPE_CHECKING:
     from tests.simulation.operations.world import World

@@ -13,7 +13,7 @@ from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from tests.simulation.operations.network import CLIENT_PORT, PEER_PORT, Listener, ip_of
 from tests.simulation.operations.processes import Killed, Process, Thread
-from tests.support.simulated_disk import Operation, SimulatedDisk
+from tests.support.cluster.simulated_disk import Operation, SimulatedDisk
 
 if TYPE_CHECKING:
     from tests.simulation.operations.world import World

@@ -12,7 +12,7 @@ import pytest
 
 from balancer.cluster.engine.interface import EngineName
 from tests.simulation.operations.world import play
-from tests.support.engines import ENGINES
+from tests.support.cluster.engines import ENGINES
 
 FEW, MORE = 4, 24
 FULL_SEEDS, FULL_CHUNK = 2_000, 250

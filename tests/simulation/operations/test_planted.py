@@ -16,7 +16,7 @@ from balancer.cluster.peers.peers import Peers
 from balancer.cluster.storage.writer import Writer
 from tests.simulation.cluster.world import HistoryFailedError
 from tests.simulation.operations.world import play
-from tests.support.engines import ENGINES
+from tests.support.cluster.engines import ENGINES
 
 MOST = 200
 """Seeds that are tried."""

@@ -17,7 +17,7 @@ from balancer.admin.tokens import Tokens
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.http_server import Request, Response
-from tests.support.admin_address import Supervisor
+from tests.support.daemons.admin_address import Supervisor
 
 
 class View:

@@ -15,8 +15,8 @@ from balancer.admin.status import BackendStatus
 from balancer.admin.tokens import Tokens
 from balancer.config import model
 from balancer.transport.api.http_server import Request, Response
-from tests.support.admin_address import Supervisor
-from tests.support.rows import failing
+from tests.support.daemons.admin_address import Supervisor
+from tests.support.running.rows import failing
 
 A = "/api/v1/pools/api/backends/a"
 BACKENDS = "/api/v1/pools/api/backends"

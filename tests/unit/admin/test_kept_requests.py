@@ -1,7 +1,7 @@
 """Which requests the supervisor keeps for `balancer why`."""
 
 from balancer.admin.kept_requests import REQUESTS_MAX, KeptRequests
-from tests.support.request_records import TRACE, attempt, record
+from tests.support.monitoring.request_records import TRACE, attempt, record
 
 
 def test_floods_of_refused_and_slow_requests_do_not_push_out_a_failure() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from balancer.admin.latency import Latency, latency_of
 from balancer.telemetry.metrics import BOUNDS
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def cells_of(seconds: list[float]) -> list[float]:

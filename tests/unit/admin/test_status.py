@@ -11,7 +11,7 @@ from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import BOUNDS
 from balancer.telemetry.registry import Sample
-from tests.support.admin_address import facts_of
+from tests.support.daemons.admin_address import facts_of
 
 
 def cells_of(seconds: list[float]) -> list[float]:

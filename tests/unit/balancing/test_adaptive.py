@@ -10,7 +10,7 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import PoolState
 from balancer.balancing.response_times import ROUTE_KEPT, Question
 from balancer.balancing.track_record import OVERDUE_PAUSE, PAUSE_MAX
-from tests.support.backends import make_backends, make_loads, names_of_picks
+from tests.support.samples.backends import make_backends, make_loads, names_of_picks
 
 USUAL = 0.01  # seconds
 

@@ -7,7 +7,7 @@ import pytest
 
 from balancer.balancing.backend import LOOKS_MAX, Address, BackendState, LoadTable
 from balancer.health.standing import Standing
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 
 @pytest.mark.parametrize(

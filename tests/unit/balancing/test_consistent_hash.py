@@ -9,7 +9,7 @@ import pytest
 from balancer.balancing import consistent_hash
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.consistent_hash import FEW, MOST_OF_SHARE, ConsistentHash
-from tests.support.backends import make_backends, make_loads
+from tests.support.samples.backends import make_backends, make_loads
 
 
 def pick(strategy: ConsistentHash, key: bytes | None, *exclude: BackendState) -> BackendState:

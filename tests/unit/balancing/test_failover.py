@@ -26,7 +26,7 @@ from balancer.health.standing import Standing
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.judging import judge
 from balancer.telemetry.registry import Registry
-from tests.support.backends import make_backends, make_loads
+from tests.support.samples.backends import make_backends, make_loads
 
 NOW = 100.0
 

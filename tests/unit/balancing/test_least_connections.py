@@ -10,7 +10,7 @@ import pytest
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.least_connections import EXACT_MAX, PLAIN_MAX, LeastConnections
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends, make_loads, names_of_picks
+from tests.support.samples.backends import make_backends, make_loads, names_of_picks
 
 SIZES = [3, PLAIN_MAX, PLAIN_MAX + 1, EXACT_MAX]
 LARGE = [EXACT_MAX + 1, 200]

@@ -9,7 +9,7 @@ from balancer.balancing.backend import LoadTable
 from balancer.balancing.load_reader import LoadReader, counts
 from balancer.balancing.pool import PoolState, make_strategy
 from balancer.config.model import StrategyName
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 
 @pytest.mark.parametrize("slots", [[], [1], [0, 1, 2], [2, 3, 4], [0, 2, 3]])

@@ -13,7 +13,7 @@ from balancer.balancing.round_robin import RoundRobin
 from balancer.config.model import Pool, Sticky, StrategyName
 from balancer.errors import POOL_DOWN, POOL_EMPTY, POOL_FULL
 from balancer.health.standing import Standing
-from tests.support.backends import make_backends, make_loads
+from tests.support.samples.backends import make_backends, make_loads
 
 ALL: list[StrategyName] = [
     *("round_robin", "random", "weighted", "weighted_random", "least_connections", "adaptive", "consistent_hash"),

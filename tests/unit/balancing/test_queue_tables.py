@@ -2,7 +2,7 @@
 
 from balancer.balancing.queue_board import _LEVEL_COUNT, _LEVEL_TURN_AT
 from balancer.balancing.queue_tables import BOARD_CELLS, QueueTables, size_of
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 
 def two_workers(seed: int = 0) -> tuple[QueueTables, QueueTables]:

@@ -8,7 +8,7 @@ import pytest
 
 from balancer.balancing.random_choice import DRAWS_MAX, RandomChoice
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends, names_of_picks
+from tests.support.samples.backends import make_backends, names_of_picks
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 7, 50])

@@ -13,7 +13,7 @@ from balancer.balancing.backend import LoadTable
 from balancer.balancing.pool import PoolState, make_strategy
 from balancer.balancing.room import Room
 from balancer.config.model import StrategyName
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 TraceFunction = Callable[[FrameType, str, Any], object]
 

@@ -7,7 +7,7 @@ import pytest
 
 from balancer.balancing.round_robin import RoundRobin
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends, names_of_picks
+from tests.support.samples.backends import make_backends, names_of_picks
 
 
 def strategy_of(count: int, offset: float = 0.0) -> RoundRobin:

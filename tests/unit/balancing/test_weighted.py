@@ -7,7 +7,7 @@ import pytest
 
 from balancer.balancing.weighted import Weighted
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends, names_of_picks
+from tests.support.samples.backends import make_backends, names_of_picks
 
 
 def strategy_of(weights: list[int]) -> Weighted:

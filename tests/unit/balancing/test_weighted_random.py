@@ -10,7 +10,7 @@ import pytest
 from balancer.balancing.random_choice import DRAWS_MAX
 from balancer.balancing.weighted_random import WeightedRandom, alias_table
 from balancer.errors import COMPLETED
-from tests.support.backends import make_backends, names_of_picks
+from tests.support.samples.backends import make_backends, names_of_picks
 
 
 def strategy_of(weights: list[int]) -> WeightedRandom:

@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
 from balancer.transport.tls.x509 import read_certificates
-from tests.support.certificates import issued
+from tests.support.network.certificates import issued
 
 FILE = """\
 admin: {hosts: [cluster.example]}

@@ -18,7 +18,7 @@ from balancer.cli.running_daemon import RefusedError, RunningDaemon
 from balancer.config import model
 from balancer.transport.api.http_message import error_response
 from balancer.transport.api.http_server import Request, Response
-from tests.support.admin_address import Supervisor, backend, file_of, served
+from tests.support.daemons.admin_address import Supervisor, backend, file_of, served
 
 
 class Here:

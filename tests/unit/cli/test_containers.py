@@ -10,7 +10,7 @@ from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
 from balancer.admin.tokens import Tokens
 from balancer.cli.check import command as check
 from balancer.cli.containers import command
-from tests.support.admin_address import Supervisor, served
+from tests.support.daemons.admin_address import Supervisor, served
 
 KNOWN = ContainerList(
     api="unix:/run/docker.sock",

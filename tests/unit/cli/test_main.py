@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from balancer import __version__
 from balancer.cli.main import _COMMANDS, LazyGroup, main
 from balancer.telemetry.compiled_parts import COMPILED_PARTS
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def test_help_lists_every_command_of_the_table() -> None:

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from balancer.cli.cluster_members import _find
 from balancer.cli.main import main
 from balancer.cluster.store.responses import Member
-from tests.support.coordination_fake import FakeGateway, ok, refused
+from tests.support.cluster.coordination_fake import FakeGateway, ok, refused
 
 OLD, NEW = Member(ID=1, name="n1"), Member(ID=2, name="n2")
 

@@ -13,7 +13,7 @@ from balancer.admin.api import AdminApi
 from balancer.admin.tokens import Tokens
 from balancer.cli.main import main
 from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, find_admin
-from tests.support.admin_address import Supervisor, served
+from tests.support.daemons.admin_address import Supervisor, served
 
 COMMANDS = [["status"], ["reload"], ["drain", "api", "a"], ["undrain", "api", "a"], ["weight", "api", "a", "2"]]
 

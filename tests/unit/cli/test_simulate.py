@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from tests.support.rows import failing
-from tests.support.simulated_log import log_line
+from tests.support.running.rows import failing
+from tests.support.samples.simulated_log import log_line
 
 LOAD = "duration: 5s\nrate: 30\nbackends: [{name: fast, count: 2, time: 10ms}, {name: slow, time: 20ms}]\n"
 LOG = "".join(log_line(number / 10, 10, backend="ab"[number % 2]) for number in range(60))

@@ -19,7 +19,7 @@ from balancer.cluster.member.bootstrap import load_origin
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
-from tests.support.coordination_fake import FakeGateway, Reply, refused
+from tests.support.cluster.coordination_fake import FakeGateway, Reply, refused
 from tests.unit.cluster.store.machine import Machine
 
 

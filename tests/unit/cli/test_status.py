@@ -15,7 +15,7 @@ from balancer.admin.status import BackendStatus, CertificateStatus, Connections,
 from balancer.admin.tokens import Tokens
 from balancer.cli.status import command
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.admin_address import Supervisor, served
+from tests.support.daemons.admin_address import Supervisor, served
 
 POOLS = [
     PoolStatus(

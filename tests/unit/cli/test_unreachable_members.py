@@ -8,8 +8,8 @@ from click.testing import CliRunner
 
 from balancer.cli import cluster_access
 from balancer.cli.main import main
-from tests.support.certificates import issued
-from tests.support.coordination_fake import FakeGateway, ok, refused
+from tests.support.cluster.coordination_fake import FakeGateway, ok, refused
+from tests.support.network.certificates import issued
 
 INVALID = "127.0.0.1:port"
 """An address that fails at once, without a connection."""

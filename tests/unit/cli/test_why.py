@@ -7,8 +7,8 @@ from balancer.admin.kept_requests import KeptRequests
 from balancer.cli import why
 from balancer.telemetry.request_record import RequestRecord, Wait
 from balancer.transport.api.http_server import Request, Response
-from tests.support.admin_address import served
-from tests.support.request_records import attempt, record
+from tests.support.daemons.admin_address import served
+from tests.support.monitoring.request_records import attempt, record
 
 
 def printed(records: list[RequestRecord], *arguments: str) -> str:

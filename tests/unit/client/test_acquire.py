@@ -15,7 +15,7 @@ from balancer.client.errors import (
     RefusedError,
 )
 from balancer.clock import monotonic
-from tests.support.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
+from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
 
 GRANT, REVOKE, KEEP_ALIVE = "/v3/lease/grant", "/v3/lease/revoke", "/v3/lease/keepalive"
 TXN, RANGE, WATCH = "/v3/kv/txn", "/v3/kv/range", "/v3/watch"

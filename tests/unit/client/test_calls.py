@@ -14,7 +14,7 @@ from balancer.clock import monotonic
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, TOO_MANY_REQUESTS, UNKNOWN_SESSION
 from balancer.cluster.store.requests import PutRequest
 from balancer.cluster.store.responses import PutResponse
-from tests.support.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
+from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
 
 SESSION = "/v3/balancer/session"
 REQUEST = PutRequest(b"a", b"1")

@@ -13,8 +13,8 @@ from balancer.client import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.client.http import ExchangeError, Server
 from balancer.client.tls import Tls
-from tests.support.certificates import authority, issued
-from tests.support.coordination_fake import SILENCE, FakeGateway, ok
+from tests.support.cluster.coordination_fake import SILENCE, FakeGateway, ok
+from tests.support.network.certificates import authority, issued
 
 PATH = "/v3/kv/range"
 NAMED = "http://etcd.test:2379"

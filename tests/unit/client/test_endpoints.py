@@ -11,7 +11,7 @@ from balancer.client.errors import NotReachedError, OutcomeUnknownError, Refused
 from balancer.client.http import ExchangeError
 from balancer.clock import monotonic
 from balancer.cluster.store.errors import Code
-from tests.support.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
+from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
 
 PATH = "/v3/kv/put"
 NOWHERE = "http://127.0.0.1:1"  # no program listens there

@@ -10,7 +10,7 @@ import pytest
 from balancer.client import http as client_http
 from balancer.client.http import ExchangeError, Server
 from balancer.transport.api.http_client import HttpClientError
-from tests.support.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, stream
+from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, stream
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 

@@ -17,8 +17,8 @@ from balancer.client.lease import Context, Lease
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import LeaseGrantRequest, LeaseRevokeRequest
 from balancer.cluster.store.responses import LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse
-from tests.support.rows import failing
-from tests.support.virtual_loop import run_virtually
+from tests.support.running.rows import failing
+from tests.support.running.virtual_loop import run_virtually
 
 
 @dataclass

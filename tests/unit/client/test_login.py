@@ -11,8 +11,8 @@ from balancer.client.login import PATH as LOG_IN
 from balancer.client.login import REFUSED_FOR
 from balancer.cluster.api.tokens import LIFETIME, Tokens
 from balancer.cluster.store.errors import Code
-from tests.support.coordination_fake import FakeGateway, Reply, ok, refused
-from tests.support.etcd_memory_service import MemoryEtcd
+from tests.support.cluster.coordination_fake import FakeGateway, Reply, ok, refused
+from tests.support.etcd.etcd_memory_service import MemoryEtcd
 
 PUT, RANGE = "/v3/kv/put", "/v3/kv/range"
 SESSION = "/v3/balancer/session"

@@ -14,8 +14,8 @@ from balancer.config.model import ClusterTls
 from balancer.transport.api.http_server import HttpServer, Request, Response
 from balancer.transport.api.tls_server import ServerTls
 from balancer.transport.tls.member_tls import MemberTls
-from tests.support.certificates import Pair, authority, issued, tls_files
-from tests.support.single_attempt import once
+from tests.support.cluster.single_attempt import once
+from tests.support.network.certificates import Pair, authority, issued, tls_files
 
 
 def server() -> Pair:

@@ -14,8 +14,8 @@ from balancer.client.errors import CompactedError, NotReachedError, RefusedError
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import WatchFilter
 from balancer.cluster.store.responses import Event, EventType
-from tests.support.coordination_fake import SILENCE, FakeGateway, ok, refused, stream
-from tests.support.etcd_memory_service import MemoryEtcd
+from tests.support.cluster.coordination_fake import SILENCE, FakeGateway, ok, refused, stream
+from tests.support.etcd.etcd_memory_service import MemoryEtcd
 
 PATH, RANGE = "/v3/watch", "/v3/kv/range"
 

@@ -8,7 +8,7 @@ import pytest
 
 from balancer.config import model
 from balancer.config.diff import LIVE_FIELDS, NAMES_MAX, Difference, difference
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def backends(*names: str, **more: Any) -> tuple[model.Backend, ...]:

@@ -7,7 +7,7 @@ import pytest
 
 from balancer.config.reading.yaml_nodes import Mapping, Node, Scalar, Sequence, compose
 from balancer.errors import ConfigError, Problem
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def plain(node: Node) -> object:

@@ -13,8 +13,8 @@ from balancer.config.model import Tracing
 from balancer.daemon import trace_export
 from balancer.daemon.trace_export import BATCH_MAX, TraceExport
 from balancer.telemetry.request_record import Recorded
-from tests.support.request_records import TRACE, record
-from tests.support.scripted import PATIENCE, Origin, ok
+from tests.support.daemons.scripted import PATIENCE, Origin, ok
+from tests.support.monitoring.request_records import TRACE, record
 
 Logged = list[tuple[str, dict[str, Any]]]
 

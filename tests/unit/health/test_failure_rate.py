@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from balancer.health.failure_rate import ANSWERS_MIN, FailureRates, buckets_of, chance_of
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def exact_tail(failures: int, requests: int, other_failures: int, other_requests: int) -> float:

@@ -8,7 +8,7 @@ from balancer.config.model import OutlierDetection
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import PROBATION, PROOF, OutlierDetector
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 SETTINGS = OutlierDetection()
 Brief = list[tuple[int, Verdict, str]]

@@ -6,7 +6,7 @@ from balancer import errors
 from balancer.config.model import Retry
 from balancer.health.retry import WORDS, RetryRule
 from balancer.health.retry_budget import LIFETIME, RetryBudget
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 class Table:

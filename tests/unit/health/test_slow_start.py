@@ -3,7 +3,7 @@
 import pytest
 
 from balancer.health.slow_start import FLOOR, STEPS, SlowStart, lifted, share
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 WINDOW = 30.0
 

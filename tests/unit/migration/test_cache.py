@@ -8,7 +8,7 @@ import pytest
 from balancer.config.load import load
 from balancer.diagnosis.explaining.question import Question, checked
 from balancer.diagnosis.explaining.way import explain
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 WORDPRESS = r"""
 root /srv/site;

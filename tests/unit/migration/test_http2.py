@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 NGINX = "http {{ {http} server {{ listen {listen}; {site} location / {{ proxy_pass http://a:1; }} }} {more} }}"
 TLS = "ssl_certificate a.pem; ssl_certificate_key a.key;"

@@ -7,7 +7,7 @@ import yaml
 
 from balancer.migration.plan import Listener, Loss, Match, Plan, Rule
 from balancer.migration.writer import write
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 # https://oauth2-proxy.github.io/oauth2-proxy/configuration/integrations/nginx
 OAUTH2 = """

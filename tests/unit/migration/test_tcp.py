@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.imported import imported
+from tests.support.samples.imported import imported
 
 
 def test_a_stream_block_of_nginx_is_imported(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.imported import imported
+from tests.support.samples.imported import imported
 
 _TRAEFIK = """
 http:

@@ -12,7 +12,7 @@ from balancer.migration.aliases import with_aliases
 from balancer.migration.plan import Edits, Listener, Loss, Match, Plan, Pool, Rule
 from balancer.migration.writer import write
 from balancer.migration.yaml_text import Alias
-from tests.support.imported import imported
+from tests.support.samples.imported import imported
 
 REFUSED = {"respond": {"status": 403}}
 

@@ -5,7 +5,7 @@ import pytest
 from balancer.config.model import Match
 from balancer.errors import ProtocolError
 from balancer.routing.match import compile_conditions, compile_methods, normal_pattern
-from tests.support.requests import FakeRequest
+from tests.support.samples.requests import FakeRequest
 
 
 def holds(match: Match, target: bytes = b"/", client: str = "", **fields: bytes) -> bool:

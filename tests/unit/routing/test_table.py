@@ -6,7 +6,7 @@ from balancer.config.model import Match
 from balancer.errors import ProtocolError
 from balancer.routing import table as table_module
 from balancer.routing.table import RoutingTable
-from tests.support.requests import FakeRequest
+from tests.support.samples.requests import FakeRequest
 
 
 def find(routes: list[Match], host: bytes = b"", target: bytes = b"/", method: bytes = b"GET") -> int | None:

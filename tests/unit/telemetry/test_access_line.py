@@ -12,8 +12,8 @@ from balancer.errors import OUTCOMES
 from balancer.telemetry import access_line
 from balancer.telemetry.access_line import ENDINGS, escape, format_line, format_line_twin, head_of
 from balancer.telemetry.log_writer import PIPE_BYTES
-from tests.support.programs import in_ci
-from tests.support.rows import failing
+from tests.support.real_parts.programs import in_ci
+from tests.support.running.rows import failing
 
 HEAD = head_of("web", "everything", "api")
 NAMES = [

@@ -18,7 +18,7 @@ from balancer.telemetry.exposition import DURATIONS_MAX, OPENMETRICS, SAMPLES_PE
 from balancer.telemetry.metrics import BOUNDS, CODES, FAMILIES, SHOWN_BOUNDS, Kind
 from balancer.telemetry.registry import CELL_COUNTS, Sample
 from balancer.telemetry.request_record import QUEUE, Trace, Wait
-from tests.support.request_records import TRACE, attempt, record
+from tests.support.monitoring.request_records import TRACE, attempt, record
 
 
 def text_of(aggregate: Aggregate, pool: str | None = None, *, all_durations: bool = False) -> str:

@@ -4,7 +4,7 @@ import pytest
 
 from balancer.telemetry import log_probe
 from balancer.telemetry.log_probe import probe
-from tests.support.daemon import wait_until
+from tests.support.daemons.daemon import wait_until
 
 
 def test_a_path_on_a_hung_disk_has_no_answer_and_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 from balancer.telemetry.request_record import Wait
 from balancer.telemetry.spans import export_request
-from tests.support.request_records import BEGAN, TRACE, attempt, record
+from tests.support.monitoring.request_records import BEGAN, TRACE, attempt, record
 
 
 def spans_of(**fields: Any) -> list[dict[str, Any]]:

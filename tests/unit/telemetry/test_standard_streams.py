@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from balancer.telemetry.log_writer import PIPE_BYTES
-from tests.support.daemon import wait_until
-from tests.support.stalled_output import KINDS, StalledOutput
-from tests.support.tiers import others_in_ci
+from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.stalled_output import KINDS, StalledOutput
+from tests.support.running.tiers import others_in_ci
 
 PATIENCE = 60.0
 _BEGINNING = """

@@ -13,7 +13,7 @@ from balancer.protocols.http1.client_view import ClientView, through_proxies
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.routing.values import RequestValues
-from tests.support.cache_rules import request, rules_of
+from tests.support.samples.cache_rules import request, rules_of
 
 PLAIN = rules_of()
 TLS = "tls: {certificates: [{cert: a.pem, key: a.key}], client_ca: ca.pem, client_auth: %s}"

@@ -8,7 +8,7 @@ from balancer.cache.rules.stored import Stored, unpacked
 from balancer.cache.rules.storing import CacheRules
 from balancer.cache.rules.validation import fill_request, renewed
 from balancer.protocols.http1.client_view import ClientView
-from tests.support.cache_rules import DATE, request, response, rules_of
+from tests.support.samples.cache_rules import DATE, request, response, rules_of
 
 ON = rules_of()
 TIMED = rules_of("{time: 7s, stale_while_revalidate: 10s, stale_if_error: 20s}")

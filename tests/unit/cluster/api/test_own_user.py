@@ -15,7 +15,7 @@ from balancer.cluster.store.requests_of_users import (
     UserChange,
 )
 from balancer.cluster.store.users import OWN_USER, ROOT
-from tests.support.etcd_memory_service import MemoryService
+from tests.support.etcd.etcd_memory_service import MemoryService
 
 OWN = Caller(OWN_USER)
 

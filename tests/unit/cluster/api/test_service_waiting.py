@@ -20,7 +20,7 @@ from balancer.cluster.store.requests import (
     UnlockRequest,
     WatchCreateRequest,
 )
-from tests.support.etcd_memory_service import MemoryService
+from tests.support.etcd.etcd_memory_service import MemoryService
 
 DEADLINE = 10.0
 

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.support.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci
 from tests.unit.cluster.engine.storm import run
 
 SEEDS, FULL_SEEDS, CHUNK = 200, 4_000, 50

@@ -28,8 +28,8 @@ from balancer.cluster.store.requests_of_users import (
 from balancer.cluster.store.snapshot import View
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.users import MEMBER_USER
-from tests.support.simulated_disk import SimulatedDisk
-from tests.support.storage_workload import SEGMENT
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.cluster.storage_workload import SEGMENT
 
 WHO = Identity(7, 1, b"u" * 16)
 THREE = Membership((1, 2, 3), (), b"")

@@ -24,7 +24,7 @@ from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, IdentityError
-from tests.support.ports import free_ports
+from tests.support.network.ports import free_ports
 
 DEADLINE = 15.0
 SECURITY = Security(b"a secret of some length")

@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 from balancer.cluster.member.disk_watch import watch_disk
 from balancer.cluster.storage import writer
 from balancer.cluster.storage.errors import HUNG
-from tests.support.daemon import wait_until
-from tests.support.virtual_loop import run_virtually
+from tests.support.daemons.daemon import wait_until
+from tests.support.running.virtual_loop import run_virtually
 
 
 @pytest.mark.parametrize(

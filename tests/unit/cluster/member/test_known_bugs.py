@@ -21,8 +21,8 @@ from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.store.command import decode
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.snapshot import Reader, SnapshotError
-from tests.support.rows import failing
-from tests.support.simulated_disk import SimulatedDisk
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.running.rows import failing
 
 # 12: the disk has a commit index that is newer than the log, so the member does not start (PySyncObj 197).
 

@@ -11,7 +11,7 @@ from balancer.cluster.member.bootstrap import ORIGIN, load_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Origin
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import IdentityError
-from tests.support.simulated_disk import SimulatedDisk
+from tests.support.cluster.simulated_disk import SimulatedDisk
 
 RELEASED = Path(__file__).parents[3] / "released" / "dbb73f4" / "store.tar.xz"
 PAXOS = Origin("n1", b"1" * 16, 5, 1, begun=True, engine="paxos")

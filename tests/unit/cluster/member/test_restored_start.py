@@ -20,8 +20,8 @@ from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.store.new_beginning import JUMP_LEAST, JUMP_PER_SECOND
 from balancer.cluster.store.snapshot import View
-from tests.support.simulated_disk import PowerLoss, SimulatedDisk
-from tests.support.storage_workload import SEGMENT
+from tests.support.cluster.simulated_disk import PowerLoss, SimulatedDisk
+from tests.support.cluster.storage_workload import SEGMENT
 from tests.unit.cluster.store.machine import Machine
 
 TAKEN = 1_000

@@ -19,7 +19,7 @@ from balancer.cluster.store.responses import RangeResponse
 from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.snapshot import Reader, View
 from balancer.cluster.store.state_machine import StateMachine
-from tests.support.engines import chosen_engine
+from tests.support.cluster.engines import chosen_engine
 
 GRACE = 1.0
 LIMITS = Limits(kept_entries_max=0)

@@ -7,7 +7,7 @@ from balancer.cluster.engine.log_entry import Entry, Membership
 from balancer.cluster.engine.refusals import BusyError, MembershipRefusedError, NotLeaderError
 from balancer.cluster.engine.status import Role
 from balancer.cluster.paxos.message import Accept, Accepted, Prepare, Promise
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 from tests.unit.cluster.paxos.alone import Alone, accepted, change, leader, only, value
 from tests.unit.cluster.paxos.network import Network
 

@@ -20,9 +20,9 @@ from balancer.cluster.peers.peers import Security
 from balancer.config.model import ClusterTls
 from balancer.transport.tls.member_tls import MemberTls
 from balancer.transport.tls.x509 import read_certificates
-from tests.support.cables import Cable
-from tests.support.certificates import Pair, authority, client_hello, issued
-from tests.support.unchecked_tls import UncheckedTls
+from tests.support.cluster.unchecked_tls import UncheckedTls
+from tests.support.network.cables import Cable
+from tests.support.network.certificates import Pair, authority, client_hello, issued
 from tests.unit.cluster.peers.test_peers import (
     LOOPS,
     NUMBER,

@@ -43,7 +43,7 @@ from balancer.cluster.raft.message import (
     VoteReply,
     VoteRequest,
 )
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 WAY = {"sender": 1, "to": 2, "term": 7}
 MARK = SnapshotMark(9, 3, Membership((1, 2, 3), (4,), b"names"))

@@ -23,8 +23,8 @@ from balancer.cluster.peers.peers import Peers, Security
 from balancer.cluster.raft.message import Append, Heartbeat
 from balancer.config.model import ClusterTls
 from balancer.transport.tls.member_tls import MemberTls
-from tests.support.cables import Cable
-from tests.support.certificates import issued, tls_files
+from tests.support.network.cables import Cable
+from tests.support.network.certificates import issued, tls_files
 
 DEADLINE = 10.0
 NUMBER = 0xC1

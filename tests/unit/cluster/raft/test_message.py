@@ -5,7 +5,7 @@ import msgspec
 from balancer.cluster.engine import log_entry
 from balancer.cluster.engine.log_entry import Entry, EntryKind
 from balancer.cluster.raft import message
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 STRUCTURES = [
     kind

@@ -14,8 +14,8 @@ from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_TRANSIENT, DirectoryLockedError, StorageFailedError
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal import Wal
-from tests.support.simulated_disk import SimulatedDisk
-from tests.support.storage_workload import FIRST, WHO, snapshot_bytes
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.cluster.storage_workload import FIRST, WHO, snapshot_bytes
 
 SEGMENT = 8192
 

@@ -7,7 +7,7 @@ from balancer.cluster.storage.errors import EXIT_SUSPECT, IdentityError
 from balancer.cluster.storage.identity import FILE, decode_identity, encode_identity, read_identity, write_identity
 from balancer.cluster.storage.wal import Wal
 from balancer.cluster.storage.wal_record import Identity, segment_name
-from tests.support.simulated_disk import SimulatedDisk
+from tests.support.cluster.simulated_disk import SimulatedDisk
 
 WHO = Identity(cluster_id=2**63 - 1, node_id=3, node_uuid=bytes(range(16)))
 

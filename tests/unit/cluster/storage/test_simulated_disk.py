@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.support.simulated_disk import SECTOR, PowerLoss, SimulatedDisk
+from tests.support.cluster.simulated_disk import SECTOR, PowerLoss, SimulatedDisk
 
 OLD, NEW, SIZE = b"o", b"n", 8
 

@@ -11,9 +11,9 @@ from balancer.cluster.storage.snapshot_files import snapshot_name
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import HEADER_SIZE, Type, decode, decode_header, encode, segment_name
 from balancer.cluster.storage.wal_replay import Recovered
-from tests.support.rows import failing
-from tests.support.simulated_disk import SimulatedDisk
-from tests.support.storage_workload import FIRST, SEGMENT, WHO, receive, reopen, snapshot_bytes
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.cluster.storage_workload import FIRST, SEGMENT, WHO, receive, reopen, snapshot_bytes
+from tests.support.running.rows import failing
 from tests.unit.cluster.storage.test_storage import marked
 
 

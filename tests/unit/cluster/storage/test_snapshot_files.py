@@ -10,7 +10,7 @@ from balancer.cluster.engine.log_entry import Membership, SnapshotMark
 from balancer.cluster.storage.errors import SnapshotCorruptError, StorageFailedError
 from balancer.cluster.storage.snapshot_files import SnapshotFiles, snapshot_name
 from balancer.cluster.storage.snapshot_format import CHUNK, decode_snapshot_file, encode_snapshot_file
-from tests.support.simulated_disk import PowerLoss, SimulatedDisk
+from tests.support.cluster.simulated_disk import PowerLoss, SimulatedDisk
 
 CLUSTER = 7
 MARK = SnapshotMark(30, 4, Membership((1, 2, 3), (4,), b"addresses"))

@@ -17,8 +17,8 @@ from balancer.cluster.storage.snapshot_files import snapshot_name
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.suspect import is_suspect, mark_suspect
 from balancer.cluster.storage.wal_record import segment_name, sequence_of
-from tests.support.simulated_disk import SimulatedDisk
-from tests.support.storage_workload import FIRST, SEGMENT, WHO, receive, reopen, snapshot_bytes
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.cluster.storage_workload import FIRST, SEGMENT, WHO, receive, reopen, snapshot_bytes
 
 
 def entries(first: int, last: int, term: int = 1) -> list[Entry]:

@@ -9,9 +9,18 @@ import pytest
 from balancer.cluster.storage.errors import CorruptError, StorageFailedError
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.suspect import is_suspect
-from tests.support.simulated_disk import PowerLoss, SimulatedDisk
-from tests.support.storage_workload import FIRST, SEGMENT, WHO, Expected, SlotWorkload, Workload, check_crashed, reopen
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.simulated_disk import PowerLoss, SimulatedDisk
+from tests.support.cluster.storage_workload import (
+    FIRST,
+    SEGMENT,
+    WHO,
+    Expected,
+    SlotWorkload,
+    Workload,
+    check_crashed,
+    reopen,
+)
+from tests.support.running.tiers import others_in_ci
 
 
 def begin(seed: int, kind: type[Workload] = Workload) -> tuple[SimulatedDisk, Workload, Random]:

@@ -11,7 +11,7 @@ from balancer.cluster.storage.suspect import is_suspect
 from balancer.cluster.storage.wal import Wal
 from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_replay import Recovered
-from tests.support.simulated_disk import SimulatedDisk
+from tests.support.cluster.simulated_disk import SimulatedDisk
 
 WHO = Identity(cluster_id=7, node_id=1, node_uuid=bytes(range(16)))
 SEGMENT = 4096

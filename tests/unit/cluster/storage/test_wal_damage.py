@@ -24,9 +24,9 @@ from balancer.cluster.storage.wal_record import (
     sequence_of,
 )
 from balancer.cluster.storage.wal_replay import recovered_from, replay
-from tests.support.simulated_disk import SimulatedDisk
-from tests.support.storage_workload import FIRST, SEGMENT, WHO, Expected, Workload, reopen
-from tests.support.tiers import others_in_ci
+from tests.support.cluster.simulated_disk import SimulatedDisk
+from tests.support.cluster.storage_workload import FIRST, SEGMENT, WHO, Expected, Workload, reopen
+from tests.support.running.tiers import others_in_ci
 
 Files = list[tuple[str, bytes]]
 

@@ -5,7 +5,7 @@ import enum
 import msgspec
 
 from balancer.cluster.store import command, requests, requests_of_users, responses, responses_of_users
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 NUMBERS: dict[type[enum.IntEnum], list[str]] = {
     requests.SortOrder: ["NONE", "ASCEND", "DESCEND"],

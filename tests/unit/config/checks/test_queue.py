@@ -2,7 +2,7 @@
 
 from balancer.config.load import load
 from balancer.errors import ConfigError, Problem
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 LIMITED = 'backends: [{address: "a:1", max_connections: 1}]'
 UNLIMITED = 'backends: ["a:1"]'

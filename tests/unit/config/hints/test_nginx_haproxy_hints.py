@@ -10,7 +10,7 @@ from balancer.config.load import load
 from balancer.config.schema.base import Base, model_at
 from balancer.config.schema.file import File
 from balancer.errors import ConfigError
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 PROJECT = Path(__file__).parents[4]
 README = (PROJECT / "README.md").read_text(encoding="utf-8")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.support.labelled import Made, container
+from tests.support.containers.labelled import Made, container
 
 FOLDER = Path(__file__).parents[4] / "config" / "compose"
 

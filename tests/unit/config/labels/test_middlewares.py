@@ -7,7 +7,7 @@ import pytest
 from balancer.config.labels.draft import Draft
 from balancer.config.labels.middlewares import apply
 from balancer.config.labels.options import LabelError
-from tests.support.labelled import Made, container
+from tests.support.containers.labelled import Made, container
 
 RULE = "traefik.http.routers.web.rule=Host(`a.example`)"
 

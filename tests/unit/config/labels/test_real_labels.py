@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.labelled import Made, container, with_file
+from tests.support.containers.labelled import Made, container, with_file
 
 LISTENERS = {
     "web": {"bind": "127.0.0.1:80"},

@@ -6,7 +6,7 @@ from balancer.config.labels.checked import Checker
 from balancer.config.labels.options import LabelError
 from balancer.config.labels.rules import DEPTH_MAX, conditions_of
 from balancer.routing.match import compile_match
-from tests.support.requests import FakeRequest
+from tests.support.samples.requests import FakeRequest
 
 
 def matches(

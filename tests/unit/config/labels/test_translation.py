@@ -5,7 +5,7 @@ import pytest
 
 from balancer.config.labels.services import pool_of
 from balancer.config.model import Backend, PoolAction, RespondAction, Rewrite
-from tests.support.labelled import Made, container, with_file
+from tests.support.containers.labelled import Made, container, with_file
 
 RULE = "traefik.http.routers.web.rule=Host(`a.example`)"
 

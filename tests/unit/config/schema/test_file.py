@@ -8,7 +8,7 @@ from typing import Any
 from balancer.config.load import load
 from balancer.config.schema.base import Base, element, model_at
 from balancer.config.schema.file import INSTEAD, File, json_schema
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def models(root: type[Base] = File) -> Iterator[type[Base]]:

@@ -26,7 +26,7 @@ from balancer.daemon.acme.messages import (
 from balancer.daemon.workers.messages import ChallengeAnswers, Done, Message
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.certificates import Pair
+from tests.support.network.certificates import Pair
 
 if TYPE_CHECKING:
     from balancer.daemon.cluster.parts import ClusterParts

@@ -16,7 +16,7 @@ from balancer.daemon.acme.certificate_process import CertificateProcess
 from balancer.daemon.acme.messages import Answer, Failed, Made, MakePlaceholder, Question
 from balancer.daemon.reloading.plan import NotUsableError
 from balancer.telemetry import metrics
-from tests.support.certificates import issued
+from tests.support.network.certificates import issued
 from tests.unit.daemon.acme.scene import Scene
 
 PATIENCE = 20.0

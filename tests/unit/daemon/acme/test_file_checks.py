@@ -6,7 +6,7 @@ import pytest
 
 from balancer.config.load import load
 from balancer.daemon.acme.file_checks import check_acme_files
-from tests.support.certificates import authority
+from tests.support.network.certificates import authority
 
 
 def found(folder: Path, acme: str, more: str = "", now: float = 0.0) -> list[tuple[str, str]]:

@@ -18,7 +18,7 @@ from josepy.jwk import JWKEC
 
 from balancer.daemon.acme.messages import Account, Advice, Authority, Challenge, Failed, Order, WhenToRenew
 from balancer.daemon.acme.ordering import keys, orders
-from tests.support.certificates import authority, issued
+from tests.support.network.certificates import authority, issued
 
 ANSWER_MAX = 20.0
 ISSUING = "issuing below test authority"

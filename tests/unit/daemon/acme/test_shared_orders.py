@@ -14,7 +14,7 @@ import pytest
 
 from balancer.daemon.acme.automatic_certificates import PLACEHOLDER
 from balancer.daemon.acme.messages import Answer, Order, Question
-from tests.support.certificates import Pair, issued
+from tests.support.network.certificates import Pair, issued
 from tests.unit.daemon.acme.scene import ANSWER, Scene
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
 

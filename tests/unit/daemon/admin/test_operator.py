@@ -19,7 +19,7 @@ from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Backends
 from balancer.daemon.workers.messages import BackendStates
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.admin_address import backend, file_of
+from tests.support.daemons.admin_address import backend, file_of
 
 
 def file_with(**weights: int) -> model.Config:

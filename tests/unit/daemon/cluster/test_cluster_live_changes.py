@@ -18,7 +18,7 @@ from balancer.daemon.cluster.live_change_keys import Change, Place, change_of, k
 from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
 from balancer.telemetry import events
 from balancer.transport.api.http_client import Response
-from tests.support import etcd_memory_service
+from tests.support.etcd import etcd_memory_service
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, Wire, run, until
 
 A: Place = ("web", "a")

@@ -10,7 +10,7 @@ import pytest
 from balancer.client.errors import NotReachedError
 from balancer.config.model import Etcd, PoolTls
 from balancer.daemon.cluster.etcd_access import password_of, tls_of
-from tests.support.certificates import authority, issued
+from tests.support.network.certificates import authority, issued
 
 URL = "https://etcd:2379"
 

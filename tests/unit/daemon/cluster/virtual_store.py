@@ -19,8 +19,8 @@ from balancer.daemon.cluster.link import ClusterLink
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.transport.api.http_client import Response as Answer
 from balancer.transport.api.http_server import Request
-from tests.support.etcd_memory_service import MemoryService
-from tests.support.virtual_loop import run_virtually
+from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.running.virtual_loop import run_virtually
 
 URL = "http://127.0.0.1:1"
 

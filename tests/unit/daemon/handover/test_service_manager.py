@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from balancer.daemon.handover.service_manager import DESCRIPTORS_PER_MESSAGE, InheritedError, ServiceManager, inherited
-from tests.support.ports import free_ports
+from tests.support.network.ports import free_ports
 
 PATIENCE = 30
 

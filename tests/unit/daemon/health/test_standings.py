@@ -29,7 +29,7 @@ from balancer.health.standing import Standing
 from balancer.health.trials import EARLY_EVERY, OFFERED_FOR
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 CHECK = HealthCheck(healthy_after=2, unhealthy_after=3)
 EJECT = OutlierDetection(consecutive_failures=3, failure_rate=False, latency=False, base_ejection=10.0)

@@ -22,7 +22,7 @@ from balancer.daemon.loading.certificate_ends import DAY
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
-from tests.support.certificates import Pair, authority, issued
+from tests.support.network.certificates import Pair, authority, issued
 
 TLS = ListenerTls(certificates=(Certificate(cert="c", key="k"),), client_ca="ca")
 CONFIG = Config(

@@ -6,7 +6,7 @@ import pytest
 
 from balancer.config.load import load
 from balancer.daemon.loading.file_checks import check_named_files
-from tests.support.certificates import issued
+from tests.support.network.certificates import issued
 
 HEAD = "listeners: {web: {bind: 127.0.0.1:8080}}\nroutes: [{name: all, respond: {status: 200}}]\n"
 

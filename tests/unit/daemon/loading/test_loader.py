@@ -15,7 +15,7 @@ import uvloop
 import balancer
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
-from tests.support.daemon import children_of, is_alive, wait_until
+from tests.support.daemons.daemon import children_of, is_alive, wait_until
 
 T = TypeVar("T")
 PROJECT = Path(balancer.__file__).parent.parent

@@ -26,7 +26,7 @@ from balancer.daemon.loading import replaced_files
 from balancer.daemon.loading.file_contents import FileContents, read_replaced
 from balancer.daemon.loading.replaced_files import LASTS, Look, ReplacedFiles
 from balancer.daemon.loading.tls_files import Purpose, TlsFiles
-from tests.support.certificates import authority, issued
+from tests.support.network.certificates import authority, issued
 
 CONFIG = Config(
     listeners=(

@@ -27,7 +27,7 @@ from balancer.daemon.loading.certificate_ends import DAY, end_of
 from balancer.daemon.loading.tls_checks import check_tls_files
 from balancer.daemon.loading.tls_files import Purpose
 from balancer.transport.tls.x509 import read_certificates
-from tests.support.certificates import Pair, authority, issued, tls_files
+from tests.support.network.certificates import Pair, authority, issued, tls_files
 
 NOW = time.time() + 3600  # certificates are made while the tests run
 

@@ -13,7 +13,7 @@ from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.names.known_name import Answer
 from balancer.daemon.names.look_up import Questions
 from balancer.telemetry import events
-from tests.support.name_server import Resolver
+from tests.support.network.name_server import Resolver
 
 
 def config_of(*pools: Sequence[Backend]) -> Config:

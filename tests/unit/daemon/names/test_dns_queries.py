@@ -8,7 +8,7 @@ import pytest
 from balancer.daemon.names import dns_queries
 from balancer.daemon.names.dns_queries import look_up_host, look_up_service
 from balancer.daemon.names.known_name import Answer
-from tests.support.dns_server import DnsServer
+from tests.support.network.dns_server import DnsServer
 
 SERVICE = "_http._tcp.app.test."
 

@@ -17,7 +17,7 @@ from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.registry import Sample
-from tests.support.name_server import Resolver
+from tests.support.network.name_server import Resolver
 
 PATIENCE = 10.0
 

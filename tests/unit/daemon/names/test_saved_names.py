@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from balancer.config.model import Backend, Config, Pool
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.names.saved_names import AGE_MAX, SavedNames
-from tests.support.name_server import Resolver
+from tests.support.network.name_server import Resolver
 
 CONFIG = Config(listeners=(), routes=(), pools=(Pool(name="p", backends=(Backend(name="a", host="app", port=80),)),))
 

@@ -49,7 +49,7 @@ from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.sockets.listening import BindError
-from tests.support.name_server import Resolver
+from tests.support.network.name_server import Resolver
 
 BIND = Bind(host="127.0.0.1", port=0)
 BASE = Config(

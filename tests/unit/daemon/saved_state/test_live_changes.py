@@ -10,7 +10,7 @@ from balancer.config import model
 from balancer.config.renames import renames_in_file
 from balancer.daemon.saved_state.live_changes import VERSION, Layers, LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError
-from tests.support.admin_address import backend, file_of
+from tests.support.daemons.admin_address import backend, file_of
 
 FILE = file_of(
     model.Pool(name="api", backends=(backend("a", weight=3), backend("b"))),

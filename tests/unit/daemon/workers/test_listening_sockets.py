@@ -15,7 +15,7 @@ from balancer.config.model import Bind, Certificate, Config, Listener, ListenerT
 from balancer.daemon.handover.takeover import inherited_sockets
 from balancer.daemon.workers.listening_sockets import InheritedAddress, ListeningSocket, ListeningSockets, Rebinding
 from balancer.transport.sockets.listening import BindError, queued
-from tests.support.ports import free_ports
+from tests.support.network.ports import free_ports
 
 LOOPBACK = Bind(host="127.0.0.1", port=0)
 

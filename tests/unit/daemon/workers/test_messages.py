@@ -22,7 +22,7 @@ from balancer.config.model import (
 from balancer.daemon.workers import messages
 from balancer.health.standing import Standing
 from balancer.telemetry.registry import Sample
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 BIND = Bind(host="127.0.0.1", port=8080)
 CONFIG = Config(

@@ -16,7 +16,7 @@ from balancer.daemon.workers.shared_memory import (
     SlotAllocator,
     SlotsExhaustedError,
 )
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def identity(number: int) -> Identity:

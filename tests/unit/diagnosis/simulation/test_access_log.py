@@ -4,7 +4,7 @@ import pytest
 
 from balancer.diagnosis.simulation import access_log
 from balancer.diagnosis.simulation.access_log import LogError, read_log
-from tests.support.simulated_log import BEGIN, log_line
+from tests.support.samples.simulated_log import BEGIN, log_line
 
 
 def test_requests_are_sorted_by_their_arrival() -> None:

@@ -5,7 +5,7 @@ import pytest
 from balancer.diagnosis.simulation.described_load import parse_load
 from balancer.diagnosis.simulation.load import Load, Rate, Route, Time
 from balancer.errors import ConfigError
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 HEAD = "duration: 60s\nrate: 100\n"
 BACKENDS = "backends: [{name: a, time: 10ms}]\n"

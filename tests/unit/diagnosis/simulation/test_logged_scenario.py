@@ -15,7 +15,7 @@ from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.logged_scenario import Replay
 from balancer.diagnosis.simulation.result import Result
 from balancer.diagnosis.simulation.scenario import Scenario
-from tests.support.simulated_log import log_line, simulated_log
+from tests.support.samples.simulated_log import log_line, simulated_log
 
 ONE = model.Pool(name="web", backends=(model.Backend(name="a"),))
 

@@ -12,7 +12,7 @@ from loadtest.uneven.contestants import CONTESTANTS
 from loadtest.uneven.program import Plan, compile_load_program
 from loadtest.uneven.runs import Run, measure, shuffled_runs
 from loadtest.uneven.workloads import ROUNDS, WORKLOADS, load_of
-from tests.support.programs import require_program
+from tests.support.real_parts.programs import require_program
 
 LOAD = b"""
 duration: 500ms

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 USERS = "{\nann $2a$14$Zkx19XLiW6VYouLHR5NmfOFU0z2GTNmpkT/5qqR7hx4IjWJPDhjvG\n}"
 

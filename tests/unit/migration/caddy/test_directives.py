@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from balancer.migration.caddy.directives import BLOCKS, MATCHERS, OPTIONS, SITE
-from tests.support.imported import Result, imported
-from tests.support.rows import failing
+from tests.support.running.rows import failing
+from tests.support.samples.imported import Result, imported
 
 _DOCUMENTED = (Path(__file__).parent / "documented.txt").read_text().partition("\n")[2].replace("\n  ", " ")
 _TABLES = {**BLOCKS, "site": SITE, "options": OPTIONS, "matchers": MATCHERS}

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 
 @pytest.fixture

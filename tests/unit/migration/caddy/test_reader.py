@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from balancer.migration.plan import MigrationError
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 
 @pytest.fixture

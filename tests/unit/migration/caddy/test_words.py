@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 _HASH = "$2b$04$HbXOuIty678ouSUwlB72GeHr5WUmRYQe7F91Ld0.JmXc812J4dFBq"
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 SITE = """
 defaults

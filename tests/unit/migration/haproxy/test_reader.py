@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from balancer.migration.plan import MigrationError
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 DEFAULTS = "defaults\n  mode http\n  timeout server 5m\n"
 

@@ -6,7 +6,7 @@ import pytest
 
 from balancer.migration.directives import Directives
 from balancer.migration.nginx.directives import HTTP, STREAM, UPSTREAM
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 DOCUMENTED = Path(__file__).with_name("documented.txt")
 

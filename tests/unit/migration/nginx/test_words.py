@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from balancer.migration.plan import MigrationError
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 Import = Callable[..., Result]
 APP = "proxy_pass http://a:1;"

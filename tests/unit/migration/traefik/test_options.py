@@ -8,7 +8,7 @@ from balancer.config.labels.options import LabelError
 from balancer.migration.plan import Loss, Place, Plan
 from balancer.migration.traefik.directives import ENTRY_POINTS, MIDDLEWARES, OWN, TABLES
 from balancer.migration.traefik.files import Entry
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 NAMES = (Path(__file__).parent / "documented.txt").read_text().splitlines()[1:]
 NEEDED = {"forwardauth": {"forwardauth.address": "http://a/"}, "ipallowlist": {"ipallowlist.sourcerange": "10.0.0.0/8"}}

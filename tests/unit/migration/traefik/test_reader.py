@@ -10,7 +10,7 @@ from balancer.config.labels.translation import Surroundings, translate
 from balancer.config.load import load
 from balancer.migration.importing import import_file
 from balancer.migration.plan import MigrationError
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 OWN = """
 entryPoints:

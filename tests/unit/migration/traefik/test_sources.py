@@ -6,7 +6,7 @@ import pytest
 
 from balancer.migration.importing import import_file
 from balancer.migration.plan import MigrationError
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 COMPOSE = """
 services:

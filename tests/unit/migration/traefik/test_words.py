@@ -7,7 +7,7 @@ import pytest
 
 from balancer.migration import detect
 from balancer.migration.plan import MigrationError
-from tests.support.imported import Result, imported
+from tests.support.samples.imported import Result, imported
 
 _SERVICE = "services: {app: {loadBalancer: {servers: [{url: 'http://a:1'}]}}}"
 _ROUTERS = f"http:\n  routers:\n    app: {{rule: PathPrefix(`/`), service: app}}\n  {_SERVICE}\n"

@@ -8,7 +8,7 @@ import pytest
 
 from balancer.errors import OUTCOMES
 from balancer.protocols.http1.answers import REASONS, STATUS_LINE, answer, prefers_json
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 FINAL = [status for status in REASONS if status >= 200]
 

@@ -12,7 +12,7 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.proxy_fields import NAMES
 from balancer.protocols.http1.request import parse_request_head
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 TRUSTED = TrustedProxies(["10.0.0.0/8", "unix"])
 

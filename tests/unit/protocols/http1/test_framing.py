@@ -4,7 +4,7 @@ import pytest
 
 from balancer.errors import BAD_BODY, ProtocolError
 from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder, encode_chunk, forwardable_trailers, last_chunk
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def read(wire: bytes) -> tuple[int, bytes, bytes]:

@@ -12,10 +12,10 @@ from balancer.protocols.http1 import plain_heads, response
 from balancer.protocols.http1.message import CHUNKED, NO_BODY
 from balancer.protocols.http1.plain_heads import PlainRequest, PlainResponse, head_end_twin
 from balancer.protocols.http1.proxy_fields import NAMES, PREFIX
-from tests.support.plain_heads_twins import RESPONSE_FIELDS, plain_request_twin, plain_response_twin
-from tests.support.programs import in_ci
-from tests.support.rows import failing
-from tests.support.usual_heads import REQUESTS, RESPONSES
+from tests.support.real_parts.programs import in_ci
+from tests.support.running.rows import failing
+from tests.support.samples.plain_heads_twins import RESPONSE_FIELDS, plain_request_twin, plain_response_twin
+from tests.support.samples.usual_heads import REQUESTS, RESPONSES
 
 HOST = b"Host: a.example\r\n"
 LENGTH = b"Content-Length: 5\r\n"

@@ -1,4 +1,4 @@
-"""Ranges of a file. The comparison with nginx is in tests/integration/test_files_like_nginx.py."""
+"""Ranges of a file. The comparison with nginx is in tests/integration/sites/test_files_like_nginx.py."""
 
 import pytest
 

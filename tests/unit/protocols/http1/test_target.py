@@ -15,7 +15,7 @@ from balancer.protocols.http1.target import (
     split_query,
     without_parameters,
 )
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 
 def test_a_path_is_forwarded_unchanged() -> None:

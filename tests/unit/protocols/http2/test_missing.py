@@ -13,7 +13,7 @@ from balancer.cli.main import main
 from balancer.config.load import load
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.protocols.http2 import session
-from tests.support.installation import Installation
+from tests.support.daemons.installation import Installation
 
 FILE = "listeners: {web: {bind: 127.0.0.1:8080, http2: on}}\nroutes: [{name: all, respond: {status: 200}}]\n"
 

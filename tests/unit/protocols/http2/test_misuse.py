@@ -17,7 +17,7 @@ from balancer.protocols.http2.misuse import (
     Misuse,
 )
 from balancer.protocols.http2.session import CONNECTION_CREDIT, STREAM_CREDIT
-from tests.support.session_client import MORE_CREDIT
+from tests.support.clients.session_client import MORE_CREDIT
 
 NOTHING = Counts(idle=0, resets=0, provoked=0, requests=0, responses=0, parts=0)
 ONE = {

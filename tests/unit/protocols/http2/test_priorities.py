@@ -6,7 +6,7 @@ import pytest
 
 from balancer.protocols.http2 import session
 from balancer.protocols.http2.session import PROTOCOL_ERROR
-from tests.support.session_client import GET, Client
+from tests.support.clients.session_client import GET, Client
 
 VERSION = session.VERSION.split(".")
 pytestmark = pytest.mark.skipif(VERSION[:1] == ["1"] and int(VERSION[1]) < 48, reason="libnghttp2 knows no priorities")

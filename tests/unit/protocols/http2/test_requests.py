@@ -17,7 +17,7 @@ from balancer.protocols.http2.session import (
     STREAM_CREDIT,
     TOO_LARGE,
 )
-from tests.support.session_client import GET, MORE_CREDIT, POST, Client, Fields, frames_of
+from tests.support.clients.session_client import GET, MORE_CREDIT, POST, Client, Fields, frames_of
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 

@@ -5,7 +5,7 @@ from hyperframe.frame import GoAwayFrame, HeadersFrame
 
 from balancer.protocols.http1.response import parse_response_head
 from balancer.protocols.http2.session import CANCEL, CLOSED, INTERNAL_ERROR, NO_ERROR
-from tests.support.session_client import GET, POST, Client, frames_of
+from tests.support.clients.session_client import GET, POST, Client, frames_of
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 

@@ -7,7 +7,7 @@ from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame, PingFr
 from balancer.protocols.http2 import _session as compiled
 from balancer.protocols.http2 import session
 from balancer.protocols.http2.session import CANCEL, ENHANCE_YOUR_CALM, PREFACE, PROTOCOL_ERROR, Session, goaway
-from tests.support.session_client import GET, POST, Client
+from tests.support.clients.session_client import GET, POST, Client
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 

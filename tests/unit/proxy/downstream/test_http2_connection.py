@@ -17,8 +17,19 @@ from balancer.proxy.downstream.http2_ending import ANNOUNCED_SECONDS, LINGER_SEC
 from balancer.proxy.downstream.request_turns import AT_ONCE
 from balancer.proxy.exchange.exchange import Exchange
 from tests.fuzz.in_memory import Proxy, Wire, run
-from tests.support.frames import ACK, DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, frame
-from tests.support.session_client import frames_of
+from tests.support.clients.frames import (
+    ACK,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    PING,
+    PREFACE,
+    RST_STREAM,
+    SETTINGS,
+    frame,
+)
+from tests.support.clients.session_client import frames_of
 
 CONFIG = Config(
     listeners=(Listener(name="web", bind=(Bind(host="127.0.0.1", port=8080),), routes=("own", "all"), http2=Http2()),),

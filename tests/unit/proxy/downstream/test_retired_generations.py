@@ -31,7 +31,7 @@ from balancer.telemetry import metrics
 from balancer.telemetry.registry import Known, Registry
 from balancer.transport.sockets.listening import bind_sockets
 from balancer.transport.tls.listener_context import ListenerContext
-from tests.support.certificates import authority, issued
+from tests.support.network.certificates import authority, issued
 
 BIND = model.Bind(host="127.0.0.1", port=0)
 ANSWER = model.RespondAction(status=403)

@@ -15,8 +15,8 @@ from balancer.proxy.downstream.floods import Floods
 from balancer.proxy.downstream.unread_responses import Reader, UnreadResponses
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import TimerWheel
-from tests.support.frame_client import INITIAL_WINDOW_SIZE, credit
-from tests.support.frames import HEADERS, PREFACE, SETTINGS, frame
+from tests.support.clients.frame_client import INITIAL_WINDOW_SIZE, credit
+from tests.support.clients.frames import HEADERS, PREFACE, SETTINGS, frame
 
 PART = b"p" * 100_000
 HEAD = b"HTTP/1.1 200 OK\r\n\r\n"

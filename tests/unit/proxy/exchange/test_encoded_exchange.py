@@ -15,7 +15,7 @@ from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.upstream.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
-from tests.support.random_answers import streaming_decoder
+from tests.support.origins.random_answers import streaming_decoder
 from tests.unit.proxy.fake_client import FakeClient
 
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nTE: trailers\r\nConnection: TE\r\n\r\n"

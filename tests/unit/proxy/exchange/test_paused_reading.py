@@ -24,7 +24,7 @@ from balancer.proxy.upstream.retrying import replace_response
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 from tests.unit.proxy.fake_client import FakeClient
 
 BACKENDS = 3

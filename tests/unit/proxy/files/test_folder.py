@@ -12,7 +12,7 @@ import pytest
 from balancer.clock import monotonic
 from balancer.config.model import FilesAction, ListenerLimits, Rewrite
 from balancer.protocols.http1.request import parse_request_head
-from balancer.proxy.files.disk.cache import FileCache
+from balancer.proxy.files.disk.file_cache import FileCache
 from balancer.proxy.files.folder import Folder
 from balancer.routing.rewrite import rewrite_target
 

@@ -11,7 +11,7 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable
 from balancer.routing.table import RoutingTable
 from balancer.transport.tls.contexts import server_context
-from tests.support.certificates import issued
+from tests.support.network.certificates import issued
 
 PREFIX = b"/.well-known/acme-challenge/"
 

@@ -10,7 +10,7 @@ from balancer.proxy.plans.live_states import private_tables
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.proxy.upstream.rests import Rests, seconds_asked
 from balancer.transport.scheduling.timers import Deadlines
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 from tests.unit.proxy.upstream.test_wait_queue import Scene, at_home
 
 TIME = 1_800_000_000

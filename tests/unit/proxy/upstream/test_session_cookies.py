@@ -12,7 +12,7 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.upstream.session_cookies import SessionCookies, cookie_name
 from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
-from tests.support.backends import make_backends, make_loads
+from tests.support.samples.backends import make_backends, make_loads
 
 NAME = cookie_name("p").encode()
 

@@ -20,7 +20,7 @@ from balancer.health.standing import TRIAL_PATIENCE
 from balancer.proxy.upstream.silence_watch import HANGS_AFTER, LOG_EVERY, SilenceWatch
 from balancer.telemetry import events, metrics
 from balancer.telemetry.registry import Registry
-from tests.support.backends import make_backends, make_loads, names_of_picks
+from tests.support.samples.backends import make_backends, make_loads, names_of_picks
 
 ON = OutlierDetection(silent_after=0.1)
 

@@ -23,7 +23,7 @@ from balancer.proxy.upstream.retrying import replace_response
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 from tests.unit.proxy.fake_client import FakeClient
 
 PATIENT = 2.5  # seconds: half of the time in the queue. Until then, a request waits for a backend that works.

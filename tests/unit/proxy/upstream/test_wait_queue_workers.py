@@ -20,7 +20,7 @@ from balancer.proxy.upstream import wait_queue
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.proxy.upstream.wait_queue import RETRIES, SLACK, TICK, WaitQueue
 from balancer.transport.scheduling.timers import Deadlines
-from tests.support.backends import make_backends
+from tests.support.samples.backends import make_backends
 
 START = 1000.0  # the monotonic clock is never 0
 STEP = 0.001

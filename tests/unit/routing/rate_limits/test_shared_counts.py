@@ -17,8 +17,8 @@ from balancer.routing.rate_limits.shared_counts import (
     tag_with,
     take_twin,
 )
-from tests.support.programs import in_ci
-from tests.support.rows import failing
+from tests.support.real_parts.programs import in_ci
+from tests.support.running.rows import failing
 
 Take = Callable[[memoryview, bytes, bytes, float], int]
 T = SECOND // 10  # 10 requests per second

@@ -18,7 +18,7 @@ from balancer.transport.api.http_server import HttpServer, Request, Response
 from balancer.transport.api.tls_server import ServerTls
 from balancer.transport.sockets import last_answer
 from balancer.transport.tls.member_tls import MemberTls
-from tests.support.certificates import Pair, authority, client_hello, issued, tls_files
+from tests.support.network.certificates import Pair, authority, client_hello, issued, tls_files
 
 DEADLINE = 20.0
 GET = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"

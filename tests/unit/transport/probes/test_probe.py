@@ -21,7 +21,7 @@ from balancer.transport.probes import farewell
 from balancer.transport.probes import probe as probing
 from balancer.transport.probes.probe import CONTENT_BYTES, ProbeResult, Target, Tls, probe
 from balancer.transport.tls.contexts import client_context
-from tests.support.certificates import authority, issued
+from tests.support.network.certificates import authority, issued
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

@@ -18,7 +18,7 @@ from balancer.transport.sockets.connection_balancing import (
     forward,
     pair,
 )
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 DEADLINE = 10.0
 

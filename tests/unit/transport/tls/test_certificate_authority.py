@@ -11,7 +11,7 @@ from balancer.config.model import ClusterTls
 from balancer.transport.tls.certificate_authority import LIFE, YOUNG, Authority, AuthorityError
 from balancer.transport.tls.member_tls import MemberTls
 from balancer.transport.tls.x509 import read_certificates
-from tests.support.certificates import authority, issued, openssl
+from tests.support.network.certificates import authority, issued, openssl
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 HOSTS = ("10.0.0.1", "n1.example", "::1")

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 
 from balancer.config.model.value_names import VALUES
 from balancer.transport.tls.client_certificate import ClientCertificate, subject_of
-from tests.support.certificates import issued
+from tests.support.network.certificates import issued
 
 
 def test_the_parts_of_a_subject_are_reversed_and_special_characters_are_escaped() -> None:

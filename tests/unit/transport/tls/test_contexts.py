@@ -18,8 +18,8 @@ import uvloop
 from balancer.config import model
 from balancer.transport.tls.contexts import CertificateContext, client_context, hold_unread, server_context
 from balancer.transport.tls.x509 import read_certificates
-from tests.support.certificates import Pair, authority, issued, openssl
-from tests.support.rows import failing
+from tests.support.network.certificates import Pair, authority, issued, openssl
+from tests.support.running.rows import failing
 
 PATIENCE = 20.0
 

@@ -15,7 +15,7 @@ import pytest
 from balancer.config.model import ClusterTls
 from balancer.transport.tls import member_tls
 from balancer.transport.tls.member_tls import MemberTls
-from tests.support.certificates import Pair, authority, issued
+from tests.support.network.certificates import Pair, authority, issued
 
 
 def put(folder: Path, pair: Pair | None = None, *, ca: str = "test authority", **more: bool) -> ClusterTls:

@@ -11,7 +11,7 @@ from balancer.config import model
 from balancer.transport.tls import session_tickets
 from balancer.transport.tls.contexts import server_context
 from balancer.transport.tls.session_tickets import TicketSecret
-from tests.support.certificates import authority, issued
+from tests.support.network.certificates import authority, issued
 
 VERSIONS = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
 reachable = pytest.mark.skipif(not hasattr(_ssl, "__file__"), reason="this Python has an OpenSSL of its own")

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from balancer.transport.tls.x509 import Certificate, read_certificates, read_der
-from tests.support.certificates import authority, issued, openssl
-from tests.support.programs import require_program
+from tests.support.network.certificates import authority, issued, openssl
+from tests.support.real_parts.programs import require_program
 
 SYSTEM = Path(ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt")
 

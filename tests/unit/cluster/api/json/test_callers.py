@@ -17,7 +17,7 @@ from balancer.cluster.store.command import ANYONE, Caller
 from balancer.cluster.store.requests import PutRequest, RangeRequest
 from balancer.cluster.store.requests_of_users import AuthEnableRequest, AuthUserDeleteRequest, SetPassword
 from balancer.transport.api.http_message import BodyStream, Client, Request, Response
-from tests.support.etcd_memory_service import MemoryService
+from tests.support.etcd.etcd_memory_service import MemoryService
 
 DEADLINE = 20.0
 SECRET = "the password of app"

@@ -19,7 +19,7 @@ from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.cluster.store.responses import ResponseHeader, WatchResponse
 from balancer.transport.api.http_server import BodyStream, Budget, Request, Response
-from tests.support.etcd_memory_service import MemoryService
+from tests.support.etcd.etcd_memory_service import MemoryService
 
 DEADLINE = 10.0
 HEADER = ResponseHeader(1, 2, 3, 4)

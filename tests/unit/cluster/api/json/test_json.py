@@ -43,7 +43,7 @@ from balancer.cluster.store.responses import (
     TxnResponse,
     WatchResponse,
 )
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 HEADER = ResponseHeader(cluster_id=11817204089542963883, member_id=14110398080384419260, revision=2, raft_term=2)
 H = b'{"cluster_id":"11817204089542963883","member_id":"14110398080384419260","revision":"2","raft_term":"2"}'

@@ -23,7 +23,7 @@ from balancer.cluster.store.responses import (
     TxnResponse,
 )
 from balancer.transport.api.http_server import Request
-from tests.support.etcd_memory_service import MemoryEtcd
+from tests.support.etcd.etcd_memory_service import MemoryEtcd
 from tests.unit.cluster.api.json.test_gateway import ScriptedService, post
 
 HEADER = ResponseHeader(1, 2, 3, 4)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from balancer.cluster.api.json.objects import JsonObjects
 from balancer.cluster.store.errors import Code, CoordinationError
-from tests.support.rows import failing
+from tests.support.running.rows import failing
 
 TEXT = b' {"a":"}\\"{\\\\"}\n{}{"b":[{"c":"]"},[]]}\t {"d":"\\u007d"}'
 OBJECTS = [b'{"a":"}\\"{\\\\"}', b"{}", b'{"b":[{"c":"]"},[]]}', b'{"d":"\\u007d"}']

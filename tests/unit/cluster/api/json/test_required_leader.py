@@ -10,8 +10,8 @@ import pytest
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.store.requests import CampaignRequest
 from balancer.transport.api.http_server import Request, Response
-from tests.support.etcd_memory_service import MemoryService
-from tests.support.virtual_loop import run_virtually
+from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.running.virtual_loop import run_virtually
 
 NO_LEADER = "etcdserver: no leader"
 STREAMS = {

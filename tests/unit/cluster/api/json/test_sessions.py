@@ -8,8 +8,8 @@ import pytest
 
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, NO_TICKET, NUMBER_USED, UNKNOWN_SESSION
 from balancer.cluster.store.sessions import CLIENTS_FROM
-from tests.support.etcd_http import EtcdHttp
-from tests.support.etcd_memory_service import MemoryEtcd
+from tests.support.etcd.etcd_http import EtcdHttp
+from tests.support.etcd.etcd_memory_service import MemoryEtcd
 
 DEADLINE = 20.0
 KEY = {"key": "YQ=="}

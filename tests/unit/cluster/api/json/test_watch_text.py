@@ -11,7 +11,7 @@ from balancer.cluster.api.json.watch_text import WatchText
 from balancer.cluster.store import large_deletions, watches
 from balancer.cluster.store.requests import DeleteRangeRequest, PutRequest
 from balancer.cluster.store.responses import Event, EventType, KeyValue, ResponseHeader, WatchPart, WatchResponse
-from tests.support.etcd_memory_service import MemoryEtcd
+from tests.support.etcd.etcd_memory_service import MemoryEtcd
 from tests.unit.cluster.api.json.test_gateway import chunk_of, post
 
 HEADER = ResponseHeader(1, 2, 3, 4)

@@ -1,0 +1,220 @@
+"""The files that a worker keeps in memory.
+
+A file in memory can be older than the file on the disk, but only for a short time. Once per second, a thread looks at
+all files that were used in the last minute. If a file has changed, the next request reads it again. So a change is
+visible after about a second. If the thread is late, for example because a disk does not answer, the cache does not use
+files whose last check is more than FRESH_SECONDS ago.
+
+All methods run in the event loop. Only `find` and `changed` of the module `lookup` run in threads.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from balancer.clock import monotonic
+from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Result, changed, without_private
+from balancer.proxy.files.disk.private_files import PrivateFiles
+from balancer.proxy.files.disk.stored_file import JOINED_MAX
+from balancer.proxy.files.disk.threads import FileThreads
+
+CHECK_SECONDS: Final = 1.0
+FRESH_SECONDS: Final = 5.0
+IDLE_CHECKS: Final = 60
+"""An entry is dropped if it stays unused for this many checks, because each check of a file costs 2 to 5 us."""
+BYTES_MAX: Final = 64 * 1024 * 1024
+"""The maximum size of the content in memory per worker. This is enough for the scripts, styles and small images of
+several sites. The system keeps other files in its own cache.
+"""
+ENTRIES_MAX: Final = 8192
+"""The maximum number of entries per worker. A check of all entries takes about 30 ms in its thread."""
+DESCRIPTORS_MAX: Final = 64
+"""The maximum number of large files that are kept open. A worker reserves 256 descriptors for everything except
+connections. Sending a file needs at most one more descriptor, the same as a request to a backend.
+"""
+_OVERHEAD: Final = 1024  # bytes of an entry without its key and its content
+_OUTDATED: Final = float("-inf")  # the time `fresh_until` of an entry that must not be used any more
+
+
+class Entry:
+    """The result of the search for one path. In `ready`, the user of the cache can store what it has computed from the
+    result.
+
+    `fresh_until` is the time until which the entry may be used without a check. `idle` counts the checks since the
+    entry was last used. `problem` explains why a file that exists is not sent. `absent` means that nothing exists at
+    this path, so nothing exists below it either.
+    """
+
+    __slots__ = (
+        "absent",
+        "descriptors",
+        "facts",
+        "fresh_until",
+        "idle",
+        "key",
+        "owner",
+        "problem",
+        "ready",
+        "result",
+        "size",
+    )
+
+    def __init__(self, owner: "Entries", key: bytes, look: Look, now: float) -> None:
+        self.owner = owner
+        self.key = key
+        self.result: Result = look.result
+        self.facts: Sequence[Fact] = look.facts
+        self.problem = look.problem
+        self.absent = look.result is Nothing.MISSING and any(state is None for _, state in look.facts)
+        self.fresh_until = now + FRESH_SECONDS
+        self.idle = 0
+        self.ready: Any = None
+        files = list(look.result.all_files()) if isinstance(look.result, Found) else []
+        sizes = [len(file.content or b"") for file in files]
+        self.size = _OVERHEAD + len(key) + sum(size * 2 if size <= JOINED_MAX else size for size in sizes)
+        self.descriptors = sum(file.descriptor >= 0 for file in files)
+
+    def is_fresh(self, now: float) -> bool:
+        """Whether the entry may be used without a check. Call this at each use, because it resets `idle`."""
+        self.idle = 0
+        return self.fresh_until > now
+
+    def keep(self, ready: object) -> None:
+        self.ready = ready
+
+
+Entries = dict[bytes, Entry]
+"""The entries of one folder, by path."""
+
+
+class FileCache:
+    """The entries of all folders. Each folder has a dictionary of its own, which only this class changes."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.threads = FileThreads(loop)
+        self._loop = loop
+        self._private = PrivateFiles()
+        self._all: dict[Entry, None] = {}  # in the order in which they were added or kept, the oldest first
+        self._size = 0
+        self._descriptors = 0
+        self._waiting: dict[tuple[int, bytes], list[asyncio.Future[Entry]]] = {}
+        self._checking = False
+
+    def withhold(self, paths: Sequence[str]) -> None:
+        """Never send the files at `paths` (see PrivateFiles). Cached paths are looked up again."""
+        if self._private.paths != tuple(paths):
+            self._private = PrivateFiles(paths)
+            for entry in self._all:
+                entry.fresh_until = _OUTDATED
+
+    def get(self, entries: Entries, path: bytes, now: float) -> Entry | None:
+        """Return the entry for `path`. If a parent folder of `path` is known to be missing, return the entry of that
+        folder. Return None if there is no entry, or if the entry must be checked first.
+        """
+        entry = entries.get(path)
+        if entry is None:
+            end = path.find(b"/", 1)
+            while end > 0:
+                entry = entries.get(path[:end])
+                if entry is not None and entry.absent:
+                    break
+                entry = None
+                end = path.find(b"/", end + 1)
+        return entry if entry is not None and entry.is_fresh(now) else None
+
+    def load(self, entries: Entries, path: bytes, find: Callable[[], Look]) -> "asyncio.Future[Entry]":
+        """Return a new entry for `path`. `find` runs in a thread, once for all requests that wait for the same path.
+        `find` may raise OSError.
+        """
+        key = id(entries), path
+        waiting = self._waiting.get(key)
+        if waiting is None:
+            waiting = self._waiting[key] = []
+            now, private = monotonic(), self._private
+            self.threads.run(
+                lambda: without_private(find(), private),
+                lambda look, error: self._found(
+                    entries, path, now if private is self._private else _OUTDATED, look, error
+                ),
+            )
+        # Each client gets its own future. So if one client leaves, the others still get the result.
+        mine: asyncio.Future[Entry] = self._loop.create_future()
+        waiting.append(mine)
+        return mine
+
+    def _found(self, entries: Entries, path: bytes, now: float, look: Look | None, error: OSError | None) -> None:
+        waiting = [each for each in self._waiting.pop((id(entries), path)) if not each.done()]
+        if look is None:
+            for each in waiting:
+                each.set_exception(error or OSError("no result"))
+            return
+        # `covered` is percent-decoded, but `path` is not. So use `covered` as the key only if it is literally a prefix
+        # of `path`.
+        covers = path.startswith(look.covered + b"/")
+        entry = Entry(entries, look.covered if covers else path, look, now)
+        self._add(entry)
+        for each in waiting:
+            each.set_result(entry)
+
+    def _add(self, entry: Entry) -> None:
+        known = entry.owner.get(entry.key)
+        if known is not None:
+            self._drop(known)
+        entry.owner[entry.key] = entry
+        self._all[entry] = None
+        self._size += entry.size
+        self._descriptors += entry.descriptors
+        if isinstance(entry.result, Found):
+            for file in entry.result.all_files():
+                self.threads.hold(file)
+        self._make_room(entry)
+        if not self._checking:
+            self._checking = True
+            self._loop.call_later(CHECK_SECONDS, self._begin_check)
+
+    def _make_room(self, added: Entry) -> None:
+        """Drop entries until the cache is within its limits. Recently used entries are kept longer."""
+        while self._size > BYTES_MAX or len(self._all) > ENTRIES_MAX or self._descriptors > DESCRIPTORS_MAX:
+            oldest = next(iter(self._all))
+            if oldest is added and len(self._all) == 1:
+                return
+            if oldest.idle and oldest is not added:
+                self._drop(oldest)
+            else:
+                oldest.idle += 1
+                del self._all[oldest]
+                self._all[oldest] = None
+
+    def _drop(self, entry: Entry) -> None:
+        if entry not in self._all:
+            return
+        del self._all[entry]
+        del entry.owner[entry.key]
+        self._size -= entry.size
+        self._descriptors -= entry.descriptors
+        if isinstance(entry.result, Found):
+            for file in entry.result.all_files():
+                self.threads.release(file)
+
+    # Freshness.
+
+    def _begin_check(self) -> None:
+        for entry in [entry for entry in self._all if entry.idle >= IDLE_CHECKS]:
+            self._drop(entry)
+        if not self._all:
+            self._checking = False
+            return
+        now = monotonic()
+        entries = list(self._all)
+        looks = [entry.facts for entry in entries]
+        private = self._private
+        self.threads.run(lambda: changed(looks, private), lambda wrong, _: self._end_check(entries, now, wrong or ()))
+
+    def _end_check(self, entries: Sequence[Entry], now: float, wrong: Sequence[int]) -> None:
+        for position in wrong:
+            self._drop(entries[position])
+        for entry in entries:
+            if entry.fresh_until != _OUTDATED:
+                entry.fresh_until = now + FRESH_SECONDS
+            entry.idle += 1
+        self._loop.call_later(CHECK_SECONDS, self._begin_check)

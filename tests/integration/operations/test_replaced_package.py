@@ -1,0 +1,107 @@
+"""pip replaces the package while a daemon uses it. Processes that start later run the new version."""
+
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.daemons.daemon import Daemon, children_of, wait_until
+from tests.support.daemons.installation import Installation
+from tests.support.daemons.pausing import pause, resume
+from tests.support.daemons.queries import get
+from tests.support.network.ports import free_ports
+from tests.support.origins.echo_origin import running_origins
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
+
+RELEASED = "24526f0"
+STARTS_WITHIN = 60.0
+
+
+@pytest.fixture(scope="module")
+def origin() -> Iterator[int]:
+    with running_origins(1) as (port,):
+        yield port
+
+
+def configuration(origin: int, weight: int = 1, **more: Any) -> dict[str, Any]:
+    return {
+        "workers": 2,
+        "listeners": {"web": {"bind": "127.0.0.1:0"}},
+        "routes": [{"name": "all", "pool": "web"}],
+        "pools": {"web": {"backends": [{"address": f"127.0.0.1:{origin}", "weight": weight}]}},
+        **more,
+    }
+
+
+def statuses(daemon: Daemon) -> set[int]:
+    """The statuses of requests on separate connections, which reach both workers."""
+    return {get(daemon.address("web"), "/?size=1")[0] for _ in range(12)}
+
+
+def member_of(daemon: Daemon) -> int:
+    """The process id of the cluster's member, or 0 if there is none."""
+    commands = {pid: Path("/proc", str(pid), "cmdline").read_bytes() for pid in children_of(daemon.pid)}
+    return next((pid for pid, command in commands.items() if b"balancer.daemon.member" in command), 0)
+
+
+@pytest.mark.ci
+@pytest.mark.raft_only("the last release has no other engine")
+def test_a_daemon_of_the_last_release_can_start_new_processes_of_this_version(tmp_path: Path, origin: int) -> None:
+    peer, client = free_ports(2)
+    embedded = {
+        "name": "n1",
+        "members": {"n1": f"127.0.0.1:{peer}"},
+        "client": f"127.0.0.1:{client}",
+        "data_dir": str(tmp_path / "data"),
+    }
+    coordination = {"coordination": {"embedded": embedded}}
+    installation = Installation(tmp_path / "site")
+    installation.put_commit(RELEASED)
+    environ, folder = installation.environ, tmp_path
+    with Daemon(
+        configuration(origin, **coordination),
+        folder,
+        environ=environ,
+        current_folder=folder,
+        ready_within=STARTS_WITHIN,
+    ) as daemon:
+        assert wait_until(lambda: daemon.events("member.became_ready"), STARTS_WITHIN)
+        installation.put("2.0")
+        before, member = daemon.workers(), member_of(daemon)
+        os.kill(before[0], signal.SIGKILL)
+        os.kill(member, signal.SIGKILL)
+        assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 3, STARTS_WITHIN), daemon.stderr
+        pause(before[1])  # so that the new worker alone can answer
+        try:
+            assert get(daemon.address("web"), "/?size=1")[0] == 200
+        finally:
+            with suppress(ProcessLookupError):  # the supervisor replaces a worker that is silent for long
+                resume(before[1])
+        daemon.write(configuration(origin, weight=4, **coordination))
+        daemon.process.send_signal(signal.SIGHUP)
+        assert wait_until(lambda: daemon.events("config.reloaded"), STARTS_WITHIN), daemon.stderr
+        assert statuses(daemon) == {200}
+        assert wait_until(lambda: len(daemon.events("member.became_ready")) == 2, STARTS_WITHIN), daemon.stderr
+
+
+@pytest.mark.ci
+def test_an_incompatible_new_version_is_logged_and_the_old_workers_continue(tmp_path: Path, origin: int) -> None:
+    installation = Installation(tmp_path / "site")
+    installation.put("1.0")
+    environ, folder = installation.environ, tmp_path
+    with Daemon(
+        configuration(origin), folder, environ=environ, current_folder=folder, ready_within=STARTS_WITHIN
+    ) as daemon:
+        installation.put("2.0")
+        messages = installation.package / "daemon" / "workers" / "messages.py"
+        messages.write_text(f"{messages.read_text()}\nPROTOCOL_VERSION += 1\n")
+        os.kill(daemon.workers()[0], signal.SIGKILL)
+        assert wait_until(lambda: daemon.events("worker.failed"), STARTS_WITHIN), daemon.stderr
+        assert "`balancer upgrade`" in daemon.events("worker.failed")[0]["error"]
+        assert statuses(daemon) == {200}

@@ -1,0 +1,136 @@
+"""The README and the tutorials work as printed."""
+
+import http.client
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from balancer.config.load import load
+from tests.support.daemons.printed_commands import shell
+
+SERVE_SECONDS = 60.0  # from the end of installing to the first answer
+END_SECONDS = 30.0
+
+
+def command_lines(project: Path) -> tuple[str, str]:
+    """The first two shell blocks of the README: the command for the demo, and the one for the tests."""
+    blocks = re.findall(r"^```sh\n(.*?)^```", (project / "README.md").read_text(encoding="utf-8"), re.S | re.M)
+    assert [len(block.splitlines()) for block in blocks[:2]] == [1, 1]
+    return blocks[0].strip(), blocks[1].strip()
+
+
+def example(project: Path) -> str:
+    """The first YAML block of the README."""
+    found = re.search(r"^```yaml\n(.*?)^```", (project / "README.md").read_text(encoding="utf-8"), re.S | re.M)
+    assert found is not None
+    return found[1]
+
+
+def get(address: str, target: str) -> tuple[int, str]:
+    connection = http.client.HTTPConnection(address, timeout=10)
+    try:
+        connection.request("GET", target)
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+    finally:
+        connection.close()
+
+
+@contextmanager
+def running(arguments: list[str] | str, folder: Path, **environment: str) -> Iterator[subprocess.Popen[str]]:
+    """Run a program in its own process group. At the end, it gets a signal to stop, and is killed if it does not."""
+    process = subprocess.Popen(
+        arguments,
+        shell=isinstance(arguments, str),
+        cwd=folder,
+        env={**os.environ, **environment},
+        stdout=subprocess.PIPE,
+        text=True,
+        process_group=0,
+    )
+    try:
+        yield process
+    finally:
+        if process.poll() is None:
+            os.killpg(process.pid, signal.SIGTERM)
+            try:
+                process.wait(END_SECONDS)
+            except subprocess.TimeoutExpired:
+                os.killpg(process.pid, signal.SIGKILL)
+        process.communicate()
+
+
+def address_after(process: subprocess.Popen[str], word: str) -> str:
+    """The address (host:port) in the first line of output that begins with `word`."""
+    assert process.stdout is not None
+    for line in process.stdout:
+        if line.startswith(word):
+            return line.split()[-1].removeprefix("http://").rstrip("/")
+    pytest.fail(f"no line began with {word!r}; exit code {process.wait()}")
+
+
+def test_ci_runs_the_test_command_of_the_readme_and_then_all_further_tests(project: Path) -> None:
+    _, tests = command_lines(project)
+    lines = (project / ".ci" / "run").read_text(encoding="utf-8").splitlines()
+    assert f"{tests} || exit" in lines
+    assert lines[-1] == ".venv/bin/pytest -m ci"
+
+
+@pytest.mark.ci
+@pytest.mark.real_part("curl", "unshare")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a page a network of its own")
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial/first-site.md", "docs/tutorial/first-cluster.md"])
+def test_the_page_works_as_printed(project: Path, tmp_path: Path, page: str) -> None:
+    with shell(tmp_path / "reader") as reader:
+        if page == "README.md":  # its reader has a clone, an installation and servers
+            shutil.copytree(project / "config", reader.folder / "config", ignore=shutil.ignore_patterns("*-n?"))
+            (reader.folder / ".venv").symlink_to(sys.prefix)
+            reader.expect("python3 -m balancer.demo one:9001 two:9002 > demo.log & disown")
+        assert reader.follow(project / page) > 10
+
+
+def test_the_example_of_the_readme_has_the_four_strategies(project: Path) -> None:
+    config = load(example(project).encode(), "README.md", {}).config
+    assert {pool.strategy for pool in config.pools} == {"round_robin", "least_connections", "random", "weighted"}
+
+
+@pytest.fixture
+def clone(project: Path, tmp_path: Path) -> Path:
+    """A copy of the present files that git tracks, without a virtual environment."""
+    listed = subprocess.run(["git", "ls-files", "-z"], cwd=project, capture_output=True, text=True, check=True)
+    for name in filter(None, listed.stdout.split("\0")):
+        target = tmp_path / "clone" / name
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if (project / name).exists():
+            shutil.copy2(project / name, target)
+    return tmp_path / "clone"
+
+
+@pytest.mark.full
+@pytest.mark.timeout(900)
+def test_the_command_for_the_demo_works_as_printed(project: Path, clone: Path) -> None:
+    install, _, demo = command_lines(project)[0].rpartition(" && ")
+    subprocess.run(install, shell=True, cwd=clone, check=True)
+    started = time.monotonic()
+    with running(f"exec {demo}", clone) as process:
+        address = address_after(process, "listening ")
+        status, body = get(address, "/")
+        assert (status, body[:11]) == (200, "hello from ")
+        assert time.monotonic() - started < SERVE_SECONDS
+
+
+@pytest.mark.full
+@pytest.mark.timeout(3600)
+def test_the_command_for_the_tests_works_as_printed(project: Path, clone: Path) -> None:
+    result = subprocess.run(command_lines(project)[1], shell=True, cwd=clone, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout[-4000:]
+    assert re.search(r"^\d+ passed", result.stdout.splitlines()[-1])

@@ -1,0 +1,192 @@
+"""Each release file can be installed on a new system as docs/how-to/operations.md describes it, and then serves
+requests.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO
+
+import pytest
+
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.daemons.bare_system import BareSystem, network_of
+from tests.support.daemons.daemon import STOP_SECONDS
+from tests.support.daemons.queries import get
+from tests.support.real_parts import podman
+
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.timeout(1800),
+    pytest.mark.real_part("debootstrap", "dh", "ip", "nsenter", "podman", "runc", "systemctl", "unshare"),
+]
+
+RELEASE = Path(__file__).resolve().parents[3] / ".ci" / "release"
+CONFIGURATION = """
+admin: {bind: "127.0.0.1:0"}
+shutdown_delay: 10ms
+listeners: {web: {bind: "127.0.0.1:0"}}
+routes: [{name: all, respond: {body: "hello"}}]
+"""
+
+
+@pytest.fixture(scope="module")
+def folder() -> Iterator[Path]:
+    """A folder for all files of these tests. It is removed at the end, because pytest would keep it."""
+    path = Path(tempfile.mkdtemp(prefix="release-"))
+    yield path
+    shutil.rmtree(path)
+
+
+@pytest.fixture(scope="module")
+def files(folder: Path) -> Path:
+    """The folder with the release files. CI can provide it, and otherwise it is new."""
+    path = Path(os.environ.get("BALANCER_RELEASE") or folder / "files")
+    release(str(path), "sdist", "wheel", "deb")
+    return path
+
+
+@pytest.fixture(scope="module")
+def bare(folder: Path) -> BareSystem:
+    """A system without Python."""
+    return BareSystem.new(folder / "bare")
+
+
+@pytest.fixture(scope="module")
+def with_python(folder: Path, bare: BareSystem) -> BareSystem:
+    """A system with Python, on which users can install a wheel."""
+    system = bare.another(folder / "python")
+    system.run("apt-get install -y --no-install-recommends python3-venv libnghttp2-14")
+    return system
+
+
+def release(*arguments: str, **environ: str) -> None:
+    """Build release files. An existing wheel is used again."""
+    command = [str(RELEASE), "--python", sys.executable, *arguments]
+    done = subprocess.run(command, env=os.environ | environ, capture_output=True, text=True, timeout=1500, check=False)
+    assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-5000:]
+
+
+def only(path: Path, pattern: str) -> Path:
+    """The newest file of this kind. A folder of CI can have files of earlier commits."""
+    return max(path.glob(pattern), key=lambda file: file.stat().st_mtime)
+
+
+def answer(command: list[str], **environ: str) -> tuple[int, bytes]:
+    """Start a balancer with this command, and return its answer to a request."""
+    environment = os.environ | environ
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            address = next((line.split()[-1] for line in process.stdout if line.startswith("listening web ")), None)
+            assert address is not None, "it ended"
+            host, port = address.removeprefix("http://").rstrip("/").split(":")
+            return get((host, int(port)), "/")
+        finally:
+            process.terminate()
+            process.communicate(timeout=STOP_SECONDS)
+
+
+def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade(
+    folder: Path, files: Path, bare: BareSystem
+) -> None:
+    system = bare.another(folder / "service")
+    system.run("apt-get install -y --no-install-recommends systemd")
+    package = only(files, "*.deb")
+    with system.boot() as systemd:
+
+        def shell(script: str) -> str:
+            return systemd.shell(f"export DEBIAN_FRONTEND=noninteractive\n{script}", Path("/"), "/usr/sbin:/usr/bin")
+
+        shell(f"apt-get install -y {package}")
+        assert "(compiled" in shell("balancer --version")
+        shell("systemctl is-enabled balancer")
+        with network_of(systemd.process):
+            assert get(("127.0.0.1", 8080), "/")[1].startswith(b"The balancer works.")
+            with SteadyLoad(("127.0.0.1", 8080), clients=4) as load:
+                load.go_on(20)
+                shell("systemctl reload balancer")
+                assert "serves now" in shell(f"apt-get install -y --reinstall {package}")
+                load.go_on(20)
+            assert load.failures == []
+            shell("apt-get purge -y balancer")
+            with pytest.raises(ConnectionRefusedError):
+                get(("127.0.0.1", 8080), "/")
+        left = shell(
+            "find /etc /run /usr /var -name '*balancer*' ! -path '/var/*/apt/*'; getent passwd balancer || true"
+        )
+        assert left == ""
+
+
+def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> str:
+    """Run the commands of the documentation for a file. `packages` takes the place of the package index."""
+    shutil.copytree(packages, system.path("/packages"))
+    shutil.copy(file, system.path(f"/root/{file.name}"))
+    system.path("/root/balancer.yaml").write_text(CONFIGURATION)
+    script = f"cd /root; python3 -m venv /opt/balancer; /opt/balancer/bin/pip install ./{file.name}"
+    system.run(script, PIP_NO_INDEX="1", PIP_FIND_LINKS="/packages", **environ)
+    assert answer(system.command("/opt/balancer/bin/balancer", "run", "/root/balancer.yaml")) == (200, b"hello")
+    return system.run("/opt/balancer/bin/balancer --version")
+
+
+@pytest.fixture(scope="module")
+def packages(folder: Path, files: Path) -> Path:
+    """The packages that an installation downloads from the index."""
+    path = folder / "packages"
+    pip = [sys.executable, "-m", "pip", "wheel", "-q", "--wheel-dir", str(path)]
+    subprocess.run([*pip, str(only(files, "*.whl")), "setuptools", "msgspec", "mypy"], check=True, timeout=600)
+    for wheel in path.glob("balancer-*"):
+        wheel.unlink()
+    return path
+
+
+def test_the_wheel_serves_with_a_compiled_data_path(
+    folder: Path, files: Path, packages: Path, with_python: BareSystem
+) -> None:
+    assert "(compiled" in install(with_python.another(folder / "wheel"), only(files, "*.whl"), packages)
+
+
+def test_the_sources_can_be_installed_on_a_system_with_a_compiler(
+    folder: Path, files: Path, packages: Path, with_python: BareSystem
+) -> None:
+    """The test does not compile the sources again, because the wheel is built from them."""
+    system = with_python.another(folder / "sources")
+    system.run("apt-get install -y --no-install-recommends gcc libc6-dev python3-dev")
+    assert "(interpreted" in install(system, only(files, "*.tar.gz"), packages, BALANCER_COMPILE="no")
+
+
+def test_the_image_serves_without_root(files: Path, with_python: BareSystem) -> None:
+    folder = Path(tempfile.mkdtemp(prefix="pod"))  # Podman refuses long paths
+    environ = podman.settings(folder)
+
+    def run(*words: str, stdin: IO[bytes] | None = None) -> str:
+        command = ["podman", *words]
+        done = subprocess.run(command, env=os.environ | environ, stdin=stdin, capture_output=True, timeout=600)
+        assert done.returncode == 0, done.stderr.decode()
+        return done.stdout.decode()
+
+    try:
+        with subprocess.Popen(
+            with_python.command("tar", "--one-file-system", "-c", "/"), stdout=subprocess.PIPE
+        ) as tar:
+            run("import", "-", "base:1", stdin=tar.stdout)
+        release("--base", "localhost/base:1", str(files), "image", **environ)
+        archive = only(files, "*-image.tar")
+        image = run("load", "--quiet", "--input", str(archive)).split()[-1]
+        archive.unlink()  # it contains the system of this test
+        assert "(compiled" in run("run", "--rm", "--no-healthcheck", image, "--version")
+        storage = ("--entrypoint", "test", image, "-w", "/var/lib/balancer-certificates")
+        run("run", "--rm", "--no-healthcheck", "--volume", "certificates:/var/lib/balancer-certificates", *storage)
+        (folder / "etc").mkdir()
+        (folder / "etc" / "balancer.yaml").write_text(CONFIGURATION)
+        volume = f"{folder}/etc:/etc/balancer:ro"
+        options = ["--rm", "--no-healthcheck", "--network", "host", "--volume", volume]  # systemd would run the checks
+        served = answer(["podman", "run", *options, image], **environ)
+        assert served == (200, b"hello")
+    finally:
+        run("rm", "--all", "--force", "--time", "0")
+        shutil.rmtree(folder)

@@ -1,0 +1,181 @@
+"""New versions keep what released versions promised: configurations, commands, logs, metrics and stored data.
+
+See tests/released/README.md. Keys below /balancer/ belong to the balancer itself, and may change.
+"""
+
+import base64
+import http.client
+import json
+import tarfile
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+
+from balancer.cli.main import main
+from balancer.config.load import load
+from balancer.config.model.access_log_fields import FORMATS, FURTHER
+from balancer.config.schema.access_log import AccessLog
+from balancer.config.schema.file import json_schema
+from balancer.telemetry.events import EVENTS
+from balancer.telemetry.metrics import FAMILIES, Kind
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import PATIENCE, get
+from tests.support.network.ports import free_ports
+
+RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
+LAST = "776e46a"  # each store needs a daemon, so the default tests use only the stores of this release
+# A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
+STORES = [
+    pytest.param(folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST else pytest.mark.ci)
+    for release in RELEASED
+    for engine, folder in (("raft", release), ("paxos", release / "paxos"))
+    if folder.is_dir()
+]
+
+each_release = pytest.mark.parametrize("release", RELEASED, ids=lambda path: path.name)
+
+
+@each_release
+def test_configurations_of_the_last_release_are_accepted(release: Path) -> None:
+    files = [file for file in sorted((release / "config").rglob("*.yaml")) if "\nlisteners:" in file.read_text()]
+    assert len(files) > 2
+    for file in files:
+        load(file.read_bytes(), str(file), {"HOME": "/root"}, cores=2, base=str(file.parent))
+
+
+@each_release
+def test_every_configuration_key_of_the_last_release_exists(release: Path) -> None:
+    before = json.loads((release / "schema.json").read_text())
+    assert set(keys_in(before)) <= set(keys_in(json_schema()))
+
+
+def keys_in(schema: dict[str, Any]) -> Iterator[str]:
+    """Every key with its section, and every word that is allowed as its value."""
+    for section, part in [("", schema), *schema["$defs"].items()]:
+        for key, value in part.get("properties", {}).items():
+            yield f"{section}.{key}"
+            for choice in (value, *value.get("anyOf", ())):
+                yield from (f"{section}.{key}={word}" for word in choice.get("enum", ()))
+
+
+@each_release
+def test_commands_and_options_of_the_last_release_exist(release: Path) -> None:
+    before = (release / "commands.txt").read_text().splitlines()
+    assert set(before) <= set(commands(main, "balancer"))
+
+
+def commands(command: click.Command, path: str) -> Iterator[str]:
+    """Every command, argument and option, each on one line."""
+    with click.Context(command, info_name=path) as context:
+        for parameter in command.params:
+            is_option = isinstance(parameter, click.Option)
+            for name in parameter.opts + parameter.secondary_opts if is_option else [parameter.human_readable_name]:
+                yield f"{path} {name}"
+        if isinstance(command, click.Group):
+            for name in command.list_commands(context):
+                further = command.get_command(context, name)
+                assert further is not None
+                yield f"{path} {name}"
+                yield from commands(further, f"{path} {name}")
+
+
+@each_release
+def test_events_of_the_last_release_keep_their_names_and_fields(release: Path) -> None:
+    before = {line for line in (release / "logs.txt").read_text().splitlines() if not line.startswith("access ")}
+    now = {f"{name} {field}" for name, event in EVENTS.items() for field in (*event.fields, "-")}  # "-": no field
+    assert before <= now
+
+
+@each_release
+def test_access_log_lines_have_all_fields_of_the_last_release(release: Path, tmp_path: Path) -> None:
+    before = {line.split()[1] for line in (release / "logs.txt").read_text().splitlines() if line.startswith("access ")}
+    log = tmp_path / "access.log"
+    answer = {"name": "all", "respond": {"body": "hello"}}
+    configuration = {"listeners": {"web": {"bind": "127.0.0.1:0"}}, "routes": [answer], "log": {"access": str(log)}}
+    with Daemon(configuration, tmp_path) as daemon:
+        assert get(daemon.address("web"), "/")[0] == 200
+        assert wait_until(lambda: log.read_text().endswith("\n"), PATIENCE)
+    chosen = {*FURTHER, *FORMATS, *AccessLog.model_fields}  # the configuration can ask for these
+    page = (Path(__file__).parents[3] / "docs/how-to/logs.md").read_text()
+    missing = before - json.loads(log.read_text()).keys() - chosen
+    assert {word for word in missing if f"`{word}`" not in page} == set(), "the page explains variables of nginx"
+
+
+@each_release
+def test_metrics_of_the_last_release_keep_their_names_and_types(release: Path) -> None:
+    before = [line.split() for line in (release / "metrics.txt").read_text().splitlines()]
+    kinds = {name: "counter" if each.kind is Kind.CODES else each.kind.value for name, each in FAMILIES.items()}
+    assert {name: kind for name, kind in before if kinds.get(name) != kind} == {}
+
+
+@pytest.mark.parametrize(("folder", "engine"), STORES)
+def test_a_new_release_keeps_stored_keys_users_and_live_changes(folder: Path, engine: str, tmp_path: Path) -> None:
+    with tarfile.open(folder / "store.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    peer, client = free_ports(2)
+    embedded = {
+        "engine": engine,
+        "name": "n1",
+        "members": {"n1": f"127.0.0.1:{peer}"},
+        "client": f"127.0.0.1:{client}",
+        "data_dir": str(tmp_path / "data"),
+    }
+    configuration = {
+        "listeners": {"web": {"bind": "127.0.0.1:0"}},
+        "routes": [{"name": "all", "pool": "p"}],
+        "pools": {"p": {"backends": ["127.0.0.1:23119", "127.0.0.1:23118"]}},
+        "coordination": {"embedded": embedded},
+    }
+    expected = json.loads((folder / "expected.json").read_text())
+    with Daemon(configuration, tmp_path) as daemon:
+        assert wait_until(lambda: kv(client, "/v3/kv/range", {"key": encoded(b"x")}), PATIENCE)
+        answer = kv(client, "/v3/kv/range", {"key": encoded(b"\0"), "range_end": encoded(b"\0")})
+        assert int(answer["header"]["revision"]) >= expected["revision"]
+        assert own(stored(answer)) == own(expected["keys"])
+        pools = json.loads(get(daemon.admin_address, "/api/v1/pools")[1])["pools"]
+        backends = {one["name"]: one for one in pools[0]["backends"]}
+        assert backends["127.0.0.1:23119"]["weight"] == 7
+        assert backends["127.0.0.1:23118"]["state"] == "drained"
+        users = expected.get("users")
+        if users is not None:
+            roles = {name: (kv(client, "/v3/auth/user/get", {"name": name}) or {}).get("roles") for name in users}
+            assert roles == users
+            assert kv(client, "/v3/auth/enable", {}) is not None
+            assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "secret-of-ann"})["token"]
+            assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "another"}) is None
+
+
+def kv(port: int, path: str, body: dict[str, str]) -> Any:
+    """The answer of the API of a member, or None if it does not answer yet."""
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
+        try:
+            connection.request("POST", path, json.dumps(body))
+            response = connection.getresponse()
+            text = response.read()
+        except OSError:
+            return None
+        return json.loads(text) if response.status == 200 else None
+
+
+def encoded(text: bytes) -> str:
+    return base64.b64encode(text).decode()
+
+
+def stored(answer: Any) -> dict[str, list[Any]]:
+    """The stored value, revisions and version of each key. A long value is replaced by its length."""
+    found = {}
+    for one in answer["kvs"]:
+        value = base64.b64decode(one.get("value", ""))
+        shown = value.decode() if len(value) < 1000 else len(value)
+        numbers = (int(one[name]) for name in ("create_revision", "mod_revision", "version"))
+        found[base64.b64decode(one["key"]).decode()] = [shown, *numbers]
+    return found
+
+
+def own(keys: dict[str, list[Any]]) -> dict[str, list[Any]]:
+    """The keys that belong to users."""
+    return {key: value for key, value in keys.items() if not key.startswith("/balancer/")}
