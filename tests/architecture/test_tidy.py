@@ -60,7 +60,7 @@ RESERVED_FOR = (
     *("balancer/cluster/", "balancer/client/", "balancer/cli/cluster", "balancer/daemon/cluster/"),
     *("balancer/config/model/", "balancer/telemetry/metrics.py", "balancer/telemetry/events.py"),
     *("tests/unit/cluster/", "tests/unit/client/", "tests/unit/daemon/cluster/"),
-    *("tests/integration/coordination/", "tests/simulation/cluster/"),
+    *("tests/integration/coordination/", "tests/simulation/cluster/", "tests/support/cluster/"),
 )
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
