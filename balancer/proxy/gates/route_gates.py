@@ -1,39 +1,87 @@
 """The gates of a route: what a request must pass before the action of the route begins, such as rate limits and logins.
 
-The order of the gates is fixed: networks, rate limits, passwords, and then the service that decides about logins. Rate
-limits by user come last, because they need the login. A request that one gate refuses never reaches the later gates.
+`gate_order` decides which gates a route has, and in which order. Workers build their gates from it, and `balancer
+explain` describes it. A request that one gate refuses never reaches the later gates.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 from balancer.config import model
-from balancer.proxy.gates.forward_auth_gate import forward_auth_gate
-from balancer.proxy.gates.gate import Gate, GateSources
-from balancer.proxy.gates.network_gate import clients_of, login_gate, network_gate, one_is_enough
-from balancer.proxy.gates.password_gate import password_gate, users_of
-from balancer.proxy.gates.rate_limit_gate import rate_limit_gate
+from balancer.config.model.value_names import named
+from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
+from balancer.proxy.gates.gate import Gate, GateSources, Login
+from balancer.proxy.gates.network_gate import LoginGate, NetworkGate, clients_of, one_is_enough, part_with_networks
+from balancer.proxy.gates.password_gate import PasswordGate, users_of
+from balancer.proxy.gates.rate_limit_gate import ClientLimit, TextLimit
+from balancer.routing.networks import AccessList
 
 SHORT: Final = 100  # preparing a list with this number of networks takes about a millisecond
 
 
-def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
-    """Return the gates of a route at a listener, in their order."""
-    limits = rate_limit_gate(listener, route)
-    networks = network_gate(listener, route)
-    found = password_gate(listener, route, sources), forward_auth_gate(listener, route, sources)
-    needed = [gate for gate in found if gate is not None]
-    logins: Sequence[Gate] = needed
-    if needed and one_is_enough(listener, route):  # without a login, the networks alone decide
-        networks = None
-        logins = [login_gate(listener, route, gate) for gate in needed]
-    return (
-        *(() if networks is None else (networks,)),
-        *(limit for limit in limits if not limit.after_login),
+class Networks(NamedTuple):
+    """The `allow` and `deny` of `part`. With `replace_login`, they refuse nobody, and `clients` need no login."""
+
+    part: model.Listener | model.Route
+    clients: AccessList
+    replace_login: bool
+
+
+GateSettings: TypeAlias = Networks | model.RateLimit | model.BasicAuth | model.ForwardAuth
+
+
+def gate_order(listener: model.Listener, route: model.Route) -> list[GateSettings]:
+    """Return the settings of each gate of a route. Rate limits by user need the login, so they come last."""
+    logins = [login for login in (_basic_auth(listener, route), _forward_auth(listener, route)) if login is not None]
+    limits = () if route.unlimited else dict.fromkeys((*listener.rate_limits, *route.rate_limits))
+    of_requests = [limit for limit in limits if not limit.of_connections]
+    return [
+        *_networks(listener, route, replace_login=bool(logins) and one_is_enough(listener, route)),
+        *(limit for limit in of_requests if "user" not in named(limit.by)),
         *logins,
-        *(limit for limit in limits if limit.after_login),
-    )
+        *(limit for limit in of_requests if "user" in named(limit.by)),
+    ]
+
+
+def _networks(listener: model.Listener, route: model.Route, *, replace_login: bool) -> list[Networks]:
+    part, clients = part_with_networks(listener, route), clients_of(listener, route)
+    if clients is None or (replace_login and not part.allow):  # as in nginx, only `allow` replaces a login
+        return []
+    return [Networks(part, clients, replace_login)]
+
+
+def _basic_auth(listener: model.Listener, route: model.Route) -> model.BasicAuth | None:
+    login = route.basic_auth or listener.basic_auth
+    return login if login is not None and login.is_on else None
+
+
+def _forward_auth(listener: model.Listener, route: model.Route) -> model.ForwardAuth | None:
+    service = route.forward_auth or listener.forward_auth
+    return service if service is not None and service.pool is not None else None
+
+
+def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
+    gates: list[Gate] = []
+    exempt: AccessList | None = None
+    for settings in gate_order(listener, route):
+        if isinstance(settings, model.RateLimit):
+            gates.append(ClientLimit(settings) if settings.by == "{client}" else TextLimit(settings))
+        elif not isinstance(settings, Networks):
+            login = _login_gate(settings, sources)
+            gates.append(login if exempt is None else LoginGate(exempt, login))
+        elif settings.replace_login:
+            exempt = settings.clients
+        else:
+            gates.append(NetworkGate(settings.clients))
+    return tuple(gates)
+
+
+def _login_gate(settings: model.BasicAuth | model.ForwardAuth, sources: GateSources) -> Login:
+    if isinstance(settings, model.BasicAuth):
+        return PasswordGate(users_of(settings, sources.files), settings.realm)
+    assert settings.pool is not None
+    return ForwardAuthGate(settings, sources.pools[settings.pool])
 
 
 def slow_parts(
@@ -44,8 +92,7 @@ def slow_parts(
     """
     if len(listener.allow) + len(listener.deny) + len(route.allow) + len(route.deny) > SHORT:
         yield partial(clients_of, listener, route)
-    login = route.basic_auth or listener.basic_auth
-    if login is not None and login.is_on:
+    if (login := _basic_auth(listener, route)) is not None:
         yield partial(users_of, login, files)
 
 

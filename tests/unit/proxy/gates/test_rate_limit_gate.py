@@ -2,9 +2,9 @@
 
 from balancer.config import model
 from balancer.proxy.gates.gate import GateSources
-from balancer.proxy.gates.rate_limit_gate import ClientLimit, TextLimit, rate_limit_gate
+from balancer.proxy.gates.rate_limit_gate import ClientLimit, TextLimit
 from balancer.proxy.gates.rate_limits import RateLimits
-from balancer.proxy.gates.route_gates import gates_of
+from balancer.proxy.gates.route_gates import gate_order, gates_of
 from balancer.telemetry.registry import Known, Registry
 
 
@@ -16,7 +16,7 @@ def test_a_per_user_limit_is_checked_after_the_login_and_each_limit_applies_once
     each, user, door = limit("each"), limit("user", "{user}"), limit("door", of_connections=True)
     listener = model.Listener(name="web", bind=(), rate_limits=(user, each, door))
     route = model.Route(name="all", action=model.PoolAction(pool="a"), rate_limits=(each,))
-    assert [type(gate) for gate in rate_limit_gate(listener, route)] == [TextLimit, ClientLimit]
+    assert gate_order(listener, route) == [each, user]
     gates = gates_of(listener, route, GateSources({}, {}))
     assert [type(gate) for gate in gates] == [ClientLimit, TextLimit]
     assert not any(gate.checks_login for gate in gates), "the user whom a limit counts may not have logged in"
