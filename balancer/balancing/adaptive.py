@@ -10,7 +10,7 @@ most requests to a few backends.
 
 import math
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.least_connections import EXACT_MAX
@@ -65,8 +65,14 @@ class Adaptive:
 
     __slots__ = ("_candidates", "_loads", "_offset", "_picks", "times")
 
+    name: ClassVar[str] = "adaptive"
+    description: ClassVar[str] = "the shares apply while the backends answer equally fast"
+    honours_weights: ClassVar[bool] = True
     counts_attempts = False
-    honours_weights = True
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "Adaptive":
+        return Adaptive(loads, rng.random())
 
     def __init__(self, loads: LoadTable, offset: float = 0.0) -> None:
         """`offset` in [0, 1) selects which of the new backends is picked first. Each worker passes a random value."""

@@ -14,7 +14,7 @@ import math
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.load_reader import LoadReader, counts
@@ -50,8 +50,14 @@ class ConsistentHash:
 
     __slots__ = ("_backends", "_known", "_loads", "_places", "_reader", "_scale", "_weights", "_whole", "spreads")
 
+    name: ClassVar[str] = "consistent_hash"
+    description: ClassVar[str] = "the shares are parts of all keys"
+    honours_weights: ClassVar[bool] = True
     counts_attempts = False
-    honours_weights = True
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "ConsistentHash":
+        return ConsistentHash(loads)
 
     def __init__(self, loads: LoadTable, *, spreads: bool = True) -> None:
         self._loads = loads

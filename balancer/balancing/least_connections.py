@@ -22,7 +22,7 @@ import math
 from bisect import bisect
 from collections.abc import Collection, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.load_reader import LoadReader, Reading, counts
@@ -47,8 +47,14 @@ class LeastConnections:
 
     __slots__ = ("_draw", "_loads", "_offset", "_ranked", "_scan", "_weight_of")
 
+    name: ClassVar[str] = "least_connections"
+    description: ClassVar[str] = "the shares apply while the backends answer equally fast"
+    honours_weights: ClassVar[bool] = True
     counts_attempts = True
-    honours_weights = True
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "LeastConnections":
+        return LeastConnections(loads, rng.random())
 
     def __init__(self, loads: LoadTable, offset: float = 0.0) -> None:
         """`offset` in [0, 1) selects the backend that is picked first. The selection follows the weights.

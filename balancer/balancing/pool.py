@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, assert_never
+from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer import errors
 from balancer.balancing.adaptive import Adaptive
@@ -13,7 +13,7 @@ from balancer.balancing.random_choice import RandomChoice
 from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.room import Room
 from balancer.balancing.round_robin import RoundRobin
-from balancer.balancing.strategy import Strategy
+from balancer.balancing.strategy import NamedStrategy, Strategy
 from balancer.balancing.weighted import Weighted
 from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
@@ -32,25 +32,32 @@ FULL_MET_MAX: Final = 4
 SHARE_STEPS: Final = 20
 
 
+def _by_name(*classes: type[NamedStrategy]) -> dict[str, type[NamedStrategy]]:
+    """Raises TypeError unless the classes agree with the names in the configuration, which cannot import them."""
+    found = {each.name: each for each in classes}
+    for known in model.STRATEGY_NAMES:
+        if known not in found:
+            raise TypeError(f"the strategy {known} has no class; add it to STRATEGIES in balancer/balancing/pool.py")
+    for name, each in found.items():
+        if name not in model.STRATEGY_NAMES or each.honours_weights == (name in model.IGNORE_WEIGHTS):
+            names = "_HonoursWeights" if each.honours_weights else "_IgnoresWeights"
+            raise TypeError(f"the strategy {name} must be listed in {names} of balancer/config/model/pools.py")
+    return found
+
+
+STRATEGIES: Final = _by_name(
+    RoundRobin,
+    RandomChoice,
+    Weighted,
+    WeightedRandom,
+    LeastConnections,
+    Adaptive,
+    ConsistentHash,
+)
+
+
 def make_strategy(name: StrategyName, loads: LoadTable, rng: "Random") -> Strategy:
-    """Create a strategy. If the strategy has an order, `rng` selects the backend with which this worker begins."""
-    match name:
-        case "round_robin":
-            return RoundRobin(rng.random())
-        case "random":
-            return RandomChoice()
-        case "weighted":
-            return Weighted()
-        case "weighted_random":
-            return WeightedRandom()
-        case "least_connections":
-            return LeastConnections(loads, rng.random())
-        case "consistent_hash":
-            return ConsistentHash(loads)
-        case "adaptive":
-            return Adaptive(loads, rng.random())
-        case _:
-            assert_never(name)
+    return STRATEGIES[name].create(loads, rng)
 
 
 def strategy_of(pool: model.Pool, loads: LoadTable, rng: "Random") -> Strategy:

@@ -1,9 +1,9 @@
 """The strategy `random`: each backend has the same chance."""
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.errors import Outcome
 
 if TYPE_CHECKING:
@@ -18,8 +18,14 @@ class RandomChoice:
 
     __slots__ = ("_backends",)
 
+    name: ClassVar[str] = "random"
+    description: ClassVar[str] = "each request gets a backend at random"
+    honours_weights: ClassVar[bool] = False
     counts_attempts = False
-    honours_weights = False
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "RandomChoice":
+        return RandomChoice()
 
     def __init__(self) -> None:
         self._backends: list[BackendState] = []

@@ -1,9 +1,9 @@
 """The strategy `round_robin`: the backends get requests one after the other, in the order of the file."""
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.errors import Outcome
 
 if TYPE_CHECKING:
@@ -19,8 +19,14 @@ class RoundRobin:
 
     __slots__ = ("_backends", "_next", "_offset")
 
+    name: ClassVar[str] = "round_robin"
+    description: ClassVar[str] = "the backends take turns"
+    honours_weights: ClassVar[bool] = False
     counts_attempts = False
-    honours_weights = False
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "RoundRobin":
+        return RoundRobin(rng.random())
 
     def __init__(self, offset: float = 0.0) -> None:
         """`offset` in [0, 1) selects where in the first list to begin.

@@ -1,9 +1,9 @@
 """The interface of all strategies. Retries, ejection, limits and drains rely on it."""
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, ClassVar, Protocol
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.errors import Outcome
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ class Strategy(Protocol):
     """
 
     counts_attempts: bool
-    honours_weights: bool
+    honours_weights: ClassVar[bool]
 
     def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
         """Use a new list of eligible backends. `weights` has their weights in the same order, each at least 1."""
@@ -37,3 +37,17 @@ class Strategy(Protocol):
 
     def finished(self, backend: BackendState, outcome: Outcome, latency: float, first_byte: float, now: float) -> None:
         """Called after an attempt. The times are in seconds. If no byte arrived, `first_byte` is negative."""
+
+
+class NamedStrategy(Strategy, Protocol):
+    """A strategy that a configuration can name. `balancer explain` shows `description` above the backends' shares.
+
+    A compiled class has only those attributes that are a `ClassVar`; it keeps the others in its instances.
+    """
+
+    name: ClassVar[str]
+    description: ClassVar[str]
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> Strategy:
+        """Create one worker's instance. A strategy with an order draws its start, so that the workers differ."""

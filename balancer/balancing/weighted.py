@@ -27,9 +27,9 @@ positive. After W picks, each backend was picked exactly as often as its weight.
 from collections import deque
 from collections.abc import Collection, Sequence
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.errors import Outcome
 
 if TYPE_CHECKING:
@@ -86,8 +86,14 @@ class Weighted:
 
     __slots__ = ("_backends", "_classes", "_debts", "_places", "_ticks", "_total", "_weights")
 
+    name: ClassVar[str] = "weighted"
+    description: ClassVar[str] = "the backends take turns by weight"
+    honours_weights: ClassVar[bool] = True
     counts_attempts = False
-    honours_weights = True
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "Weighted":
+        return Weighted()
 
     def __init__(self) -> None:
         self._backends: list[BackendState] = []

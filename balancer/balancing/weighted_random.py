@@ -7,9 +7,9 @@ in it (Walker 1977; the exact linear construction is by Vose, 1991).
 """
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.random_choice import DRAWS_MAX
 from balancer.errors import Outcome
 
@@ -46,8 +46,14 @@ class WeightedRandom:
 
     __slots__ = ("_alias", "_backends", "_share", "_weights")
 
+    name: ClassVar[str] = "weighted_random"
+    description: ClassVar[str] = "each request gets a backend at random, by weight"
+    honours_weights: ClassVar[bool] = True
     counts_attempts = False
-    honours_weights = True
+
+    @staticmethod
+    def create(loads: LoadTable, rng: "Random") -> "WeightedRandom":
+        return WeightedRandom()
 
     def __init__(self) -> None:
         self._backends: list[BackendState] = []

@@ -2,12 +2,12 @@
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from balancer.config import model
-from balancer.config.model import StrategyName
+from balancer.config.model import STRATEGY_NAMES, StrategyName
 from balancer.config.schema import scalars
 from balancer.diagnosis.simulation.what_if import WhatIf, listed
 from balancer.errors import BalancerError, ConfigError
@@ -82,7 +82,7 @@ def _factor(text: str) -> float:
     "--strategy",
     "strategies",
     multiple=True,
-    type=click.Choice(get_args(StrategyName)),
+    type=click.Choice(STRATEGY_NAMES),
     help="A strategy to try; repeatable. Default: the most useful ones.",
 )
 @click.option("--weight", "weights", multiple=True, type=_Value(_weight), metavar="BACKEND=N", help="Repeatable.")

@@ -14,6 +14,7 @@ from balancer.cli.running_daemon import (
     print_notes,
     with_daemon,
 )
+from balancer.config.model import IGNORE_WEIGHTS
 
 _WEIGHT_MAX = 65535
 _OF_FILE = "file"
@@ -72,7 +73,7 @@ def command(daemon: RunningDaemon, pool: str, backend: str, weight: int | str, e
     print_notes(notes)
     if weight in (0, 1, _OF_FILE):
         return
-    if (strategy := _strategy_of(daemon, pool)) and _ignores_weights(strategy):
+    if (strategy := _strategy_of(daemon, pool)) in IGNORE_WEIGHTS:
         click.echo(f"note: the strategy of pool {pool}, {strategy}, ignores all weights except 0", err=True)
 
 
@@ -87,9 +88,3 @@ def _strategy_of(daemon: RunningDaemon, pool: str) -> str:
     except (NoDaemonError, RefusedError):
         return ""
     return next((one.strategy for one in found.pools if one.name == pool), "")
-
-
-def _ignores_weights(strategy: str) -> bool:
-    from balancer.config.schema.pools import IGNORE_WEIGHTS
-
-    return strategy in IGNORE_WEIGHTS

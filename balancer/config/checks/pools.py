@@ -5,13 +5,14 @@ from collections.abc import Iterator
 from balancer.config.checks.headers import values
 from balancer.config.checks.queue import check_fair_by
 from balancer.config.checks.resilience import check_resilience, written
+from balancer.config.model import IGNORE_WEIGHTS
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema import addresses
 from balancer.config.schema.fastcgi import FastCgi
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
 from balancer.config.schema.pool_tls import PoolTls
-from balancer.config.schema.pools import IGNORE_WEIGHTS, Backend, Pool
+from balancer.config.schema.pools import Backend, Pool
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
 
@@ -103,7 +104,7 @@ def _weights(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
     if pool.strategy in IGNORE_WEIGHTS:
         unused = next((index for index, weight in enumerate(weights) if weight > 1), None)
         if unused is not None:
-            heeding = "weighted" if pool.strategy == "round_robin" else "weighted_random"
+            heeding = "weighted_random" if pool.strategy == "random" else "weighted"
             yield source.problem(
                 (*place, "backends", unused, "weight"),
                 f"the strategy {pool.strategy} ignores all weights except 0; write strategy: {heeding}, or remove them",

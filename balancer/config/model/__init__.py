@@ -32,7 +32,9 @@ from balancer.config.model.listeners import (
 from balancer.config.model.match import Match
 from balancer.config.model.pool_tls import REQUESTED_HOST, PoolTls
 from balancer.config.model.pools import (
+    IGNORE_WEIGHTS,
     SERVICE,
+    STRATEGY_NAMES,
     Backend,
     BackendsFrom,
     Keepalive,
@@ -50,9 +52,11 @@ from balancer.config.model.tcp import Tcp
 from balancer.config.model.tracing import Tracing
 
 __all__ = [
+    "IGNORE_WEIGHTS",
     "REQUESTED_HOST",
     "SERVICE",
     "SET_ONLY_FIELDS",
+    "STRATEGY_NAMES",
     "UNEDITABLE_FIELDS",
     "AccessLog",
     "Acme",

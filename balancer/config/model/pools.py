@@ -1,6 +1,6 @@
 """Pools and their backends, as plain structures."""
 
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
 
@@ -59,9 +59,12 @@ class Backend(Struct, frozen=True, kw_only=True):
         return other == self or other == msgspec.structs.replace(self, name=other.name)
 
 
-StrategyName = Literal[
-    "round_robin", "random", "weighted", "weighted_random", "least_connections", "adaptive", "consistent_hash"
-]
+# The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.
+_IgnoresWeights = Literal["round_robin", "random"]
+_HonoursWeights = Literal["weighted", "weighted_random", "least_connections", "adaptive", "consistent_hash"]
+StrategyName = Literal[_IgnoresWeights, _HonoursWeights]
+STRATEGY_NAMES: tuple[StrategyName, ...] = get_args(StrategyName)
+IGNORE_WEIGHTS: tuple[StrategyName, ...] = get_args(_IgnoresWeights)
 
 
 class BackendsFrom(Struct, frozen=True, kw_only=True):

@@ -1,11 +1,11 @@
 """The schema of pools and their backends."""
 
-from typing import Annotated, Any, ClassVar, get_args
+from typing import Annotated, Any, ClassVar
 
 from pydantic import model_validator
 
 from balancer.config.hints.nginx_haproxy_hints import strategy_here
-from balancer.config.model import SERVICE, StrategyName
+from balancer.config.model import SERVICE, STRATEGY_NAMES
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OrOff, key
 from balancer.config.schema.fastcgi import FastCgi
@@ -30,15 +30,13 @@ from balancer.config.schema.resilience import HealthCheck, OutlierDetection, Ret
 from balancer.config.schema.scalars import shown
 from balancer.config.schema.sticky import Sticky
 
-STRATEGIES: tuple[str, ...] = get_args(StrategyName)
 PREFIX_MAX = 256
-IGNORE_WEIGHTS = ("round_robin", "random")
 
 
 def _strategy(text: str) -> str:
-    if text.lower() in STRATEGIES:
+    if text.lower() in STRATEGY_NAMES:
         return text.lower()
-    hint = strategy_here(text) or did_you_mean(text, STRATEGIES)
+    hint = strategy_here(text) or did_you_mean(text, STRATEGY_NAMES)
     raise ValueError(f"{shown(text)} is not a strategy; {hint}")
 
 
@@ -188,7 +186,7 @@ class Pool(Base):
             return {"keepalive": {"max_idle": "off"}, "buffer_requests": "64MiB", **value}
         return value
 
-    strategy: Annotated[str, Kind(" or ".join(STRATEGIES), _strategy, {"enum": list(STRATEGIES)})] = key(
+    strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
         description="How a backend is chosen. round_robin: each backend in turn, which is the simplest to predict. "
         "adaptive uses the backend that will probably answer first, and needs no weights. "

@@ -11,7 +11,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
-from balancer.balancing.pool import PoolState, strategy_of
+from balancer.balancing.pool import STRATEGIES, PoolState, strategy_of
 from balancer.config import model
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.value_names import is_known
@@ -26,16 +26,6 @@ from balancer.routing.values import RequestValues, Text, unescaped
 from balancer.telemetry.registry import Registry
 
 BACKENDS_MAX: Final = 20  # an explanation lists at most this number of backends; `balancer status` lists all
-
-_STRATEGIES: Final[dict[model.StrategyName, str]] = {
-    "round_robin": "the backends take turns",
-    "random": "each request gets a backend at random",
-    "weighted": "the backends take turns by weight",
-    "weighted_random": "each request gets a backend at random, by weight",
-    "least_connections": "the shares apply while the backends answer equally fast",
-    "adaptive": "the shares apply while the backends answer equally fast",
-    "consistent_hash": "the shares are parts of all keys",
-}
 
 
 class Running(NamedTuple):
@@ -124,7 +114,7 @@ class PoolBackends:
             return None, "only the daemon knows the registered backends" if registered else "no backend is in use"
         if pool.sticky is not None and pool.sticky.by == "address":
             return self._of_key("{client}", request, "sticky: the address of the client decides")
-        home, text = None, _STRATEGIES[pool.strategy]
+        home, text = None, STRATEGIES[pool.strategy].description
         if pool.strategy == "consistent_hash":
             home, text = self._of_key(pool.hash_by, request, f"{pool.hash_by} decides, unless its backend is very busy")
         if pool.sticky is None:

@@ -7,8 +7,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from balancer.config import model
-from balancer.config.model import StrategyName
-from balancer.config.schema.pools import IGNORE_WEIGHTS
+from balancer.config.model import IGNORE_WEIGHTS, StrategyName
 from balancer.diagnosis.simulation.access_log import Log
 from balancer.diagnosis.simulation.described_scenario import expected_requests, pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate

@@ -1,0 +1,105 @@
+"""The recipe for a new strategy in docs/internals/extending.md works, in a copy of the package."""
+
+import os
+import re
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.installation import Installation
+from tests.support.daemons.queries import PATIENCE, configuration, get
+from tests.support.origins.address_servers import AddressServers
+
+pytestmark = pytest.mark.ci
+
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "internals" / "extending.md"
+HOSTS = ("127.0.0.1", "127.0.0.2")
+
+
+def recipe() -> dict[str, tuple[str, str]]:
+    """The language and the text of each code block, by the path in its first line."""
+    section = PAGE.read_text(encoding="utf-8").split("## Add a strategy\n")[1].split("\n## ")[0]
+    blocks = re.findall(r"^ *```(\w+)\n *# (\S+)\n(.*?^ *)```", section, re.DOTALL | re.MULTILINE)
+    assert len(blocks) == section.count("```") // 2
+    return {path: (language, textwrap.dedent(f"{text}```").removesuffix("```")) for language, path, text in blocks}
+
+
+def patched(source: str, diff: str) -> str:
+    for hunk in diff.split("@@\n"):
+        lines = hunk.splitlines(keepends=True)
+        before, after = ("".join(line[1:] for line in lines if line[0] != other) for other in "+-")
+        assert source.count(before) == 1, before
+        source = source.replace(before, after)
+    return source
+
+
+def install(folder: Path, paths: Iterable[str]) -> Installation:
+    """A copy of the package with the recipe's changes of these files."""
+    copy = Installation(folder)
+    copy.put("0.0.0")
+    for path in paths:
+        language, text = recipe()[path]
+        file = folder / path
+        for compiled in file.parent.glob(f"{file.stem}.*.so"):  # it would hide the change
+            compiled.unlink()
+        file.write_text(patched(file.read_text(), text) if language == "diff" else text)
+    return copy
+
+
+def run(copy: Installation, *arguments: str, status: int = 0) -> str:
+    command, environ = [sys.executable, *arguments], {**os.environ, **copy.environ}
+    done = subprocess.run(command, cwd=copy.folder, env=environ, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == status, done.stderr
+    return done.stdout + done.stderr
+
+
+def with_first(port: int, weight: int = 1) -> dict[str, Any]:
+    backends = [{"address": f"{host}:{port}", "weight": weight} for host in HOSTS]
+    return configuration(workers=1, pools={"origins": {"strategy": "first", "backends": backends}})
+
+
+@pytest.fixture(scope="module")
+def copy(tmp_path_factory: pytest.TempPathFactory) -> Installation:
+    copy = install(tmp_path_factory.mktemp("copy"), recipe())
+    (copy.folder / "first.yaml").write_text(yaml.safe_dump(with_first(9001, weight=2)))
+    return copy
+
+
+def test_check_accepts_the_strategy_and_warns_about_its_weights(copy: Installation) -> None:
+    assert "the strategy first ignores all weights" in run(copy, "-m", "balancer", "check", "first.yaml")
+
+
+def test_explain_shows_the_description(copy: Installation) -> None:
+    output = run(copy, "-m", "balancer", "explain", "GET", "http://example.com/", "--file", "first.yaml")
+    assert "first: the first backend with room" in output
+
+
+def test_simulate_uses_the_strategy(copy: Installation) -> None:
+    load = {"duration": "2s", "rate": 100, "backends": [{"name": "app", "count": 2, "time": "10ms"}]}
+    (copy.folder / "load.yaml").write_text(yaml.safe_dump(load))
+    output = run(copy, "-m", "balancer", "simulate", "load.yaml", "--strategy", "first")
+    assert re.search(r"app-1\W+100(\.0)? ?%", output), output
+
+
+def test_the_daemon_uses_the_strategy(copy: Installation, tmp_path: Path) -> None:
+    with (
+        closing(AddressServers(*HOSTS)) as servers,
+        Daemon(with_first(servers.port), tmp_path, environ=copy.environ, current_folder=copy.folder) as daemon,
+    ):
+        assert {get(daemon.address("web"), "/") for _ in range(10)} == {(200, HOSTS[0].encode())}
+
+
+@pytest.mark.parametrize("forgotten", ["balancer/balancing/pool.py", "balancer/config/model/pools.py"])
+def test_a_forgotten_step_fails_with_the_file_to_change(tmp_path: Path, forgotten: str) -> None:
+    copy = install(tmp_path, recipe().keys() - {forgotten})
+    message = run(copy, "-c", "import balancer.balancing.pool", status=1).splitlines()[-1]
+    assert message.startswith("TypeError: the strategy first ")
+    assert message.endswith(forgotten)
