@@ -28,7 +28,7 @@ transport/scheduling: timers turns
 protocols/http1: client_fields client_view forwarding framing host_fields loop_mark message partial plain_heads
        proxy_fields request request_fields response trusted_proxies
 routing: condition table
-cache/rules: cache_status keys logins selection stored urls variants
+cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
 balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice response_times room
        round_robin strategy track_record weighted weighted_random

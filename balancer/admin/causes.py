@@ -74,7 +74,7 @@ _BY_EVIDENCE = {
     "not HTTP": errors.BAD_RESPONSE,
     "not valid HTTP": errors.BAD_RESPONSE,
 }
-"""The causes of failed health checks. Each key is the beginning of an evidence text from `transport.probe`."""
+"""The causes of failed health checks. Each key is the beginning of an evidence text from `transport.probes.probe`."""
 
 _REASON_OF_EJECTION = re.compile(r"(?:failures in a row, last|the trial request failed:) (\w+)")
 

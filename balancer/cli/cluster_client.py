@@ -4,7 +4,7 @@ import asyncio
 import functools
 import os
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Final
 
 import click
 import msgspec
@@ -17,11 +17,23 @@ from balancer.cli.cluster_access import (
     endpoints_option,
     given_endpoints,
 )
-from balancer.cli.user_advice import advice_for
 from balancer.client.errors import NotReachedError, OutcomeUnknownError
 from balancer.client.login import WITHOUT_USER
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster.store.refusals import UNHEALTHY
+from balancer.cluster.store.refusals import (
+    INVALID_USER_CHANGE,
+    LOGIN_FAILED,
+    NO_ROOT_ROLE,
+    NO_ROOT_USER,
+    PERMISSION_DENIED,
+    PERMISSION_NOT_GRANTED,
+    ROLE_EXISTS,
+    ROLE_NOT_FOUND,
+    ROLE_NOT_GRANTED,
+    UNHEALTHY,
+    USER_EXISTS,
+    USER_NOT_FOUND,
+)
 from balancer.cluster.store.responses import KeyValue
 
 REFUSED = click.ClickException.exit_code
@@ -29,6 +41,24 @@ NOT_REACHED = 2
 OUTCOME_UNKNOWN = 3
 
 _STATUS_SECONDS = 0.5
+
+_USER_ADVICE: Final = {
+    NO_ROOT_USER.message: "create the user root first: balancer cluster user add root",
+    NO_ROOT_ROLE.message: "give root its role first: balancer cluster user grant-role root root",
+    USER_EXISTS.message: "to change its password: balancer cluster user passwd NAME",
+    USER_NOT_FOUND.message: "`balancer cluster user list` shows all users",
+    ROLE_EXISTS.message: "to give it further keys: balancer cluster role grant-permission ROLE TYPE KEY",
+    ROLE_NOT_FOUND.message: "`balancer cluster role list` shows all roles, and `role add` adds one",
+    ROLE_NOT_GRANTED.message: "`balancer cluster user get NAME` shows the roles of a user",
+    PERMISSION_NOT_GRANTED.message: "give the keys as they were granted; `balancer cluster role get ROLE` shows them",
+    INVALID_USER_CHANGE.message: (
+        "the user root and its role are needed while calls need a user; `balancer cluster auth disable` ends this"
+    ),
+    PERMISSION_DENIED.message: (
+        "the user has no role that allows this; users, roles and members can only be changed with the role root. "
+        "`balancer cluster user get NAME` shows the roles of a user"
+    ),
+}
 
 
 class _NotReachedError(click.ClickException):
@@ -99,7 +129,7 @@ def in_words(error: CoordinationError, context: click.Context) -> click.ClickExc
             "`balancer cluster status` shows the members that are down or whose disks hang. Repair them, or remove "
             "them first."
         )
-    if advice := advice_for(error.message, certified_user(context)):
+    if advice := _user_advice(error.message, certified_user(context)):
         return click.ClickException(f"{error}; {advice}")
     return click.ClickException(str(error))
 
@@ -123,3 +153,20 @@ def as_json(kv: KeyValue, **more: object) -> bytes:
     for name in ("create_revision", "mod_revision", "version", "lease"):
         found[name] = getattr(kv, name)
     return msgspec.json.encode(found)
+
+
+def _user_advice(message: str, certified: str = "") -> str:
+    """Return advice for an operator whose request was refused with `message`. Returns "" if the refusal does not
+    concern users.
+
+    `certified` is the user name in the operator's client certificate, if the operator uses no password. The cluster may
+    not have a user with this name.
+    """
+    if message.startswith(LOGIN_FAILED.message):
+        return "check --user, and the file of --password-file"
+    if message == PERMISSION_DENIED.message and certified:
+        return (
+            f"the client certificate names the user {certified}, which does not exist or has no role that allows "
+            f"this. With the role root: balancer cluster user get {certified}, or user add {certified} --no-password"
+        )
+    return _USER_ADVICE.get(message, "")

@@ -1,11 +1,64 @@
 """`balancer cluster user`: show and change the users of the cluster."""
 
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
 import click
 
+from balancer.cli.cluster_access import password_in
 from balancer.cli.cluster_client import shown, with_client
-from balancer.cli.new_password import new_password_option
 from balancer.client import Coordination
 from balancer.client.users import ROOT
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_STANDARD_INPUT: Final = "-"
+
+
+def _new_password_option(function: F) -> F:
+    """Add --new-password-file. The argument `password` is None if the user gives --no-password.
+
+    No option takes the password itself, because other users of the machine can read command lines.
+    """
+    return click.option(
+        "--new-password-file",
+        "password",
+        metavar="FILE",
+        callback=_read_password,
+        help="File with the new password, or - for standard input. [default: ask at the terminal]",
+    )(function)
+
+
+def _read_password(context: click.Context, parameter: click.Parameter, path: str | None) -> str | None:
+    # Ask for the password here, before the event loop runs. While the event loop runs, Ctrl-C would not interrupt the
+    # prompt.
+    if context.resilient_parsing:
+        return None
+    if context.params.get("no_password"):
+        if path is not None:
+            raise click.UsageError("--new-password-file and --no-password exclude each other: give only one of them")
+        return None
+    if path is not None:
+        password = sys.stdin.read().strip() if path == _STANDARD_INPUT else password_in(path)
+    elif sys.stdin.isatty():
+        password = click.prompt(f"New password of {context.params['name']}", hide_input=True, confirmation_prompt=True)
+    else:
+        raise click.UsageError(
+            "there is no terminal to ask for the new password: use --new-password-file FILE, or - for standard input"
+        )
+    if not password:
+        raise click.UsageError(f"{_password_source(path)} has no password: it is empty")
+    if password != password.strip():
+        raise click.UsageError(
+            "a password cannot begin or end with a space, because --password-file ignores spaces at both ends"
+        )
+    return password
+
+
+def _password_source(path: str | None) -> str:
+    return "standard input" if path == _STANDARD_INPUT else "the terminal" if path is None else str(Path(path))
 
 
 @click.group("user")
@@ -25,7 +78,7 @@ def user() -> None:
     is_eager=True,
     help="The user has no password. It proves its name with a client certificate that has this common name.",
 )
-@new_password_option
+@_new_password_option
 @with_client
 async def add(client: Coordination, name: str, no_password: bool, password: str | None) -> None:
     """Add the user NAME. It has no roles yet."""
@@ -63,7 +116,7 @@ async def show_all(client: Coordination) -> None:
 
 @user.command("passwd")
 @click.argument("name")
-@new_password_option
+@_new_password_option
 @with_client
 async def passwd(client: Coordination, name: str, password: str) -> None:
     """Change the password of the user NAME. Programs that are logged in as this user must log in again."""

@@ -12,10 +12,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from ipaddress import ip_address
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from balancer.client.tls import Tls
-from balancer.client.tls_failures import explained
 from balancer.transport.api.http_client import address_of, reason_of
 
 STAGGER = 0.25
@@ -34,6 +33,23 @@ _Address = tuple[Any, ...]  # an address in the form of the socket module
 # The TLS settings that are used if the caller gives none. These settings trust the authorities of the system. All
 # connectors share one such object, because loading these authorities takes 20 ms.
 _usual_tls = cache(Tls)
+
+# The settings in these texts have the same names in Python, in the configuration and on the command line.
+_TLS_ADVICE: Final = {
+    **dict.fromkeys((18, 19, 20, 21), "set `ca` to the file of its authority"),
+    **dict.fromkeys((62, 64), "connect to a name in the certificate, or set `server_name`"),
+}
+"""The advice for X509_V_ERR codes of OpenSSL: the authority is not trusted, or the name is wrong."""
+
+_TLS_REASONS: Final = {
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it requires a client certificate; set `cert` and `key`",
+    "SSLV3_ALERT_HANDSHAKE_FAILURE": "it refuses the handshake; it may require a client certificate (`cert` and `key`)",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it refuses the client certificate, which has expired; renew it",
+    "TLSV1_ALERT_UNKNOWN_CA": "it refuses the client certificate, because it does not trust its authority",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "it refuses the client certificate, which is not for clients",
+    "WRONG_VERSION_NUMBER": "it does not use TLS; write http://",
+    "RECORD_LAYER_FAILURE": "it does not use TLS; write http://",
+}
 
 
 class Connector:
@@ -113,8 +129,17 @@ class Connector:
 def reason(error: OSError) -> str:
     """Return a text that describes `error`, without the address of the server."""
     if isinstance(error, ssl.SSLError):
-        return explained(error)
+        return _tls_reason(error)
     return reason_of(error)
+
+
+def _tls_reason(error: ssl.SSLError) -> str:
+    """Return a text that describes `error`. The caller writes this text after the address of the server."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        advice = _TLS_ADVICE.get(error.verify_code)
+        return f"its certificate is refused: {error.verify_message.rstrip('.')}" + (f"; {advice}" if advice else "")
+    reason = error.reason or str(error)
+    return _TLS_REASONS.get(reason) or f"TLS failed: {reason.lower().replace('_', ' ')}"
 
 
 async def _over(sock: socket.socket, protocol: Callable[[], P]) -> P:

@@ -1,6 +1,6 @@
 """The selection of a route for each request, and the changes that the route makes. Decisions only, no I/O.
 
-- `table` finds the route, and `match` tests its conditions. `named_parts` and `text_conditions` test fields and texts.
+- `table` finds the route, and `match` tests its conditions. `named_parts` tests fields.
 - `values` inserts values of the request into texts, and `lookup_tables` has the tables for `{map.NAME}`.
 - `edits` and `host_edits` change header fields, and `cors` decides which pages of other origins may read responses.
 - `backend_urls` translates redirects and cookies of backends.

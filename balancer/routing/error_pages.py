@@ -6,13 +6,39 @@ from typing import Final, NamedTuple
 from balancer.config.model.errors import BUILT_IN
 from balancer.config.model.errors import ErrorPages as Settings
 from balancer.protocols.http1.answers import JSON, json_error, prefers_json
-from balancer.routing.built_in_page import BUILT_IN_PAGE
 from balancer.routing.page_template import Template, for_json, readable
 from balancer.routing.values import RequestValues
 
 Templates = Mapping[str, Template]
 """The pages of a configuration by their paths, so that listeners and routes share them."""
-_BUILT_IN: Final = Template("built-in.html", BUILT_IN_PAGE)
+
+_BUILT_IN_HTML: Final = b"""<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="robots" content="noindex">
+<title>{status} {reason}</title>
+<style>
+:root { color-scheme: light dark; }
+body { margin: 0; min-height: 100vh; display: grid; place-content: center; text-align: center;
+  font: 1.1rem/1.5 system-ui, sans-serif; }
+h1 { margin: 0; font-size: 5rem; font-weight: 200; line-height: 1.1; }
+p { margin: .5rem 1rem; }
+small { opacity: .7; overflow-wrap: anywhere; }
+small:empty { display: none; }
+small::before { content: "Request ID: "; }
+</style>
+</head>
+<body>
+<h1>{status}</h1>
+<p>{reason}</p>
+<p><small>{request_id}</small></p>
+</body>
+</html>
+"""
+_BUILT_IN: Final = Template("built-in.html", _BUILT_IN_HTML)
+"""The page for `error_pages: on`. It is a template like the pages of users, and needs no other file."""
 
 
 class ErrorPage(NamedTuple):

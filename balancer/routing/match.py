@@ -5,7 +5,7 @@ are tested first: the path, then the client and the query, and last the header f
 """
 
 import functools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -14,6 +14,7 @@ from balancer.config.schema.path_pattern import compile_path_pattern
 from balancer.protocols.http1.target import normalise_path
 from balancer.routing.condition import Condition, Request
 from balancer.routing.named_parts import (
+    compile_value_pattern,
     cookies_have,
     cookies_match,
     fields_have,
@@ -22,7 +23,7 @@ from balancer.routing.named_parts import (
     query_matches,
 )
 from balancer.routing.networks import ip_number, network_number
-from balancer.routing.text_conditions import texts_are, texts_match
+from balancer.routing.values import RequestValues, compared_text
 
 # This many compiled lists of networks are kept, because many routes can use the same `conditions` of the file.
 NETWORKS_REMEMBERED = 64
@@ -233,5 +234,30 @@ def _client_in(cidrs: tuple[str, ...]) -> Condition:
             return False
         version, value = number
         return any(version == of and value >> shift in prefixes for of, shift, prefixes in by_shift)
+
+    return holds
+
+
+def texts_are(wanted: Mapping[str, str]) -> Condition:
+    """Return the condition that each text in `wanted` gives the expected result. "*" accepts any non-empty result."""
+    return _texts_satisfy({text: bool if result == "*" else _equals(result) for text, result in wanted.items()})
+
+
+def texts_match(patterns: Mapping[str, str]) -> Condition:
+    """Return the condition that the result of each text matches its pattern. A pattern must match the whole result."""
+    return _texts_satisfy({text: compile_value_pattern(pattern) for text, pattern in patterns.items()})
+
+
+def _equals(result: str) -> Callable[[bytes], bool]:
+    wanted = result.encode("utf-8")
+    return lambda found: found == wanted
+
+
+def _texts_satisfy(tests: Mapping[str, Callable[[bytes], bool]]) -> Condition:
+    compiled = [(compared_text(text), test) for text, test in tests.items()]
+
+    def holds(request: Request, client: str) -> bool:
+        assert isinstance(request, RequestValues)  # see RoutingTable.needs_values
+        return all(test(text.fill(request)) for text, test in compiled)
 
     return holds

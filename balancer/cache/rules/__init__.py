@@ -1,12 +1,10 @@
 """The rules of a shared HTTP cache (RFC 9111, 9213, 9211 and 5861), as decision code without I/O or clock.
 
-- `keys`: whether a request may use the cache, and under which key.
+- `keys`: whether a request may use the cache, under which key, and which response fits it (Vary).
 - `meaning`: the part of a key that stands for the settings of the route.
 - `logins`: which names of fields, cookies and parameters count as a login.
 - `storing`: whether a response may be stored, and for how long. `directives` reads its fields.
-- `redirects`: whether a URL in a response repeats a part of the request that the key lacks.
 - `stored`: the head of a stored response, and when clients may get it.
-- `variants`: which of the responses under one key fits a request (Vary).
 - `validation`: the request that fetches or validates a response, and the head after a 304.
 - `selection`: the part of a stored response that a client gets (conditions and ranges).
 - `urls`: the URL part of a key. Purges and unsafe requests remove responses by this URL.

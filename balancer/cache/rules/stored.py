@@ -20,7 +20,7 @@ class Stored:
     """The head of a stored response. Do not change it after it is stored.
 
     - `lines` are the field lines, each with a CRLF before it. They have a Date, but no Age and no Content-Length.
-    - `vary` has the names of the request fields that select this response (see `variants`), or b"".
+    - `vary` has the names of the request fields that select this response (see `keys.variant`), or b"".
     - `born` is the time at which the age of the response was 0. The response is fresh until its age is `lifetime`.
     - `while_revalidate` and `if_error` are the seconds for which it may still be used when stale, or BY_ROUTE.
     """

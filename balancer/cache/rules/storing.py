@@ -7,17 +7,19 @@ The rules are stricter than the RFC where applications often forget to write `pr
 - `private` in Cache-Control counts even beside CDN-Cache-Control or X-Accel-Expires.
 - A lifetime from the configuration applies only to requests without cookies and without a login.
 - For a request with cookies, a response with a lifetime of 0 is stored only if it is marked as shared.
+- A response is not stored if a URL in it, such as a redirect, repeats a part of the request that the key lacks.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
+from urllib.parse import unquote_to_bytes
 
 from balancer.cache.rules.directives import SECONDS_MAX, Directives, general, seconds, targeted
 from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, Keys, audience_of
 from balancer.cache.rules.logins import issues_login
-from balancer.cache.rules.redirects import repeats_request
 from balancer.cache.rules.stored import BY_ROUTE, Stored
+from balancer.cache.rules.urls import url_of
 from balancer.config import model
 from balancer.protocols.http1.answers import REASONS
 from balancer.protocols.http1.dates import seconds_of
@@ -47,6 +49,14 @@ _NOT_OF_CLIENT: Final = (b"x-request-id", b"traceparent")
 _NAME: Final = re.compile(TOKEN)
 _UNIX_TIME_MAX: Final = 21  # characters; nginx ignores numbers that do not fit into 64 bits
 _VARY_MAX: Final = 1024  # bytes; real lists have a few names, and each hit searches the request for all of them
+
+_REDIRECTS: Final = (b"location", b"content-location", b"refresh")
+# Scripts of pages follow fields such as HX-Redirect, X-Inertia-Location and X-PJAX-URL.
+_WITH_URL: Final = (b"location", b"redirect", b"url")
+_ORIGIN: Final = re.compile(rb"https?://[^/\s]*", re.IGNORECASE)
+_LINE: Final = re.compile(rb"\n([^:\r]+):([^\r]*)")
+_WORD: Final = re.compile(rb'[^\s"&,;=?]{3,}')  # shorter words occur in URLs by chance
+_WORDS_MAX: Final = 500  # each word costs one search; browsers send fewer than 100
 
 
 class CacheRules:
@@ -102,7 +112,7 @@ class CacheRules:
         vary = self._vary(fields, others)
         if vary is None or response.names_file or _is_forbidden(response.status, fields, directives):
             return None
-        if repeats_request(key, request, self.keys.omitted(request), fields, vary):
+        if _repeats_request(key, request, self.keys.omitted(request), fields, vary):
             return None
         age = seconds(_first(fields, b"age").partition(b",")[0].strip())
         lifetime = _accel_lifetime(fields, date)
@@ -229,3 +239,34 @@ def _stale_time(name: bytes, directives: Directives, stored: Stored) -> float:
     # There are three reasons not to serve a stale response. s-maxage forbids it, unless the backend explicitly allows
     # it. `max-age=0` is common on personal pages. And a stale error is no better than a new error.
     return 0.0 if b"s-maxage" in directives or not stored.lifetime or stored.status >= 500 else BY_ROUTE
+
+
+def _repeats_request(
+    key: bytes, request: RequestHead, omitted: Sequence[bytes], fields: Mapping[bytes, list[bytes]], vary: bytes
+) -> bool:
+    """Whether a URL in the response `fields` may depend on a part of `request` that is neither in `key` nor in `vary`.
+    `omitted` are the query parameters that the key lacks, each as `name=value`.
+    """
+    urls = b" ".join([value for name in _REDIRECTS for value in fields.get(name, ())])
+    if urls and omitted:  # a redirect that only removes the parameters depends on them too
+        return True
+    urls += b"".join([b" " + value for name, values in fields.items() if name.endswith(_WITH_URL) for value in values])
+    if omitted and (named := b" ".join(fields.get(b"link", ())) + urls) and _has_one_of(omitted, named):
+        return True
+    if not urls:
+        return False
+    known = (b"host", b"x-forwarded-host", b"x-forwarded-proto", b"x-forwarded-port", *vary.split(b","))
+    sent = b" ".join([value for name, value in _LINE.findall(request.raw) if name.lower() not in known])
+    own = _decoded(url_of(key))
+    words = _WORD.findall(sent + b" " + _ORIGIN.sub(b"", sent))  # a redirect may repeat only the path of a Referer
+    return _has_one_of({word for word in words if _decoded(word) not in own}, urls)
+
+
+def _has_one_of(words: Collection[bytes], urls: bytes) -> bool:
+    text = _decoded(urls)
+    return len(words) > _WORDS_MAX or any(_decoded(word) in text for word in words)
+
+
+def _decoded(text: bytes) -> bytes:
+    """Decode twice, because a URL in a parameter such as `next` is encoded again."""
+    return unquote_to_bytes(unquote_to_bytes(text)).lower()

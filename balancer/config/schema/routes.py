@@ -30,7 +30,6 @@ from balancer.config.schema.fields import (
     one_status,
     size,
 )
-from balancer.config.schema.files import Files
 from balancer.config.schema.forward_auth import ForwardAuth
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import Match
@@ -84,6 +83,41 @@ class Respond(Base):
         description="Content-Type of the body. Plain text: browsers show it and never execute it.",
     )
     headers: dict[HeaderName, HeaderValue] = key(dict, description="More header fields. Empty: none.")
+
+
+class Files(Base):
+    """Answer with files. A single value is the folder."""
+
+    short: ClassVar[str] = "root"
+
+    root: FilePath = key(description="Folder with the files.", example="./public")
+    index: Annotated[list[Text], OneOrMany()] = key(
+        "index.html",
+        description="Files that answer requests for a folder; the first one that exists is used. index.html: "
+        "nearly all programs that build web pages use this name.",
+    )
+    default_extension: Text | None = key(
+        None,
+        description="Extension that paths may leave out. With .html, /about is answered with about.html, as many "
+        "programs that export web pages expect it. Unset: a path is the name of its file.",
+        example=".html",
+    )
+    fallback_file: UrlPath | None = key(
+        None,
+        description="Path of the file that answers requests for which there is no file, such as /index.html of a "
+        "single-page application. Unset: such requests go to the `pool` of the route, or get 404.",
+    )
+    links: Annotated[str, choice("inside", "owner")] = key(
+        "inside",
+        description="Symbolic links that are followed: inside (those that stay in the folder) or owner (also those "
+        "that lead out of it, if they belong to root or to the owner of their target). inside: a link could publish "
+        "any file of the machine.",
+    )
+    php: Reference | None = key(
+        None,
+        description="Pool with `fastcgi` that runs the PHP scripts in the folder. Unset: PHP scripts count as missing, "
+        "so that their source is never sent.",
+    )
 
 
 class Rewrite(Base):

@@ -2,8 +2,11 @@
 
 import re
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
+from msgspec.structs import replace
+
+from balancer.migration.access_lists import Decision, by_client, tests_only_clients
 from balancer.migration.haproxy import fields, settings
 from balancer.migration.haproxy.cache import read_caches, switch_on
 from balancer.migration.haproxy.conditions import Others
@@ -14,12 +17,11 @@ from balancer.migration.haproxy.resolvers import read_resolvers
 from balancer.migration.haproxy.rules import Rules
 from balancer.migration.haproxy.sections import Line, Section, read
 from balancer.migration.haproxy.servers import pools
-from balancer.migration.haproxy.tcp import of_rules
 from balancer.migration.haproxy.tls import TlsReader
 from balancer.migration.http2 import choose_http2
 from balancer.migration.layout import join_listeners
 from balancer.migration.logins import close
-from balancer.migration.matching import both
+from balancer.migration.matching import both, given
 from balancer.migration.names import clean, unique
 from balancer.migration.plan import Listener, Loss, Match, MigrationError, Plan, Rule, accept_proxy_protocol, note_proxy
 from balancer.migration.source_files import SourceFiles
@@ -44,6 +46,8 @@ _ONLY_HTTP: Final = (
 """HAProxy ignores these lines in sections for TCP."""
 _REFERRED_TO: Final = ("cache", "defaults", "http-errors", "resolvers", "userlist")
 _BUFFER_BYTES: Final = 16384  # the default of `tune.bufsize`
+
+_BY_NAME: Final = "only the server name of a TLS client can choose the pool of a TCP connection"
 
 
 def read_haproxy(files: SourceFiles, environment: Environment) -> Plan:
@@ -181,7 +185,7 @@ class _Reader:
         self._current = section
         settings.add_shared(listener, section, self._globals, self.plan, tcp=is_stream)
         if is_stream:
-            made = of_rules(self._rules(section), section, self.plan)
+            made = _tcp_settings(self._rules(section), section, self.plan)
             if "tcp" not in made:
                 self.plan.omit(section.place, "has no backend")
                 return
@@ -333,3 +337,38 @@ class _Reader:
                 hosts = [words[0], f"*.{words[0]}"] if found[1] else [re.sub(r":\d+$", "", words[0])]
                 made.append((words[1], both(match, Match(hosts=hosts))))
         return [*made, *([(found[3], match)] if found[3] else [])]
+
+
+def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, Any]:
+    """Return the settings of a TCP listener that has the same effect as `rules`. Empty if there is no backend.
+
+    A listener accepts the same clients for all of its pools. So if the backends accept different clients, the listener
+    refuses all clients until the user decides.
+    """
+    shared: list[Decision] = []
+    own: list[Decision] = []  # the access rules that apply only to the next backend
+    accepted: list[dict[str, list[str]]] = []  # the clients that each backend accepts
+    reasons: list[tuple[Rule, str]] = []
+    names: dict[str, str] = {}
+    usual = ""
+    for rule in [rule for rule in rules if "respond" not in rule.action or rule.action["respond"]["status"] != 503]:
+        pool, rest = rule.action.get("pool"), replace(rule.match, hosts=[])
+        if pool is None and tests_only_clients(rest):
+            (own if names or rule.match.hosts else shared).append((False, rest))
+        elif pool is None:
+            reasons.append((rule, "only the address of a client can decide; write `allow` and `deny`"))
+        elif given(rest) and pool == rules[-1].action.get("pool"):
+            plan.omit(rule.place or section.place, _BY_NAME)
+        elif given(rest):
+            reasons.append((rule, _BY_NAME))
+        else:
+            names = {**dict.fromkeys(rule.match.hosts, pool), **names}
+            usual = usual if rule.match.hosts else pool
+            accepted.append(by_client([shared, own]))
+            own = []
+    if any(each != accepted[0] for each in accepted):
+        reasons.append((Rule(rules[0].match, {}, place=section.place), "its backends accept different networks"))
+    for rule, reason in reasons:
+        plan.omit(rule.place or section.place, f"{reason}, so the listener accepts no clients", Loss.CLOSED)
+    tcp = usual if usual and not names else present(server_names=names, pool=usual)
+    return {"tcp": tcp, **({"deny": ["all"]} if reasons else accepted[0])} if tcp else {}

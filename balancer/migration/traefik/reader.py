@@ -1,7 +1,8 @@
 """Converts the files of Traefik into a plan."""
 
+import os
 import re
-from typing import Final
+from typing import Any, Final
 
 from balancer.config.labels.draft import Draft
 from balancer.config.labels.middlewares import apply
@@ -14,9 +15,9 @@ from balancer.migration.traefik.directives import OF_TRANSPORTS, OWN, TABLES, TL
 from balancer.migration.traefik.files import Entry, TraefikFiles, read
 from balancer.migration.traefik.leftovers import account
 from balancer.migration.traefik.points import Point, add_tls, names, points_of, section, switch
-from balancer.migration.traefik.process import add_process_settings
 from balancer.migration.traefik.routers import Routers
 from balancer.migration.traefik.services import join_services
+from balancer.migration.units import duration, present, seconds
 from balancer.migration.variables import Environment
 from balancer.migration.words import use
 from balancer.migration.yaml_text import flow
@@ -30,6 +31,21 @@ _NOT_FOR_CLIENTS: Final = ("http.serverstransports", "tls.stores", "tls.certific
 
 In all other objects, an unsupported option causes a 403 for the affected routes.
 """
+
+_LEVELS: Final = {
+    **dict.fromkeys(("trace", "debug"), "debug"),
+    "info": "",
+    "warn": "warning",
+    **dict.fromkeys(("error", "fatal", "panic"), "error"),
+}
+_FORMATS: Final = {"json": "json", "common": "console"}
+_ACCESS_FORMATS: Final = {"json": "", "common": "combined", "genericclf": "combined"}
+"""These tables map Traefik's values to ours. "" is our default."""
+_STOPPING: Final = {
+    "transport.lifecycle.gracetimeout": ("shutdown_grace", 86400),
+    "transport.lifecycle.requestacceptgracetimeout": ("shutdown_delay", 3600),
+}
+"""Maps options of entry points to our key, and to its longest value in seconds."""
 
 
 def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
@@ -61,7 +77,7 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     points = points_of(found, plan)
     routers = Routers(found, points, plan)
     routers.add()
-    add_process_settings(found, plan)
+    _add_process_settings(found, plan)
     for point in points.values():
         if point.listener.secure:
             point.listener.tls |= {"client_ca": authority} if authority else {}
@@ -91,6 +107,26 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
         for line in entry.lines.values():
             plan.enclose(entry.place, Place(entry.place.file, line))
     return plan
+
+
+def _add_process_settings(found: TraefikFiles, plan: Plan) -> None:
+    """Convert the settings for logs and for the stop."""
+    own = found.own.settings
+
+    def chosen(option: str, values: dict[str, str]) -> str:
+        return values[use(own[option]).lower()] if own.get(option, "").lower() in values else ""
+
+    path = own.get("accesslog.filepath", "")
+    # The path may exist only inside the container of Traefik, and `check` refuses a missing folder.
+    path = use(path) if os.path.isdir(os.path.dirname(path)) else ""
+    access: dict[str, Any] = present(path=path, format=chosen("accesslog.format", _ACCESS_FORMATS))
+    log = present(level=chosen("log.level", _LEVELS), format=chosen("log.format", _FORMATS), access=access)
+    plan.settings |= present(log=log)
+    for option, (key, most) in _STOPPING.items():
+        texts = [entry.settings[option] for entry in found["entrypoints"].values() if option in entry.settings]
+        # Traefik also ends only when its last entry point has stopped.
+        if longest := max([seconds(use(text)) or 0 for text in texts if seconds(text) is not None], default=0):
+            plan.settings[key] = duration(longest, most=most)
 
 
 def _in_effect(found: TraefikFiles, points: dict[str, Point], plan: Plan) -> list[Entry]:

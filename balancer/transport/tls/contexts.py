@@ -7,7 +7,7 @@ reused.
 import hashlib
 import re
 import ssl
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -15,9 +15,8 @@ import msgspec
 from balancer.config import model
 from balancer.transport.tls.key_pairs import Files, KeyPair, UnusableFileError, content, load_pair, prove
 from balancer.transport.tls.listener_context import ListenerContext, ShownCertificates
-from balancer.transport.tls.server_names import by_name, for_unknown_names
 from balancer.transport.tls.session_tickets import TicketSecret, with_ticket_keys
-from balancer.transport.tls.x509 import certificate_blocks
+from balancer.transport.tls.x509 import Certificate, certificate_blocks
 
 if TYPE_CHECKING:  # the process that checks the configuration uses this module without asyncio
     import asyncio
@@ -116,8 +115,8 @@ def shown_certificates(
 
     each = [context_of((place,)).pairs[0] for place in range(len(made_of))]
     own = [pair.chain[0] for pair in each]
-    names = {name: context_of(places, [each[place] for place in places]) for name, places in by_name(own).items()}
-    default = for_unknown_names(own)
+    names = {name: context_of(places, [each[place] for place in places]) for name, places in _by_name(own).items()}
+    default = _for_unknown_names(own)
     fallback = context_of(default, [each[place] for place in default])
     differ = any(len(context.pairs) > 1 for context in contexts.values())
     return ShownCertificates(made_of, contexts, names, fallback, key_types_differ=differ)
@@ -179,6 +178,39 @@ def hold_unread(transport: "asyncio.BaseTransport") -> None:
     set_limits = getattr(transport, "set_read_buffer_limits", None)
     if set_limits is not None:
         set_limits(high=1, low=0)
+
+
+def _by_name(certificates: Sequence[Certificate]) -> dict[str, tuple[int, ...]]:
+    """For each server name, return the positions of its certificates in `certificates`. O(names).
+
+    A name gets at most one certificate of each key type, so that each client finds a type that it supports. The first
+    certificate for the exact name has priority, and wildcard certificates only add missing key types.
+    """
+    exact: dict[str, list[int]] = {}
+    for place, certificate in enumerate(certificates):
+        for name in certificate.names:
+            exact.setdefault(name, []).append(place)
+    return {
+        name: _one_per_type(certificates, [*places, *exact.get(f"*.{name.partition('.')[2]}", ())])
+        for name, places in exact.items()
+    }
+
+
+def _for_unknown_names(certificates: Sequence[Certificate]) -> tuple[int, ...]:
+    """Return the positions of the certificates for clients that send no server name, or an unknown one.
+
+    These clients get the first certificate. Certificates with other key types are offered too, if they are valid for
+    the first name in that certificate.
+    """
+    site = set(certificates[0].names[:1])
+    return _one_per_type(certificates, [0, *(place for place, one in enumerate(certificates) if site & {*one.names})])
+
+
+def _one_per_type(certificates: Sequence[Certificate], places: Iterable[int]) -> tuple[int, ...]:
+    chosen: dict[str, int] = {}
+    for place in places:
+        chosen.setdefault(certificates[place].key_type, place)
+    return tuple(sorted(chosen.values()))
 
 
 def _trust_clients(context: ssl.SSLContext, tls: model.ListenerTls, files: Files) -> None:

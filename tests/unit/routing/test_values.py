@@ -11,8 +11,8 @@ from balancer.config.schema.path_pattern import Groups
 from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.edits import RouteEdits
+from balancer.routing.match import texts_are
 from balancer.routing.route_answer import RouteAnswer
-from balancer.routing.text_conditions import texts_are
 from balancer.routing.values import RequestValues, Text, for_header, getter
 
 HEAD = (

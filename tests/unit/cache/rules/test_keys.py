@@ -5,10 +5,9 @@ from pathlib import Path
 import pytest
 
 from balancer.cache.rules import logins
-from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, WITH_COOKIES, audience_of
+from balancer.cache.rules.keys import ANONYMOUS, LOGGED_IN, WITH_COOKIES, audience_of, variant
 from balancer.cache.rules.storing import CacheRules
 from balancer.cache.rules.urls import forms_of, invalidated, normal, url_of
-from balancer.cache.rules.variants import variant
 from balancer.protocols.http1.client_view import ClientView, through_proxies
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
