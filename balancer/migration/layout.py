@@ -114,12 +114,12 @@ def _share_ports(plan: Plan) -> None:
                 continue
             one.bind.remove(address)
             if _without_addresses(one) != _without_addresses(other):
-                _take_over(other, one, host, plan)
+                _move_rules(other, one, host, plan)
         if not one.bind:
             plan.listeners.remove(one)
 
 
-def _take_over(listener: Listener, one: Listener, host: str, plan: Plan) -> None:
+def _move_rules(listener: Listener, one: Listener, host: str, plan: Plan) -> None:
     """Move the rules of `one` to `listener`.
 
     `one` binds only the address `host`, and `listener` binds all addresses.
