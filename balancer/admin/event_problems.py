@@ -111,7 +111,7 @@ _ROWS = (
     _Row(
         events.BACKEND_RESTS,
         problem_kinds.BACKEND_RESTS,
-        HOUR,  # the longest possible rest of a backend; `_of_row` ends the problem earlier
+        HOUR,  # the longest possible backoff; `_of_row` ends the problem earlier
         _backend_rests,
         by=("pool", "backend"),
     ),
@@ -207,7 +207,7 @@ def event_problems(recent: RecentEvents, started: float, now: float, longest: _L
 def _of_row(row: _Row, recent: RecentEvents, started: float, now: float, longest: _LongestAnswer) -> Iterator[Problem]:
     groups: dict[tuple[str, ...], list[LoggedEvent]] = defaultdict(list)
     for each in recent.since(max(started, now - row.lasts), row.event, row.ended_by):
-        if each.event == events.BACKEND_RESTS and _is_past_rest(each, now):
+        if each.event == events.BACKEND_RESTS and _is_past_backoff(each, now):
             continue
         key = tuple(str(each.fields.get(name)) for name in row.by)
         if each.event == row.event:
@@ -236,10 +236,10 @@ def _is_usual_silence(fields: _Fields, longest: _LongestAnswer) -> bool:
     return isinstance(silent_ms, int) and silent_ms / 1000 <= HANG_RATIO * longest(str(fields["pool"]))
 
 
-def _is_past_rest(event: LoggedEvent, now: float) -> bool:
-    """Whether a backend's rest (its pause after Retry-After) ended more than SHORT seconds ago.
+def _is_past_backoff(event: LoggedEvent, now: float) -> bool:
+    """Whether a backend's backoff ended more than SHORT seconds ago.
 
-    The problem is shown for this extra time. Otherwise, operators would seldom see short rests, even if they repeat.
+    The problem is shown for this extra time. Otherwise, operators would seldom see short backoffs, even if they repeat.
     """
     duration_ms = event.fields["duration_ms"]
     return isinstance(duration_ms, int) and event.time + duration_ms / 1000 + SHORT < now

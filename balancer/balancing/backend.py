@@ -96,6 +96,7 @@ class BackendState:
         "address",
         "answered_target",
         "answering",
+        "backoff_until",
         "backup",
         "connections",
         "counters",
@@ -111,7 +112,6 @@ class BackendState:
         "pool",
         "portion",
         "reserve",
-        "rests_until",
         "share",
         "silent",
         "slot",
@@ -144,7 +144,7 @@ class BackendState:
         self.keeps_sessions = False  # not eligible, but existing sessions may continue
         # The backend has stopped answering this worker (see resilience.silence), so it gets only trials.
         self.silent = False
-        self.rests_until = 0.0  # the end of the pause that the backend has asked for with Retry-After, or 0
+        self.backoff_until = 0.0  # from Retry-After; 0 means none
         self.answering = 0  # attempts of this worker whose response has begun
         self.answered_target = b""  # the target of this worker's last successful request at the backend
         self.share = 1.0  # the part of its weight that the supervisor grants
@@ -207,9 +207,9 @@ class BackendState:
         """
         return not self.reserve and not (self.backup and home is not None and home.is_in_grace())
 
-    def rest_until(self, end: float) -> None:
-        """Set the end of the Retry-After pause, or 0 for no pause. The pool must be rebuilt afterwards."""
-        self.rests_until = end
+    def set_backoff(self, end: float) -> None:
+        """0 ends the backoff. The pool must be rebuilt afterwards."""
+        self.backoff_until = end
 
     def last_target(self, since: float) -> bytes:
         """Return the target of the last request that the backend answered successfully after `since`, or b""."""

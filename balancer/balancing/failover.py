@@ -438,24 +438,26 @@ class Failover:
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
         return self._next(rule, outcome.reason, why, now, unsent=unsent)
 
-    def after_status(self, status: int, now: float, *, kept: bool, trial: bool, rests: bool = False) -> Decision:
-        """Decide after a response with an error status. `rests` means that its Retry-After has paused the backend."""
+    def after_status(self, status: int, now: float, *, kept: bool, trial: bool, in_backoff: bool = False) -> Decision:
+        """Decide after a response with an error status. `in_backoff`: its Retry-After has paused the backend."""
         rule, reason = self._pool.retry, f"status_{status}"
         if rule is None:
             return GiveUp.OFF
-        if not rests and status not in rule.statuses:
+        if not in_backoff and status not in rule.statuses:
             return self._after_unlisted(rule, status, now, trial=trial) if kept else GiveUp.UNLISTED
         if not self._request.repeatable:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
         why = (
-            "the backend asked for a rest with Retry-After" if rests else "`retry.when` of the pool lists this failure"
+            "the backend asked for a rest with Retry-After"
+            if in_backoff
+            else "`retry.when` of the pool lists this failure"
         )
         decision = self._next(rule, reason, why, now, unsent=False)
         if decision is not Next.FALL_BACK:
             return decision
-        if rests and self._attempts < rule.again and self._may_wait(NONE):  # all backends rest
+        if in_backoff and self._attempts < rule.again and self._may_wait(NONE):  # all are in backoff
             return Retry(None, reason, why)
         return decision if self._may_fall_back(now) else GiveUp.NO_BACKEND
 

@@ -109,7 +109,7 @@ class PoolState:
     - `recent_failures`: which backends have failed in the last seconds. `failed_lately` is its table, for fast code.
     - `is_pair`: two backends are usable. With only two, `page_faults` needs more evidence.
     - `places`: the sum of the limits of the eligible backends.
-    - `rests_until`: if Retry-After has paused all eligible backends, the time when the first pause ends. Otherwise 0.
+    - `backoff_until`: if Retry-After has paused all eligible backends, the time when the first pause ends. Otherwise 0.
     """
 
     __slots__ = (
@@ -118,6 +118,7 @@ class PoolState:
         "_room",
         "_silent",
         "backends",
+        "backoff_until",
         "counts_attempts",
         "doubtful",
         "down",
@@ -132,7 +133,6 @@ class PoolState:
         "pick",
         "places",
         "recent_failures",
-        "rests_until",
         "strategy",
         "trials",
     )
@@ -167,12 +167,12 @@ class PoolState:
 
     def rebuild(self) -> None:
         """Determine the eligible backends and their weights. Call this when the standing, weight, limit, silence or
-        rest of a backend changed. O(n log n).
+        backoff of a backend changed. O(n log n).
         """
         usable = tuple(each for each in self.backends if self.is_in_use(each) and each.weight > 0)
         self.eligible = self._in_use(usable)
         self._silent = {backend for backend in usable if backend.silent}.difference(self.eligible)
-        self.rests_until = min([backend.rests_until for backend in self.eligible], default=0.0)
+        self.backoff_until = min([backend.backoff_until for backend in self.eligible], default=0.0)
         self.is_pair = len(usable) == 2
         self.doubtful = frozenset(backend for backend in self.eligible if backend.doubtful)
         is_uneven = self._set_portions()
@@ -182,7 +182,7 @@ class PoolState:
             for backend in self.eligible
         ]
         self.strategy.rebuild(self.eligible, weights)
-        self._limited = tuple(each for each in self.eligible if each.max_connections is not None or each.rests_until)
+        self._limited = tuple(each for each in self.eligible if each.max_connections is not None or each.backoff_until)
         self.places = sum([self._limit(backend) for backend in self._limited])
         self._room: Room | None = None  # created by the first pick that needs it
         self._pick = self._pick_by_share if is_uneven and not scaled else self.strategy.pick
@@ -221,9 +221,9 @@ class PoolState:
         """Return the backends that the strategy may pick. The list includes backends that Retry-After has paused; they
         count as full.
         """
-        awake = tuple(backend for backend in usable if not backend.rests_until)
+        awake = tuple(backend for backend in usable if not backend.backoff_until)
         if usable and not awake:
-            return tuple(each for each in self.backends if each.reserve and not each.rests_until) or usable
+            return tuple(each for each in self.backends if each.reserve and not each.backoff_until) or usable
         # Silent backends and backends paused by Retry-After keep their sessions. Silence is usual with long polling.
         if isinstance(self.strategy, ConsistentHash) and not self.strategy.spreads:
             in_grace = [each for each in self.backends if each.is_in_grace() and not self.is_in_use(each)]
@@ -238,7 +238,7 @@ class PoolState:
         """
         free = self._limited_with_room()
         if len(self._limited) < len(self.eligible):
-            free += [each for each in self.eligible if each.max_connections is None and not each.rests_until]
+            free += [each for each in self.eligible if each.max_connections is None and not each.backoff_until]
         return free + [backend for backend in self._silent if not self.is_full(backend)] if self._silent else free
 
     def _limited_with_room(self) -> list[BackendState]:
@@ -350,7 +350,7 @@ class PoolState:
             left_out = {backend, *left_out}
 
     def _limit(self, backend: BackendState) -> int:
-        return 0 if backend.rests_until else backend.max_connections or 0
+        return 0 if backend.backoff_until else backend.max_connections or 0
 
     def claim(self, backend: BackendState, rng: "Random") -> bool:
         """Reserve room at the backend for an attempt that starts now. Returns False if the backend is full. O(workers).
@@ -358,13 +358,13 @@ class PoolState:
         If the backend has a `max_connections`, this counts the attempt in `loads`.
         """
         if backend.max_connections is None:
-            return not backend.rests_until
+            return not backend.backoff_until
         return self.loads.claim(backend.slot, self._limit(backend), rng)
 
     def is_full(self, backend: BackendState) -> bool:
         """Whether a backend has reached `max_connections`, or is paused by Retry-After. O(workers)."""
         if backend.max_connections is None:
-            return backend.rests_until > 0
+            return backend.backoff_until > 0
         return self.loads.total(backend.slot) >= self._limit(backend)
 
     def is_nearly_full(self, backend: BackendState) -> bool:

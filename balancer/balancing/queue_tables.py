@@ -1,14 +1,14 @@
-"""The layout of the shared memory for the queues, and for the rests (Retry-After pauses) of backends. No I/O.
+"""The layout of the shared memory for the queues, and for the backoffs of backends after Retry-After. No I/O.
 
 Each worker has one row of float64 cells, with three parts:
 
 - For each client, the time when its last request started from the queue. Clients are hashed into a fixed number of
   cells.
-- For each backend slot, the end of its rest.
+- For each backend slot, the end of its backoff.
 - For each backend slot, a board (`queue_board`). A pool uses the board of its first backend.
 
 Invariant: only the worker of a row writes to it. The row of a dead worker needs no cleanup. Its times for clients and
-rests stay valid, and its boards are ignored because they are no longer renewed.
+backoffs stay valid, and its boards are ignored because they are no longer renewed.
 """
 
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
@@ -24,15 +24,15 @@ SEED_BYTES: Final = 64  # the memory begins with the secret for the hashes of cl
 # most 512 KiB.
 CLIENT_CELLS: Final = 65536
 BOARD_CELLS: Final = 72
-_REST_CELLS: Final = 2  # two cells: the end of the pause, and a hash of the backend (a reload can reassign the slot)
-_REST_COUNT: Final = 0  # the cell that counts the worker's Retry-After pauses; clients never hash to this cell
+_BACKOFF_CELLS: Final = 2  # the end of the backoff, and a hash of the backend (a reload can reassign the slot)
+_BACKOFF_COUNT: Final = 0  # the cell that counts the worker's backoffs; clients never hash to this cell
 
 Cells = MutableSequence[float]
 
 
 def size_of(rows: int, columns: int) -> int:
     """Return the bytes for `rows` workers and `columns` backend slots. Unused parts need no physical memory."""
-    return SEED_BYTES + rows * (CLIENT_CELLS + columns * (_REST_CELLS + BOARD_CELLS)) * CELL
+    return SEED_BYTES + rows * (CLIENT_CELLS + columns * (_BACKOFF_CELLS + BOARD_CELLS)) * CELL
 
 
 def _ring_no_worker(worker: int) -> None:
@@ -56,7 +56,7 @@ class QueueTables:
         cells = memory[SEED_BYTES:].cast("d")
         length = len(cells) // rows
         self._rows = [cast("Cells", cells[row * length : (row + 1) * length]) for row in range(rows)]
-        self._boards_at = CLIENT_CELLS + columns * _REST_CELLS
+        self._boards_at = CLIENT_CELLS + columns * _BACKOFF_CELLS
         self.own = own
         self.others: Sequence[int] = ()
         self.ring: Callable[[int], None] = _ring_no_worker
@@ -89,19 +89,19 @@ class QueueTables:
     def note_turn(self, client: int, now: float) -> None:
         self._rows[self.own][client] = now
 
-    # Rests (Retry-After pauses). All rows are read, because a pause stays valid after its worker has ended.
+    # Backoffs. All rows are read, because a backoff stays valid after its worker has ended.
 
-    def rest_count(self) -> float:
-        """Return a number that changes whenever a worker records a Retry-After pause. O(rows)."""
-        return sum([row[_REST_COUNT] for row in self._rows])
+    def backoff_count(self) -> float:
+        """Return a number that changes whenever a worker records a backoff. O(rows)."""
+        return sum([row[_BACKOFF_COUNT] for row in self._rows])
 
-    def rest_end(self, backend: BackendState) -> float:
-        """Return the time when the latest Retry-After pause of a backend ends, or 0. O(rows)."""
-        cell, mark = CLIENT_CELLS + backend.slot * _REST_CELLS, _mark(backend)
+    def backoff_end(self, backend: BackendState) -> float:
+        """Return the time when the latest backoff of a backend ends, or 0. O(rows)."""
+        cell, mark = CLIENT_CELLS + backend.slot * _BACKOFF_CELLS, _mark(backend)
         return max([row[cell] for row in self._rows if row[cell + 1] == mark], default=0.0)
 
-    def note_rest(self, backend: BackendState, end: float) -> None:
-        row, cell = self._rows[self.own], CLIENT_CELLS + backend.slot * _REST_CELLS
+    def note_backoff(self, backend: BackendState, end: float) -> None:
+        row, cell = self._rows[self.own], CLIENT_CELLS + backend.slot * _BACKOFF_CELLS
         row[cell] = end
         row[cell + 1] = _mark(backend)
-        row[_REST_COUNT] += 1
+        row[_BACKOFF_COUNT] += 1

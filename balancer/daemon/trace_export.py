@@ -63,7 +63,7 @@ class _Collector:
         self.settings = settings
         url = urlsplit(settings.collector)
         self.server = Server(f"{url.scheme}://{url.netloc}", Tls(ca=settings.ca))
-        self.rests_until = 0.0  # the end of the pause that the collector has asked for
+        self.backoff_until = 0.0  # the end of the pause that the collector has asked for
         self._path = url.path
         self._headers = tuple(settings.headers.items())
         if "user-agent" not in map(str.lower, settings.headers):
@@ -137,7 +137,7 @@ class TraceExport:
             for _ in range(most):
                 if self._collector is None:  # a reload has switched tracing off
                     self._queue.clear()
-                if self._collector is None or not self._queue or monotonic() < self._collector.rests_until:
+                if self._collector is None or not self._queue or monotonic() < self._collector.backoff_until:
                     break
                 batch = [self._queue.popleft() for _ in range(min(BATCH_MAX, len(self._queue)))]
                 done = False
@@ -162,7 +162,7 @@ class TraceExport:
         if not 200 <= response.status < 300:
             self._note(collector, f"the collector answers {response.status} {answer.message[:_MESSAGE_MAX]}".rstrip())
             if response.status in _RETRYABLE:
-                collector.rests_until = monotonic() + min(_seconds_asked(response.retry_after), RETRY_AFTER_MAX)
+                collector.backoff_until = monotonic() + min(_seconds_asked(response.retry_after), RETRY_AFTER_MAX)
                 return False
             self._lost[REFUSED] += len(batch)
         elif _HTML.match(response.body):

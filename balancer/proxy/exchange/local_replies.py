@@ -120,7 +120,7 @@ def _retry_after(exchange: "Exchange", outcome: Outcome) -> int:
         return 1
     pool = exchange.destination.pool
     if outcome is POOL_RESTING:
-        return max(math.ceil(pool.state.rests_until - monotonic()), 1)
+        return max(math.ceil(pool.state.backoff_until - monotonic()), 1)
     if pool.queue is not None and (outcome is POOL_FULL or outcome is QUEUE_TIMEOUT):
         return max(round(pool.queue.seconds_until_free(monotonic())), 1)
     return 1

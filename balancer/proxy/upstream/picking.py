@@ -155,7 +155,7 @@ class Picking:
             return why
         if self.wait(now):
             return None
-        return POOL_RESTING if self._pool.state.rests_until else POOL_FULL
+        return POOL_RESTING if self._pool.state.backoff_until else POOL_FULL
 
     def wait(self, now: float, reason: str = "", home: BackendState | None = None) -> bool:
         """Join the pool's queue. Return False if there is no queue, the queue is full, or the backends pause
@@ -164,8 +164,8 @@ class Picking:
         """
         pool, exchange = self._pool, self.exchange
         queue = pool.queue
-        rests_until = pool.state.rests_until if home is None else home.rests_until
-        if queue is None or (not reason and rests_until > now + queue.seconds):  # `Failover` checks this for retries
+        backoff_until = pool.state.backoff_until if home is None else home.backoff_until
+        if queue is None or (not reason and backoff_until > now + queue.seconds):  # `Failover` checks this for retries
             return False
         lane = RETRIES if reason else home
         if not queue.join(
@@ -177,7 +177,7 @@ class Picking:
         self._queued_at = now
         self._reason = reason
         self.exchange.open_journal().begin_wait(QUEUE, now)
-        if not rests_until:  # this metric shows that backends are at their limits
+        if not backoff_until:  # this metric shows that backends are at their limits
             self._server.registry.cells(metrics.QUEUED, pool.name)[0] += 1
         if self.exchange.uploading:
             self.exchange.downstream.pause_reading()

@@ -4,7 +4,7 @@ pools with `respect_retry_after` have rests.
 The worker that gets the response writes the end of the rest into the shared memory, and wakes the other workers. A
 resting backend counts as full, so requests go to other backends or wait in the queue.
 
-Invariant: whenever `rests_until` of a backend is not 0, a timer exists that will end the rest.
+Invariant: whenever `backoff_until` of a backend is not 0, a timer exists that will end the rest.
 """
 
 import re
@@ -59,7 +59,7 @@ class Rests:
         self._tables = tables
         self._deadlines = deadlines
         self._plans: dict[str, PoolPlan] = {}  # the pools that have `respect_retry_after`
-        self._count = 0.0  # the value of `rest_count` in the shared tables at the last read
+        self._count = 0.0  # the value of `backoff_count` in the shared tables at the last read
         self._timer: Deadline | None = None
 
     def take_over(self, plans: "Mapping[str, PoolPlan]") -> None:
@@ -72,7 +72,7 @@ class Rests:
 
     def look(self) -> None:
         """Apply the rests that other workers have written to shared memory. O(workers) if there is no new rest."""
-        if self._plans and self._tables.rest_count() != self._count:
+        if self._plans and self._tables.backoff_count() != self._count:
             self._read()
 
     def obey(self, attempt: "Attempt", head: "ResponseHead", now: float) -> bool:
@@ -87,9 +87,9 @@ class Rests:
         if not seconds:
             return False
         attempt.excuse()  # an ejection would last longer than the pause that the backend has asked for
-        known = self._tables.rest_end(backend)
+        known = self._tables.backoff_end(backend)
         if now + seconds > known:
-            self._tables.note_rest(backend, now + seconds)
+            self._tables.note_backoff(backend, now + seconds)
             for worker in self._tables.others:
                 self._tables.ring(worker)
         if known <= now or now + seconds >= known + NEW_REST:
@@ -99,10 +99,10 @@ class Rests:
 
     def _read(self) -> None:
         """Apply all rests, and set a timer for the earliest end. O(backends in pools with `respect_retry_after`)."""
-        self._count, now = self._tables.rest_count(), monotonic()
+        self._count, now = self._tables.backoff_count(), monotonic()
         ends: list[float] = []
         for plan in self._plans.values():
-            of_pool = [end if end > now else 0.0 for end in map(self._tables.rest_end, plan.state.backends)]
+            of_pool = [end if end > now else 0.0 for end in map(self._tables.backoff_end, plan.state.backends)]
             _apply(plan, of_pool)
             ends += filter(None, of_pool)
         if self._timer is not None:
@@ -111,11 +111,11 @@ class Rests:
 
 
 def _apply(plan: "PoolPlan", ends: list[float]) -> None:
-    """Set `rests_until` for each backend of a pool. The queue notices the change at its next periodic check."""
+    """Set `backoff_until` for each backend of a pool. The queue notices the change at its next periodic check."""
     backends = plan.state.backends
-    if ends != [backend.rests_until for backend in backends]:
+    if ends != [backend.backoff_until for backend in backends]:
         for backend, end in zip(backends, ends, strict=True):
-            backend.rest_until(end)
+            backend.set_backoff(end)
         plan.state.rebuild()
 
 

@@ -126,7 +126,7 @@ def replace_response(attempt: "Attempt", upstream: "Upstream", head: "ResponseHe
     if head.status < 500 and not rests and rule is not None and head.status in rule.statuses:
         attempt.note_listed_status(now)
     action = attempt.failover().after_status(
-        head.status, now, kept=bool(attempt.payload), trial=attempt.trial, rests=rests
+        head.status, now, kept=bool(attempt.payload), trial=attempt.trial, in_backoff=rests
     )
     if isinstance(action, GiveUp):
         if head.status >= 500 or action not in (GiveUp.UNLISTED, GiveUp.OFF):  # a usual 404 needs no explanation

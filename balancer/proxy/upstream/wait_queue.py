@@ -111,8 +111,8 @@ class WaitQueue:
 
     def can_wait(self) -> bool:
         """Whether the queue has room, and a backend may become free before the queue timeout."""
-        rests_until = self._pool.state.rests_until
-        return self.has_room and (not rests_until or rests_until < monotonic() + self.seconds)
+        backoff_until = self._pool.state.backoff_until
+        return self.has_room and (not backoff_until or backoff_until < monotonic() + self.seconds)
 
     def is_busy(self, now: float) -> bool:
         """Whether an exchange waits in any worker."""
@@ -271,12 +271,12 @@ class WaitQueue:
         state, tickets = self._pool.state, self._order.tickets
         while tickets:
             ticket = next(iter(tickets.values()))
-            if state.eligible and ticket.since + self.seconds > max(now, state.rests_until):
+            if state.eligible and ticket.since + self.seconds > max(now, state.backoff_until):
                 break
             if isinstance(ticket.lane, BackendState) and self._start(ticket, now):
                 continue  # the session has moved to another backend
             self._order.remove(ticket.request)
-            reason = POOL_RESTING if state.rests_until else QUEUE_TIMEOUT if state.eligible else state.explain(now)
+            reason = POOL_RESTING if state.backoff_until else QUEUE_TIMEOUT if state.eligible else state.explain(now)
             ticket.request.attempt.leave_queue(reason, now)
 
     def _firsts(self, now: float) -> "list[Ticket[Exchange]]":

@@ -31,5 +31,5 @@ def test_a_backend_that_reuses_a_slot_does_not_inherit_the_retry_after_pause() -
     first, second = two_workers()
     [backend], [successor] = make_backends([1]), make_backends([1])
     successor.name = "another"
-    first.note_rest(backend, 9.0)
-    assert (second.rest_end(backend), second.rest_end(successor)) == (9.0, 0.0)
+    first.note_backoff(backend, 9.0)
+    assert (second.backoff_end(backend), second.backoff_end(successor)) == (9.0, 0.0)

@@ -38,7 +38,7 @@ def test_a_reload_that_removes_respect_retry_after_ends_the_pause_of_a_backend()
     resting, other = state.backends
     rests = Rests(tables, Deadlines())
     rests.take_over({"p": PoolPlan(model.Pool(name="p", respect_retry_after=600.0), state, state.strategy)})
-    tables.note_rest(resting, monotonic() + 600)
+    tables.note_backoff(resting, monotonic() + 600)
     rests.look()
     assert (state.free(), state.claim(resting, Random(1))) == ([other], False)
     rests.take_over({"p": PoolPlan(model.Pool(name="p"), state, state.strategy)})
@@ -49,6 +49,6 @@ def test_a_session_waits_out_a_short_pause_of_its_backend_but_moves_on_a_long_pa
     for end, waits in ((4.0, True), (6.0, False)):
         scene = Scene(2)
         home, other = scene.backends
-        home.rest_until(end)
+        home.set_backoff(end)
         scene.pool.state.rebuild()
         assert at_home(scene, home).backend is (None if waits else other)
