@@ -20,7 +20,9 @@ from balancer.config.labels.container import Container
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.containers.open_ports import OpenPorts, Port
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
+from balancer.daemon.reloading.plan import NotUsableError
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.daemon.workers.installed_package import advice
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import HttpClientError
@@ -90,8 +92,13 @@ class ContainerRoutes:
         self._ports.trust(self._all_ports())
 
     async def prepare(self, file: Config) -> None:
-        """Translate the labels for `file` in a thread, because thousands of labels take seconds. Call `extend` next."""
+        """Translate the labels for `file` in a thread, because thousands of labels take seconds. Call `extend` next.
+
+        Raises NotUsableError if the late imports would mix the modules of two versions in this process.
+        """
         if file.containers is not None:
+            if self._checker is None and (replaced := advice()):
+                raise NotUsableError(f"containers: this daemon cannot begin to follow containers{replaced}")
             async with self._translating:
                 await asyncio.to_thread(self._translation, file, self._containers())
 

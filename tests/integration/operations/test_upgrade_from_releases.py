@@ -1,0 +1,162 @@
+"""A released daemon runs while pip replaces its package by this version, whose modules have other paths.
+
+Until `balancer upgrade`, the old supervisor starts processes of the new code, and its late imports find the new files.
+"""
+
+import base64
+import hashlib
+import http.client
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.clients.steady_load import SteadyLoad
+from tests.support.containers.container_api import ContainerApi
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.installation import Installation
+from tests.support.daemons.pausing import pause
+from tests.support.daemons.queries import client_ports_of
+from tests.support.daemons.reloads import by_signal
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.dns_server import DnsServer
+from tests.support.network.ports import free_ports
+from tests.support.origins.echo_origin import running_origins
+from tests.support.real_parts.pebble import Pebble
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
+
+THIS, LAST, BEFORE_LAST = "this", "776e46a", "dbb73f4"
+RELEASES = [pytest.param(LAST, marks=pytest.mark.ci), pytest.param(BEFORE_LAST, marks=pytest.mark.full)]
+SOON = 60.0
+
+
+@pytest.fixture(scope="module")
+def origin() -> Iterator[int]:
+    with running_origins(1) as (port,):
+        yield port
+
+
+@pytest.fixture
+def api(tmp_path: Path) -> Iterator[ContainerApi]:
+    with closing(ContainerApi(tmp_path / "docker.sock")) as found:
+        yield found
+
+
+def configuration(origin: int, **more: Any) -> dict[str, Any]:
+    return {
+        "workers": 2,
+        "listeners": {"web": {"bind": "127.0.0.1:0"}},
+        "routes": [{"name": "all", "match": {"hosts": "test.example"}, "pool": "web"}],
+        "pools": {"web": {"backends": [f"127.0.0.1:{origin}"]}},
+        **more,
+    }
+
+
+@contextmanager
+def replaced(release: str, file: dict[str, Any], folder: Path) -> Iterator[tuple[Daemon, SteadyLoad]]:
+    """A daemon of `release` under load, whose files are gone. At the end, this version takes over from it."""
+    installation = Installation(folder / "site")
+    if release == THIS:
+        installation.put("1.0")
+    else:
+        installation.put_commit(release)
+    with (
+        Daemon(file, folder, environ=installation.environ, current_folder=folder, ready_within=SOON) as daemon,
+        SteadyLoad(daemon.address("web"), clients=8, target="/?size=100") as load,
+    ):
+        old = daemon.pid
+        load.go_on(20)
+        installation.put("2.0")
+        yield daemon, load
+        load.go_on(20)
+        assert daemon.pid == old
+        status, answer = upgrade(daemon)
+        assert (status, answer.get("version")) == (200, "2.0"), daemon.stderr
+        assert wait_until(lambda: old not in daemon.supervisors(), SOON)
+        load.go_on(20)
+        assert "Traceback" not in daemon.stderr
+
+
+def status_of(daemon: Daemon, host: str, **headers: str) -> int:
+    with closing(http.client.HTTPConnection(*daemon.address("web"), timeout=SOON)) as connection:
+        connection.request("GET", "/?size=1", headers={"Host": host, **headers})
+        return connection.getresponse().status
+
+
+def run_shop(api: ContainerApi, origin: int) -> None:
+    api.run("shop", "traefik.http.routers.shop.rule=Host(`shop.example`)", port=origin)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str, tmp_path: Path, origin: int) -> None:
+    """Only the connections of the killed worker may fail."""
+    with replaced(release, configuration(origin), tmp_path) as (daemon, load):
+        victim = daemon.workers()[0]
+        pause(victim)  # so that it accepts no more connections while we list them
+        doomed = client_ports_of(victim, daemon.address("web")[1])
+        os.kill(victim, signal.SIGKILL)
+        assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 3, SOON), daemon.stderr
+        assert wait_until(lambda: status_of(daemon, "test.example") == 200, SOON)
+        load.go_on(20)
+        backends = [{"address": f"127.0.0.1:{origin}", "weight": 4}]
+        daemon.write(configuration(origin, pools={"web": {"backends": backends}}))
+        assert by_signal(daemon).generation == 2, daemon.stderr
+    assert [failure for failure in load.failures if failure.port not in doomed] == []
+    assert len(load.failures) <= len(doomed)
+
+
+@pytest.mark.parametrize("release", [*RELEASES, pytest.param(THIS, marks=pytest.mark.ci)])
+def test_a_reload_can_add_logins_and_dns_servers_but_containers_need_the_upgrade(
+    release: str, tmp_path: Path, origin: int, api: ContainerApi
+) -> None:
+    """The old supervisor has not imported the code for DNS servers and for containers yet."""
+    run_shop(api, origin)
+    (tmp_path / "users").write_text(f"ann:{{SHA}}{base64.b64encode(hashlib.sha1(b'secret').digest()).decode()}\n")
+    file = configuration(origin)
+    with DnsServer() as dns, replaced(release, file, tmp_path) as (daemon, load):
+        dns.records = {
+            ("_http._tcp.app.test.", "SRV"): [f"10 1 {origin} one.test."],
+            ("one.test.", "A"): ["127.0.0.1"],
+        }
+        file["dns"] = {"servers": [dns.address]}
+        file["pools"]["app"] = {"backends": ["srv:_http._tcp.app.test."]}
+        route = {"name": "app", "match": {"hosts": "app.example"}, "pool": "app", "basic_auth": {"file": "users"}}
+        file["routes"].append(route)
+        daemon.write(file)
+        assert by_signal(daemon).ok, daemon.stderr
+        login = f"Basic {base64.b64encode(b'ann:secret').decode()}"
+        assert (status_of(daemon, "app.example"), status_of(daemon, "app.example", Authorization=login)) == (401, 200)
+        daemon.write(file | {"containers": {"api": f"unix:{api.path}"}})
+        for _ in range(2):
+            refused = by_signal(daemon)
+            assert not refused.ok
+            assert "`balancer upgrade`" in refused.text
+    assert load.failures == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("release", [LAST, BEFORE_LAST])
+def test_routes_still_follow_containers(release: str, tmp_path: Path, origin: int, api: ContainerApi) -> None:
+    with replaced(release, configuration(origin, containers={"api": f"unix:{api.path}"}), tmp_path) as (daemon, load):
+        run_shop(api, origin)
+        assert wait_until(lambda: status_of(daemon, "shop.example") == 200, SOON), daemon.stderr
+    assert load.failures == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("release", [LAST, BEFORE_LAST])
+def test_certificates_are_still_renewed(release: str, tmp_path: Path, origin: int) -> None:
+    (port,) = free_ports(1)
+    with Pebble(tmp_path, http=port, settings={"certificateValidityPeriod": 20}) as pebble:
+        acme = pebble.settings(tmp_path / "certificates", hosts="site.test")
+        listeners = {"web": {"bind": f"127.0.0.1:{port}"}, "secure": {"bind": "127.0.0.1:0", "tls": {"acme": acme}}}
+        with replaced(release, configuration(origin, listeners=listeners), tmp_path) as (daemon, load):
+            issued = len(daemon.events("certificate.issued"))
+            assert wait_until(lambda: len(daemon.events("certificate.issued")) >= issued + 2, 2 * SOON), daemon.stderr
+    assert load.failures == []
