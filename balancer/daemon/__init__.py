@@ -1,6 +1,7 @@
 """The daemon's processes: the supervisor, its workers and the cluster member. These processes use the other packages.
 
-Start with `starting` and `supervisor`. Each other task has a folder, whose `__init__.py` describes it.
+Start with `starting` and `supervisor`, which has the life of a daemon. `components` creates and connects the rest. Each
+other task has a folder, whose `__init__.py` describes it.
 
 `worker`, `member`, `load_config` and `order_certificates` are entry points. They must keep their names, because a
 running daemon starts them by name after the package was replaced.

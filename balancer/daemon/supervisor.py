@@ -1,92 +1,49 @@
-"""Supervisor: starts workers and keeps them running, answers at the admin address, and stops or hands over cleanly.
+"""Supervisor: the life of a daemon, from its start or takeover to its stop, restart or upgrade.
 
-`balancer.daemon.starting.startup` opens the sockets and files, and creates the supervisor with them. The other modules
-of this package are its parts. Invariant: the supervisor never carries traffic.
+`balancer.daemon.starting.startup` opens the sockets and files, and creates the supervisor with them. `Components` does
+the work while the daemon serves. This module decides when that work begins and ends, and who owns what two daemons
+cannot share: the listening sockets, the runtime folder, the admin address and the cluster member.
+
+Invariant: the supervisor never carries traffic.
 """
 
 import asyncio
 import contextlib
-import os
 import signal
-from collections.abc import Coroutine, Iterator
-from itertools import chain
-from random import Random
+from collections.abc import Coroutine
 from typing import Any
 
 from balancer import __version__
-from balancer.admin.api import AdminApi
-from balancer.admin.changes import RefusedChangeError, ReloadResult
-from balancer.admin.tokens import Tokens
+from balancer.admin.changes import RefusedChangeError
 from balancer.clock import monotonic
 from balancer.config.model import Config
-from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.admin.admin_view import AdminView
-from balancer.daemon.admin.explanations import Explanations
-from balancer.daemon.admin.operator import Operator
-from balancer.daemon.admin.request_view import RequestView
-from balancer.daemon.admin.traffic_view import TrafficView
-from balancer.daemon.cluster.joining import join
-from balancer.daemon.cluster.member_process import member_of
-from balancer.daemon.containers.container_routes import ContainerRoutes
+from balancer.daemon.components import Components
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Predecessor, TakeoverError
-from balancer.daemon.handover.takeover_messages import Past
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
-from balancer.daemon.health.health_checks import HealthChecks
-from balancer.daemon.health.standings import Standings
-from balancer.daemon.loading.certificates_in_use import CertificatesInUse
-from balancer.daemon.loading.config_watch import ConfigWatch
-from balancer.daemon.loading.loader import Loader
-from balancer.daemon.loading.replaced_files import ReplacedFiles
-from balancer.daemon.names.backend_names import BackendNames
-from balancer.daemon.names.name_refresh import NameRefresh
-from balancer.daemon.names.saved_names import SavedNames
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
 from balancer.daemon.processes.process_setup import settle_memory
 from balancer.daemon.processes.stop_request import SIGNALS, StopRequest
 from balancer.daemon.reloading.plan import NotUsableError
-from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
-from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.starting.announcement import print_addresses
 from balancer.daemon.starting.opened import Opened
-from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.in_flight_report import InFlightReport
-from balancer.daemon.workers.messages import (
-    BackendStates,
-    Counters,
-    Drain,
-    EndTunnels,
-    LogLevel,
-    Outcomes,
-    Prepare,
-    Start,
-)
-from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory, SlotsExhaustedError
-from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
+from balancer.daemon.workers.messages import Drain
+from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shutdown import finish, longest, shut_down, step_down
 from balancer.daemon.workers.worker_process import RefusedError, WorkerError
-from balancer.daemon.workers.worker_slots import Workers
-from balancer.telemetry import events, logs
-from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry import events
 from balancer.telemetry.compiled_parts import COMPILED_PARTS
-from balancer.telemetry.exemplars import add_exemplars
 from balancer.telemetry.logs import get_logger
-from balancer.telemetry.metrics import BOUNDS, FAMILIES
-from balancer.telemetry.recent_events import RECENT
-from balancer.telemetry.registry import Sample
 from balancer.transport.api.http_server import HttpServer
-from balancer.transport.sockets import connection_balancing
 
 log = get_logger()
 
 _KILLED_WITHIN = 5.0
 BUSY_AFTER_UPGRADE = 30.0  # seconds for which the old daemon still takes new requests on busy HTTP/2 connections
 EXCHANGES_AFTER_UPGRADE = 6 * 3600.0  # seconds that the old daemon has to finish its exchanges, such as downloads
-PREDECESSOR = 1000  # in the metrics, worker N of the predecessor has the number 1000 + N
 
 
 class Supervisor:
@@ -101,7 +58,6 @@ class Supervisor:
         keeper: KeeperLink,
         predecessor: Predecessor | None = None,
     ) -> None:
-        self._config = config
         self._bindings = opened.bindings
         self._admin_bindings = opened.admin
         self._runtime = opened.runtime
@@ -115,111 +71,32 @@ class Supervisor:
         self._reload_when_ready = False
         self._has_clients = False  # set when our workers accept connections, even if the predecessor still runs
         self._reload_requested = False  # whether a reload was requested while a successor was starting
-        self._successor_has_totals = False  # if True, the successor has our metrics and needs all changes
         self._tasks: set[asyncio.Task[Any]] = set()
         self._watching: asyncio.Task[None] | None = None
         self._member_task: asyncio.Task[None] | None = None
         ((_, self._admin_url),) = opened.admin.announced
-        self._make_parts(config_path, opened)
-
-    def _make_parts(self, config_path: str, opened: Opened) -> None:
-        """Create every part of the daemon. A part is created after the parts that it uses."""
-        config, folder, rng, counted = self._config, self._runtime.path, Random(), Aggregate()
-        self._counted, self._private = counted, (os.path.abspath(config_path), os.path.abspath(folder))
-        rows = max(config.workers, ROWS_MIN, self._bindings.slots)
-        self._memory = SharedMemory.create(rows=rows, backends=room_for(config), clients=config.rate_limit_clients)
-        self._inboxes = [connection_balancing.pair() for _ in range(rows)]
-        workers = self._workers = Workers(
-            config.workers,
-            bindings=self._bindings,
-            memory=self._memory,
-            inboxes=self._inboxes,
-            supervisor=self,
-            accept=self._predecessor is None,
-        )
-        self._standings = Standings(
-            send=workers.send,
-            workers=lambda: [child.slot for child in workers.ready()],
-            counted=counted,
-            rng=rng,
-            now=monotonic,
-            in_flight=lambda slot: self._memory.total(Area.IN_FLIGHT, slot),
-        )
-        self._health = HealthChecks(self._standings, rng)
-        self._slots = SharedMemorySlots(self._memory, counted, workers.pull_counters)
-        self._member = member_of(config, counted, opened, bind=self._predecessor is None)
-        parts = self._parts = join(config.coordination, self._member, counted, folder)
-        self._live = AppliedLiveChanges(
-            folder,
-            self._standings,
-            registered=None if parts is None else parts.discovery,
-            everywhere=None if parts is None else parts.changes,
-        )
-        loader, names = Loader(config_path), BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
-        self._automatic = AutomaticCertificates(workers, counted, rng, parts)
-        containers, session_secret = ContainerRoutes(folder), SessionSecret(self._runtime)
-        self._reloader = Reloader(
-            loader=loader,
-            workers=workers,
-            sockets=self._bindings,
-            slots=self._slots,
-            names=names,
-            health=self._health,
-            live=self._live,
-            certificates=self._automatic,
-            containers=containers,
-            session_secret=session_secret,
-            supervisor=self,
-            included=opened.included,
-        )
-        self._operator = Operator(
-            self._live,
-            self._standings,
-            self._reloader,
+        self._components = Components(
+            config,
+            config_path,
+            opened,
+            has_predecessor=predecessor is not None,
+            reload=self._reload_later,
             upgrade=self.upgrade,
-            end_tunnels=self._end_tunnels,
-            reopen_logs=self._reopen_moved_logs,
         )
-        if parts is not None:
-            parts.connect(self._operator.reapply, session_secret)
-            parts.limits.connect(self._memory, workers)
-            parts.purges.connect(workers.cache)
-        self._name_refresh = NameRefresh(names, counted, self._operator.reapply)
-        self._watch = ConfigWatch(
-            config_path, self._reload_later, lambda: self._config.watch, lambda: self._config.include
-        )
-        self._replaced_files = ReplacedFiles(self._reloader, loader.read_replaced)
-        self._certificates = CertificatesInUse(counted)
-        self._traces = TraceExport(rng)
-        self._make_admin(opened.tokens, names, containers)
+        self._workers, self._reloader = self._components.workers, self._components.reloader
+        self._view, self._member = self._components.view, self._components.member
+        self._admin = HttpServer(self._components.admin_api)
 
-    def _make_admin(self, tokens: Tokens, names: BackendNames, containers: ContainerRoutes) -> None:
-        self._view = AdminView(
-            self._config,
-            self._counted,
-            self._memory,
-            self._workers,
-            self._standings,
-            operator=self._operator,
-            warnings=lambda: self._certificates.warnings() + self._replaced_files.problems,
-            automatic=self._automatic,
-            names=names,
-            containers=containers,
-            parts=self._parts,
-        )
-        self._traffic = TrafficView(self._view, self._workers.pull_counters)
-        self._requests = RequestView(self._workers.pull_counters, self._view.kept)
-        explanations = Explanations(self.generation_in_use, self._view.pools, self._standings.standing)
-        further = self._traffic.paths | self._requests.paths | explanations.paths | self._view.cache.paths
-        api = AdminApi(self._view, tokens, frozenset(self._config.admin.hosts), self._operator, further)
-        self._admin = HttpServer(api)
+    @property
+    def _config(self) -> Config:
+        return self._components.config
 
     async def serve(self) -> int:
         """Run the daemon until it ends. Returns the exit code. Raises UnableError if the daemon cannot serve."""
         self._install_signals()
         self._keeper.watch()
         began = monotonic()
-        self._in_background(self._traces.run())  # this task goes on after an upgrade, while our workers finish
+        self._in_background(self._components.traces.run())  # it goes on after an upgrade, while our workers finish
         try:
             if self._predecessor is None:
                 await self._take_sole_resources()
@@ -232,7 +109,7 @@ class Supervisor:
             await self._workers.end(_KILLED_WITHIN)
             await self._end_member()
             await self._admin.close()
-            await self._stop.unless_at_once(self._traces.finish())
+            await self._stop.unless_at_once(self._components.traces.finish())
             log.info(events.DAEMON_STOPPED, duration_ms=round((monotonic() - began) * 1000))
 
     async def _take_sole_resources(self) -> None:
@@ -284,7 +161,7 @@ class Supervisor:
 
     async def _start(self) -> None:
         await self._reloader.start(self._config, self._files, self._workers.slots)
-        self._watching = asyncio.create_task(self._run_tasks())
+        self._watching = asyncio.create_task(self._components.run(self._is_sole_daemon))
         if self._predecessor is None:
             self._start_member()
             await self._workers.start()
@@ -298,24 +175,10 @@ class Supervisor:
         else:
             (self._runtime.path / runtime_dir.EARLIER_MEMBER).unlink(missing_ok=True)
 
-    async def _run_tasks(self) -> None:
-        """Run the tasks that last as long as the daemon. Some tasks wait until no other daemon runs."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._health.run())
-            tasks.create_task(self._traffic.run())
-            tasks.create_task(self._workers.tickets.run())
-            tasks.create_task(self._slots.tidy(self._current, self._workers.oldest_in_use))
-            tasks.create_task(self._reloader.follow_containers(self._operator.reapply, self._is_sole_daemon))
-            await self._is_sole_daemon.wait()
-            for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
-                tasks.create_task(part.run())
-            if self._parts is not None:
-                tasks.create_task(self._parts.run())
-
     async def _end_member(self) -> None:
         """End the cluster member. In an ordinary stop, the member works until all workers have ended."""
-        if self._parts:
-            await self._parts.close()
+        if self._components.coordination is not None:
+            await self._components.coordination.close()
         if self._member is None:
             return
         await self._member.stop()
@@ -327,8 +190,7 @@ class Supervisor:
 
     async def _take_over(self, predecessor: Predecessor) -> None:
         """Start our workers while the predecessor serves. When all of them are ready, replace the predecessor."""
-        predecessor.cache = self._workers.cache.inherit
-        predecessor.connect(counted=self._counted_before, gone=self._gone_before, past=self._remember)
+        self._components.receive_from(predecessor)
         starting = asyncio.ensure_future(self._workers.start())
         prepared = asyncio.ensure_future(self._workers.all_prepared())
         first: set[asyncio.Future[Any]] = {starting, prepared}
@@ -336,9 +198,7 @@ class Supervisor:
         if starting.done():
             prepared.cancel()
             starting.result()  # this raises the error that prevented the start of the workers
-        known = await predecessor.prepared()
-        self._live.take_over(self._standings.remember(known.backends))
-        self._workers.tickets.take_over(known.tickets, known.tickets_since)
+        self._components.inherit(await predecessor.prepared())
         self._workers.let_accept()
         self._has_clients = True
         await starting
@@ -350,22 +210,6 @@ class Supervisor:
         self._workers.cache.end_inheriting()
         await self._take_sole_resources()
 
-    def _remember(self, past: Past) -> None:
-        self._traffic.remember(past)
-        self._requests.kept.add(past.requests)
-
-    def _counted_before(self, worker: int, samples: list[Sample]) -> None:
-        for sample in samples:
-            with contextlib.suppress(ValueError):  # the predecessor may have metrics that this version does not have
-                self.counted(PREDECESSOR + worker, [sample])
-        if worker < 0:  # the samples are the totals of all earlier daemons
-            self._view.counted_earlier(samples)
-
-    def _gone_before(self, worker: int) -> None:
-        self._counted.worker_gone(PREDECESSOR + worker)
-        if self._successor is not None:
-            self._successor.worker_gone(PREDECESSOR + worker)
-
     async def upgrade(self) -> str:
         """Start the installed version, which replaces this daemon. Returns its version. Raises UpgradeFailedError."""
         if self._stop.in_order.is_set() or self._succeeded.is_set():
@@ -373,7 +217,7 @@ class Supervisor:
         log.info(events.UPGRADE_BEGAN, version=__version__)
         successor = Successor(self._keeper, self._workers.cache.offer)
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
-        states, tickets = self._standings.known_backends, self._workers.tickets
+        states, tickets = self._components.standings.known_backends, self._workers.tickets
         try:
             await successor.hand_over(addresses, admin, self._runtime, states, tickets)
         except UpgradeFailedError as error:
@@ -383,17 +227,15 @@ class Supervisor:
                 self._in_background(self._reloader.reload_persistently())
             raise
         self._successor = successor
+        self._components.metrics.connect(successor)
         self._admin.stop_accepting()  # the next command must wait for the successor, because we would refuse it
         self._succeeded.set()
         return successor.version
 
-    def _end_tunnels(self, slots: frozenset[int]) -> None:
-        self._workers.send_all(EndTunnels(slots))
-
     async def _upgrade_by_signal(self) -> None:
         """Upgrade after a signal. The log shows whether this succeeded. A signal during an upgrade changes nothing."""
         with contextlib.suppress(RefusedChangeError):
-            await self._operator.upgrade()
+            await self._components.operator.upgrade()
 
     async def _retire(self) -> None:
         """Give the successor what two daemons cannot share. Then let our workers finish their exchanges."""
@@ -404,13 +246,12 @@ class Supervisor:
         self._reloader.close()
         await successor.pass_cache(self._workers.cache.hand_over(is_shared=successor.has_cache))
         await step_down(self._workers, self._bindings, BUSY_AFTER_UPGRADE)
-        if self._parts is not None:
-            await self._parts.drained_work.announce_successor()
-        await successor.pass_on(chain(self._traffic.past(), self._requests.past()))
+        if self._components.coordination is not None:
+            await self._components.coordination.drained_work.announce_successor()
+        await successor.pass_on(self._components.past())
         await self._let_go(keep_folder=successor.has_folder)
-        successor.counted(-1, self._counted.totals())
-        self._successor_has_totals = True
-        report = InFlightReport(self._memory, self._view.backends(), self._workers.living, successor.counted)
+        self._components.metrics.send_totals()
+        report = InFlightReport(self._components.memory, self._view.backends(), self._workers.living, successor.counted)
         report.send()
         successor.left(reload=self._reload_requested)
         reporting = asyncio.ensure_future(report.keep_sending())
@@ -436,7 +277,7 @@ class Supervisor:
         """
         if self._watching is not None:
             self._watching.cancel()
-            self._watching = asyncio.create_task(self._health.run_for_roles())
+            self._watching = asyncio.create_task(self._components.health.run_for_roles())
         await self._admin.close()
         self._admin_bindings.let_go()
         await self._end_member()
@@ -445,42 +286,13 @@ class Supervisor:
         else:
             self._runtime.close()
 
-    # ---- the configuration (for `Reloader`)
-
-    def generation_changes(self, generation: Prepare) -> Iterator[None]:
-        """Configure every part for a generation that the workers are about to use.
-
-        The workers receive the messages of this method before they use the generation. Other tasks may run at each
-        `yield`.
-        """
-        config, backends = generation.config, generation.backends
-        log_before, self._config = self._config.log, config
-        self._live.configure(config)
-        self._traces.configure(config.tracing)
-        self._workers.cache.configure(config)
-        self._view.serve_generation(generation.generation, config, backends)
-        yield
-        yield from self._standings.configure_in_slices(config, backends, starting=generation.generation == 1)
-        yield
-        self._health.configure(config, backends, generation.files)
-        yield from self._certificates.configure(config, generation.files)
-        if self._parts is not None:
-            yield from self._parts.configure(config, backends)
-        level = config.log.level
-        if level != log_before.level:
-            logs.set_level(level)
-            self._workers.send_all(LogLevel(level))
-            if self._member is not None:
-                self._member.set_level(level)
-
-    def reload_ended(self, result: ReloadResult) -> None:
-        self._view.reload_ended(result)
+    # ---- reloads
 
     def _reload_later(self) -> None:
         """Start a reload after a signal or a change of the file. The log shows whether this succeeded."""
         if self._stop.in_order.is_set():
             return
-        if self._operator.upgrading:
+        if self._components.operator.upgrading:
             self._reload_requested = True
             return
         self._in_background(self._reloader.reload_persistently())
@@ -494,9 +306,6 @@ class Supervisor:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None and not self._workers.failed.done():
             self._workers.failed.set_exception(task.exception() or RuntimeError("unknown"))
-
-    def _current(self) -> tuple[int, Config]:
-        return self._reloader.generation.generation, self._reloader.generation.config
 
     def _announce(self) -> None:
         self._view.ready = True
@@ -548,67 +357,9 @@ class Supervisor:
         held_back = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}  # blocked since this process started
         signal.pthread_sigmask(signal.SIG_UNBLOCK, held_back)
 
-    def _reopen_moved_logs(self) -> None:
-        """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""
-        access_log_file.reopen(self._config, self._workers.living(), if_moved=True)
-
     def _reload_requested_by_signal(self) -> None:
-        self._reopen_moved_logs()
+        self._components.reopen_moved_logs()
         if self._view.ready:
             self._reload_later()
         else:
             self._reload_when_ready = True  # this signal may mean that the file has changed since it was read
-
-    # ---- what the worker slots ask and report (for `Workers`)
-
-    def orders(self, slot: int, channel: int) -> Start:
-        with contextlib.suppress(PrivilegeError):  # if this fails, the worker logs the reason
-            access_log_file.make_all_ready(self._config)
-        return Start(
-            worker=slot,
-            rows=self._memory.rows,
-            backend_columns=self._memory.backend_columns,
-            channel=channel,
-            memory=self._memory.fd,
-            inbox=self._inboxes[slot][0].fileno(),
-            outlets=tuple(outlet.fileno() for _, outlet in self._inboxes),
-            log=self._config.log,
-            bounds=BOUNDS,
-            families=tuple(FAMILIES),
-            limits=self._memory.limits,
-            queues=self._memory.queues,
-            private=self._private,
-        )
-
-    def generation_in_use(self) -> Prepare:
-        return self._reloader.generation
-
-    def welcome(self, slot: int) -> BackendStates:
-        return self._standings.welcome(slot)
-
-    def outcomes(self, slot: int, message: Outcomes) -> None:
-        self._standings.outcomes(slot, message)
-
-    def reported(self, slot: int, report: Counters) -> None:
-        self.counted(slot, report.samples)
-        self._standings.results(report.results)
-        RECENT.add(report.events)
-        if report.recorded is not None:
-            self._requests.kept.add(report.recorded.requests, report.recorded.skipped)
-            self._traces.add(report.recorded)
-            add_exemplars(self._counted, report.recorded.requests)
-
-    def counted(self, slot: int, samples: list[Sample]) -> None:
-        """Add the metrics that a worker has reported, and pass the report on to a successor."""
-        self._counted.add(slot, samples)
-        if self._successor_has_totals and self._successor is not None:
-            self._successor.counted(slot, samples)
-
-    def worker_gone(self, slot: int) -> None:
-        """Forget the gauges of a worker that has ended. Other workers take over its trial requests."""
-        if self._successor is not None:
-            self._successor.worker_gone(slot)
-        self._counted.worker_gone(slot)
-        self._standings.worker_gone(slot)
-        if slot not in self._workers.slots:
-            self._view.forget_worker(slot)

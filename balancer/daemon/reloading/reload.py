@@ -9,10 +9,9 @@ Invariant: there is only one change at a time. A change that fails before the fi
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from enum import Enum
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -43,9 +42,6 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets.listening import BindError, url
 
-if TYPE_CHECKING:
-    from balancer.daemon.supervisor import Supervisor
-
 log = get_logger()
 
 STOPPING = "the daemon is stopping"
@@ -73,7 +69,11 @@ class LookUp(Enum):
 
 
 class Reloader:
-    """Changes the generation in use. Call `start` before all other methods."""
+    """Changes the generation in use. Call `start` before all other methods.
+
+    `configure` gives a final generation to the rest of the daemon, and yields to let other tasks run. `on_result` gets
+    the result of each reload of the file, except dry runs.
+    """
 
     def __init__(
         self,
@@ -88,8 +88,9 @@ class Reloader:
         certificates: AutomaticCertificates,
         containers: ContainerRoutes,
         session_secret: SessionSecret,
-        supervisor: "Supervisor",
         included: Included,
+        configure: Callable[[Prepare], Iterator[None]],
+        on_result: Callable[[ReloadResult], None],
     ) -> None:
         self._loader = loader
         self._workers = workers
@@ -101,7 +102,8 @@ class Reloader:
         self._certificates = certificates
         certificates.on_change(self.reapply)
         self._containers = containers
-        self._supervisor = supervisor
+        self._configure = configure
+        self._on_result = on_result
         self._session_secret = session_secret
         self._included = included  # as the configuration in use has found them
         self._generation: Prepare | None = None
@@ -136,7 +138,7 @@ class Reloader:
         backends, columns = self._slots.take(1, target.config, target.resolution)
         rows = self._workers.rows(worker_slots)
         self._generation = Prepare(1, target.config, backends, tls_files, columns, rows)
-        for _ in self._supervisor.generation_changes(self._generation):
+        for _ in self._configure(self._generation):
             pass
         self._live.use(target.live)
         self._use(target)
@@ -297,7 +299,7 @@ class Reloader:
         if reread:
             self._included = file.included
             self._certificates.retry()
-            self._supervisor.reload_ended(result)
+            self._on_result(result)
         return result
 
     async def _apply(self, plan: ReloadPlan) -> None:
@@ -329,7 +331,7 @@ class Reloader:
                     opened.pop_all()
                     self._generation = generation
                     self._slots.rename(plan.renames)
-                    for _ in self._supervisor.generation_changes(generation):
+                    for _ in self._configure(generation):
                         await asyncio.sleep(0)
                     self._live.use(target.live)  # before the Commit, so that a drain has no gap
                     await two_phase_commit.commit(workers, generation)
@@ -351,7 +353,7 @@ class Reloader:
         if not quiet:
             log.error(events.RELOAD_REFUSED, generation=self.generation.generation, problems=_shortened(problems))
             if reread:
-                self._supervisor.reload_ended(result)
+                self._on_result(result)
         return result
 
 

@@ -143,7 +143,7 @@ class AppliedLiveChanges:
         self._file, self.registered = plan.file, plan.registered
         self._switch_to(kept, ended)
 
-    def take_over(self, renames: Renames) -> None:
+    def correct_renames(self, renames: Renames) -> None:
         """Replace the guessed renames of the start by those that the predecessor's backends show."""
         first, self._first = self._first, None
         if first is not None:

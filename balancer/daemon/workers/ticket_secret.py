@@ -43,7 +43,7 @@ class SharedTicketSecret:
             if monotonic() - self.since >= LIFETIME:
                 self._use(secrets.token_bytes(_SIZE), monotonic())
 
-    def take_over(self, secret: bytes, since: float) -> None:
+    def inherit(self, secret: bytes, since: float) -> None:
         """Use the secret of the previous daemon.
 
         The secret was made at `since`. `secret` is empty if that daemon has an old version.

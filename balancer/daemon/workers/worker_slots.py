@@ -5,20 +5,26 @@ Workers that already serve take part in the replacement. Workers that start to s
 """
 
 import asyncio
-import socket
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from contextlib import suppress
+from typing import Any
 
 from balancer.clock import monotonic
 from balancer.daemon.cache.shared_cache import SharedCache
+from balancer.daemon.health.standings import Standings
+from balancer.daemon.privileges.privileges import PrivilegeError
+from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.installed_package import advice
 from balancer.daemon.workers.listening_sockets import ListeningSockets
 from balancer.daemon.workers.messages import (
     PROTOCOL_VERSION,
     Commit,
+    Counters,
     Drain,
     Message,
+    Prepare,
     PullCounters,
+    Start,
 )
 from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.daemon.workers.shared_lock import SharedLock
@@ -28,10 +34,9 @@ from balancer.daemon.workers.ticket_secret import SharedTicketSecret
 from balancer.daemon.workers.worker_process import RefusedError, WorkerError, WorkerProcess, spawn
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.telemetry.metrics import BOUNDS, FAMILIES
 from balancer.transport.ipc.message_channel import ChannelError
-
-if TYPE_CHECKING:
-    from balancer.daemon.supervisor import Supervisor
+from balancer.transport.sockets import connection_balancing
 
 log = get_logger()
 
@@ -59,20 +64,31 @@ class Workers:
         *,
         bindings: ListeningSockets,
         memory: SharedMemory,
-        inboxes: Sequence[tuple[socket.socket, socket.socket]],
-        supervisor: "Supervisor",
+        standings: Standings,
+        private: tuple[str, ...],
+        generation: Callable[[], Prepare],
+        on_report: Callable[[int, Counters], None],
+        on_exit: Callable[[int], None],
         accept: bool = True,
     ) -> None:
-        """With `accept=False`, workers start, but accept no connections until `let_accept` is called."""
+        """With `accept=False`, workers start, but accept no connections until `let_accept` is called.
+
+        `private` is as in `Start`. `generation()` returns the generation in use. The callbacks get the worker's slot.
+        """
         self.gate = SharedLock()
-        self.lending = SocketAssignment(bindings, inboxes, self._accepting)
+        self._inboxes = [connection_balancing.pair() for _ in range(memory.rows)]
+        self.lending = SocketAssignment(bindings, self._inboxes, self._accepting)
         # A callback for each worker's report about its use of shared rate limits. Set it before the workers start.
         self.limit_use: Callable[[Mapping[int, int]], None] = lambda used: None
         self.restarts_total = 0
         self.stopping = False
         self._bindings = bindings
         self._memory = memory
-        self._supervisor = supervisor
+        self._standings = standings
+        self._private = private
+        self._generation = generation
+        self._on_report = on_report
+        self._on_exit = on_exit
         self._children: dict[int, WorkerProcess] = {}
         self._wanted = set(range(count))
         self._kept: set[int] = set()  # slots with a task that replaces their worker when it ends
@@ -114,7 +130,7 @@ class Workers:
         A worker that has no generation yet will get the newest one.
         """
         rows = [self._memory.row(Area.OLDEST, child.slot)[0] for child in self.living()]
-        return min((row for row in rows if row), default=self._supervisor.generation_in_use().generation)
+        return min((row for row in rows if row), default=self._generation().generation)
 
     def _accepting(self) -> list[WorkerProcess]:
         return [child for child in self.ready() if child.slot in self._wanted]
@@ -192,9 +208,7 @@ class Workers:
         """Start the worker of `slot`, and wait until it serves."""
         self._restarts.setdefault(slot, RestartBackoff())
         try:
-            child = spawn(
-                slot, self._supervisor.orders, self._supervisor.reported, self._supervisor.outcomes, self.limit_use
-            )
+            child = spawn(slot, self._orders, self._on_report, self._standings.outcomes, self.limit_use)
         except OSError as error:
             raise WorkerError(f"worker {slot} cannot be started: {error.strerror}") from error
         self._children[slot] = child
@@ -210,9 +224,29 @@ class Workers:
         self._start_task(self._watch(child))
         await self.lending.lend_all()
 
+    def _orders(self, slot: int, channel: int) -> Start:
+        config = self._generation().config
+        with suppress(PrivilegeError):  # if this fails, the worker logs the reason
+            access_log_file.make_all_ready(config)
+        return Start(
+            worker=slot,
+            rows=self._memory.rows,
+            backend_columns=self._memory.backend_columns,
+            channel=channel,
+            memory=self._memory.fd,
+            inbox=self._inboxes[slot][0].fileno(),
+            outlets=tuple(outlet.fileno() for _, outlet in self._inboxes),
+            log=config.log,
+            bounds=BOUNDS,
+            families=tuple(FAMILIES),
+            limits=self._memory.limits,
+            queues=self._memory.queues,
+            private=self._private,
+        )
+
     async def _configure(self, child: WorkerProcess) -> None:
         """Give a new worker the configuration in use and its sockets, so that it serves."""
-        plan, slot = self._supervisor.generation_in_use(), child.slot
+        plan, slot = self._generation(), child.slot
         building = asyncio.ensure_future(child.build(plan))
         try:
             if not (await asyncio.wait({building}, timeout=ADOPT_AFTER))[0]:
@@ -220,7 +254,7 @@ class Workers:
             await building
         finally:
             building.cancel()
-        child.send(self._supervisor.welcome(slot))
+        child.send(self._standings.welcome(slot))
         child.send(self.tickets.message)
         self.cache.connect(child)
         await child.request(Commit(plan.generation), timeout=COMMAND_TIMEOUT)
@@ -319,7 +353,7 @@ class Workers:
             asked=child.asked_to_end,
         )
         self._memory.clear_row(slot)
-        self._supervisor.worker_gone(slot)
+        self._on_exit(slot)
         for other in self.lending.lost(child):
             await self.lending.lend(other)
 

@@ -214,19 +214,17 @@ class Scene:
             certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
             containers=ContainerRoutes(folder.path),
             session_secret=SessionSecret(folder),
-            supervisor=self,
             included=Included(),
+            configure=self.configure,
+            on_result=self.results.append,
         )
 
     async def nothing(self) -> None:
         pass
 
-    def generation_changes(self, generation: Prepare) -> Iterator[None]:
+    def configure(self, generation: Prepare) -> Iterator[None]:
         yield
         self.diary.append(f"in use {generation.generation}")
-
-    def reload_ended(self, result: ReloadResult) -> None:
-        self.results.append(result)
 
     def names(self) -> list[str]:
         return [backend.name for backend in self.reloader.generation.backends]

@@ -46,7 +46,7 @@ def test_workers_get_the_secret_of_the_previous_daemon() -> None:
     worker = FakeWorker()
     secret = SharedTicketSecret(lambda: [worker])
     own = secret.message
-    secret.take_over(b"", 0.0)
+    secret.inherit(b"", 0.0)
     assert (secret.message, worker.told) == (own, [])
-    secret.take_over(b"before", 5.0)
+    secret.inherit(b"before", 5.0)
     assert (secret.message, secret.since, worker.told) == (SessionTickets(b"before"), 5.0, [SessionTickets(b"before")])

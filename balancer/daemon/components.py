@@ -1,0 +1,258 @@
+"""The components of a supervisor: this module creates and connects them, configures them, and runs their tasks.
+
+Invariant: a component gets the objects or callbacks that it needs, and never knows `Components` or the supervisor.
+"""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import chain
+from random import Random
+
+from balancer.admin.api import AdminApi
+from balancer.admin.tokens import Tokens
+from balancer.clock import monotonic
+from balancer.config.model import Config
+from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.admin.explanations import Explanations
+from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.request_view import RequestView
+from balancer.daemon.admin.traffic_view import TrafficView
+from balancer.daemon.cluster.joining import join
+from balancer.daemon.cluster.member_process import member_of
+from balancer.daemon.containers.container_routes import ContainerRoutes
+from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
+from balancer.daemon.handover.takeover import Predecessor
+from balancer.daemon.handover.takeover_messages import Past, TakeOver
+from balancer.daemon.health.health_checks import HealthChecks
+from balancer.daemon.health.standings import Standings
+from balancer.daemon.loading.certificates_in_use import CertificatesInUse
+from balancer.daemon.loading.config_watch import ConfigWatch
+from balancer.daemon.loading.loader import Loader
+from balancer.daemon.loading.replaced_files import ReplacedFiles
+from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.names.name_refresh import NameRefresh
+from balancer.daemon.names.saved_names import SavedNames
+from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.starting.opened import Opened
+from balancer.daemon.trace_export import TraceExport
+from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers.messages import Counters, EndTunnels, LogLevel, Prepare
+from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
+from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
+from balancer.daemon.workers.worker_slots import Workers
+from balancer.telemetry import logs
+from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry.exemplars import add_exemplars
+from balancer.telemetry.recent_events import RECENT
+from balancer.telemetry.registry import Sample
+
+
+class Components:
+    """Create it inside the running event loop. `config` is the configuration in use.
+
+    `reload()` starts a reload in the background. `upgrade()` starts the successor and returns its version.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        config_path: str,
+        opened: Opened,
+        *,
+        has_predecessor: bool,
+        reload: Callable[[], None],
+        upgrade: Callable[[], Awaitable[str]],
+    ) -> None:
+        self.config = config
+        folder, rng, counted = opened.runtime.path, Random(), Aggregate()
+        self._counted, self.metrics = counted, MetricsRelay(counted)
+        private = os.path.abspath(config_path), os.path.abspath(folder)
+        self._make_workers(opened, private, rng, accept=not has_predecessor)
+        self.member = member_of(config, counted, opened, bind=not has_predecessor)
+        coordination = self.coordination = join(config.coordination, self.member, counted, folder)
+        self._live = AppliedLiveChanges(
+            folder,
+            self.standings,
+            registered=None if coordination is None else coordination.discovery,
+            everywhere=None if coordination is None else coordination.changes,
+        )
+        loader, names = Loader(config_path), BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
+        self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
+        containers, session_secret = ContainerRoutes(folder), SessionSecret(opened.runtime)
+        self.reloader = Reloader(
+            loader=loader,
+            workers=self.workers,
+            sockets=opened.bindings,
+            slots=self._slots,
+            names=names,
+            health=self.health,
+            live=self._live,
+            certificates=self._automatic,
+            containers=containers,
+            session_secret=session_secret,
+            included=opened.included,
+            configure=self._configure,
+            on_result=lambda result: self.view.reload_ended(result),
+        )
+        self.operator = Operator(
+            self._live,
+            self.standings,
+            self.reloader,
+            upgrade=upgrade,
+            end_tunnels=lambda slots: self.workers.send_all(EndTunnels(slots)),
+            reopen_logs=self.reopen_moved_logs,
+        )
+        if coordination is not None:
+            coordination.connect(self.operator.reapply, session_secret)
+            coordination.limits.connect(self.memory, self.workers)
+            coordination.purges.connect(self.workers.cache)
+        self._name_refresh = NameRefresh(names, counted, self.operator.reapply)
+        self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
+        self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
+        self._certificates = CertificatesInUse(counted)
+        self.traces = TraceExport(rng)
+        self._make_admin(opened.tokens, names, containers)
+
+    def _make_workers(self, opened: Opened, private: tuple[str, ...], rng: Random, *, accept: bool) -> None:
+        config = self.config
+        rows = max(config.workers, ROWS_MIN, opened.bindings.slots)
+        self.memory = SharedMemory.create(rows=rows, backends=room_for(config), clients=config.rate_limit_clients)
+        self.standings = Standings(
+            send=lambda slot, message: self.workers.send(slot, message),
+            workers=lambda: [child.slot for child in self.workers.ready()],
+            counted=self._counted,
+            rng=rng,
+            now=monotonic,
+            in_flight=lambda slot: self.memory.total(Area.IN_FLIGHT, slot),
+        )
+        self.workers: Workers = Workers(
+            config.workers,
+            bindings=opened.bindings,
+            memory=self.memory,
+            standings=self.standings,
+            private=private,
+            generation=self._generation,
+            on_report=self._worker_reported,
+            on_exit=self._worker_exited,
+            accept=accept,
+        )
+        self.health = HealthChecks(self.standings, rng)
+        self._slots = SharedMemorySlots(self.memory, self._counted, self.workers.pull_counters)
+
+    def _make_admin(self, tokens: Tokens, names: BackendNames, containers: ContainerRoutes) -> None:
+        self.view: AdminView = AdminView(
+            self.config,
+            self._counted,
+            self.memory,
+            self.workers,
+            self.standings,
+            operator=self.operator,
+            warnings=lambda: self._certificates.warnings() + self._replaced_files.problems,
+            automatic=self._automatic,
+            names=names,
+            containers=containers,
+            parts=self.coordination,
+        )
+        self._traffic = TrafficView(self.view, self.workers.pull_counters)
+        self._requests = RequestView(self.workers.pull_counters, self.view.kept)
+        explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
+        further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
+        self.admin_api = AdminApi(self.view, tokens, frozenset(self.config.admin.hosts), self.operator, further)
+
+    async def run(self, is_sole_daemon: asyncio.Event) -> None:
+        """Run the tasks that last as long as the daemon. Some tasks wait until no other daemon runs."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.health.run())
+            tasks.create_task(self._traffic.run())
+            tasks.create_task(self.workers.tickets.run())
+            tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
+            tasks.create_task(self.reloader.follow_containers(self.operator.reapply, is_sole_daemon))
+            await is_sole_daemon.wait()
+            for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
+                tasks.create_task(part.run())
+            if self.coordination is not None:
+                tasks.create_task(self.coordination.run())
+
+    # ---- the configuration
+
+    def _configure(self, generation: Prepare) -> Iterator[None]:
+        """Configure every part for a generation that the workers are about to use.
+
+        The workers receive the messages of this method before they use the generation. Other tasks may run at each
+        `yield`.
+        """
+        config, backends = generation.config, generation.backends
+        log_before, self.config = self.config.log, config
+        self._live.configure(config)
+        self.traces.configure(config.tracing)
+        self.workers.cache.configure(config)
+        self.view.serve_generation(generation.generation, config, backends)
+        yield
+        yield from self.standings.configure_in_slices(config, backends, starting=generation.generation == 1)
+        yield
+        self.health.configure(config, backends, generation.files)
+        yield from self._certificates.configure(config, generation.files)
+        if self.coordination is not None:
+            yield from self.coordination.configure(config, backends)
+        level = config.log.level
+        if level != log_before.level:
+            logs.set_level(level)
+            self.workers.send_all(LogLevel(level))
+            if self.member is not None:
+                self.member.set_level(level)
+
+    def _generation(self) -> Prepare:
+        return self.reloader.generation
+
+    def _current(self) -> tuple[int, Config]:
+        return self.reloader.generation.generation, self.reloader.generation.config
+
+    def reopen_moved_logs(self) -> None:
+        """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""
+        access_log_file.reopen(self.config, self.workers.living(), if_moved=True)
+
+    # ---- reports of the workers
+
+    def _worker_reported(self, slot: int, report: Counters) -> None:
+        self.metrics.add(slot, report.samples)
+        self.standings.results(report.results)
+        RECENT.add(report.events)
+        if report.recorded is not None:
+            self._requests.kept.add(report.recorded.requests, report.recorded.skipped)
+            self.traces.add(report.recorded)
+            add_exemplars(self._counted, report.recorded.requests)
+
+    def _worker_exited(self, slot: int) -> None:
+        """Forget the gauges of the worker. Other workers take over its trial requests."""
+        self.metrics.worker_gone(slot)
+        self.standings.worker_gone(slot)
+        if slot not in self.workers.slots:
+            self.view.forget_worker(slot)
+
+    # ---- state that survives an upgrade
+
+    def receive_from(self, predecessor: Predecessor) -> None:
+        """From now on, accept the predecessor's cache, metrics and history."""
+        predecessor.cache = self.workers.cache.inherit
+        predecessor.connect(counted=self._inherit_counts, gone=self.metrics.old_worker_gone, past=self._inherit_past)
+
+    def inherit(self, known: TakeOver) -> None:
+        self._live.correct_renames(self.standings.remember(known.backends))
+        self.workers.tickets.inherit(known.tickets, known.tickets_since)
+
+    def _inherit_counts(self, worker: int, samples: list[Sample]) -> None:
+        self.metrics.add_old(worker, samples)
+        if worker == TOTALS:
+            self.view.counted_earlier(samples)
+
+    def _inherit_past(self, past: Past) -> None:
+        self._traffic.remember(past)
+        self._requests.kept.add(past.requests)
+
+    def past(self) -> Iterator[Past]:
+        return chain(self._traffic.past(), self._requests.past())
