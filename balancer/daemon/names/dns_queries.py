@@ -1,7 +1,8 @@
 """The DNS queries that the system's resolver cannot make. These are queries for SRV records, and queries to DNS servers
 that the configuration lists.
 
-This module is imported only if the configuration needs it, because dnspython takes 0.1 s to load.
+This module is imported only if the configuration needs it, because dnspython takes 0.1 s to load. So a supervisor of
+an earlier release may import this file after its package was replaced. Import only modules that it has loaded already.
 """
 
 import socket
@@ -11,7 +12,6 @@ import dns.exception
 import dns.nameserver
 import dns.resolver
 
-from balancer.config.schema.addresses import name_server
 from balancer.daemon.names.known_name import Answer
 from balancer.daemon.names.service import target
 
@@ -70,5 +70,13 @@ def _resolver(servers: Sequence[str]) -> dns.resolver.Resolver:
             raise
         resolver = dns.resolver.Resolver(configure=False)
     if servers:
-        resolver.nameservers = [dns.nameserver.Do53Nameserver(*name_server(each)) for each in servers]
+        resolver.nameservers = [dns.nameserver.Do53Nameserver(*host_and_port(each)) for each in servers]
     return resolver
+
+
+def host_and_port(server: str) -> tuple[str, int]:
+    """Split an entry of `dns.servers`, which the schema has checked."""
+    if "]:" not in server and server.count(":") != 1:
+        return server.strip("[]"), 53
+    host, _, port = server.rpartition(":")
+    return host.strip("[]"), int(port)

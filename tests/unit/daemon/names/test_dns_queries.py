@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import dns.rcode
 import pytest
 
+from balancer.config.schema.addresses import name_server
 from balancer.daemon.names import dns_queries
 from balancer.daemon.names.dns_queries import look_up_host, look_up_service
 from balancer.daemon.names.known_name import Answer
@@ -59,3 +60,8 @@ def test_the_second_dns_server_is_asked_if_the_first_one_fails(server: DnsServer
     with DnsServer() as broken:
         broken.rcode = dns.rcode.SERVFAIL
         assert look_up_service(SERVICE, [broken.address, server.address]) == Answer(("0 1 80 a.test.",))
+
+
+@pytest.mark.parametrize("server", ["10.0.0.2", "127.0.0.1:8600", "::1", "[::1]", "[::1]:54", "2001:db8::53"])
+def test_a_server_is_split_as_the_schema_splits_it(server: str) -> None:
+    assert dns_queries.host_and_port(server) == name_server(server)
