@@ -166,7 +166,7 @@ class Supervisor:
             self._start_member()
             await self._workers.start()
         else:
-            await self._take_over(self._predecessor)
+            await self._replace_predecessor(self._predecessor)
             self._start_member()
 
     def _start_member(self) -> None:
@@ -188,7 +188,7 @@ class Supervisor:
 
     # ---- handover between two supervisors
 
-    async def _take_over(self, predecessor: Predecessor) -> None:
+    async def _replace_predecessor(self, predecessor: Predecessor) -> None:
         """Start our workers while the predecessor serves. When all of them are ready, replace the predecessor."""
         self._components.receive_from(predecessor)
         starting = asyncio.ensure_future(self._workers.start())

@@ -11,18 +11,18 @@ from collections.abc import Callable
 from balancer.cluster.member.proposals import timed_out
 from balancer.cluster.store.errors import CoordinationError
 
-Turn = Callable[[CoordinationError | None], None]
-"""A callback for a waiting read. It gets None when the read may run, or an error if the read has failed."""
+ReadCallback = Callable[[CoordinationError | None], None]
+"""Gets None when the read may run, or an error if the read has failed."""
 
 AGAIN = 0.5
 """Seconds after which an unanswered round is replaced by a new round, because its messages may be lost."""
 
 
 class _Waiter:
-    __slots__ = ("deadline", "turn")
+    __slots__ = ("callback", "deadline")
 
-    def __init__(self, turn: Turn, deadline: float) -> None:
-        self.turn = turn
+    def __init__(self, callback: ReadCallback, deadline: float) -> None:
+        self.callback = callback
         self.deadline = deadline
 
 
@@ -39,8 +39,8 @@ class ReadRounds:
     def __len__(self) -> int:
         return sum(map(len, self._groups()))
 
-    def join(self, turn: Turn, deadline: float) -> None:
-        self._arrived.append(_Waiter(turn, deadline))
+    def join(self, callback: ReadCallback, deadline: float) -> None:
+        self._arrived.append(_Waiter(callback, deadline))
 
     def pump(self, now: float) -> None:
         """Start a round for the reads that have arrived. Call this once per iteration of the event loop."""
@@ -70,7 +70,7 @@ class ReadRounds:
             self._confirmed = deque(entry for entry in self._confirmed if entry[0] > index)
             for _, waiters in due:
                 for waiter in waiters:
-                    waiter.turn(None)
+                    waiter.callback(None)
 
     def leader_changed(self) -> None:
         """Repeat the rounds in progress, because their leader was replaced."""
@@ -87,14 +87,14 @@ class ReadRounds:
                 late += [waiter for waiter in group if waiter.deadline <= now]
                 group[:] = [waiter for waiter in group if waiter.deadline > now]
         for waiter in late:
-            waiter.turn(timed_out())
+            waiter.callback(timed_out())
 
     def close(self, why: CoordinationError) -> None:
         """End all waiting reads with the reason `why`, because the member stops."""
         waiters = [waiter for group in self._groups() for waiter in group]
         self._arrived, self._rounds, self._confirmed = [], {}, deque()
         for waiter in waiters:
-            waiter.turn(why)
+            waiter.callback(why)
 
     def _groups(self) -> list[list[_Waiter]]:
         groups = [self._arrived, *(waiters for waiters, _ in self._rounds.values())]

@@ -19,7 +19,7 @@ from balancer.cluster.engine.membership import decode
 from balancer.cluster.engine.ready import Envelope, Ready, SoftState
 from balancer.cluster.engine.refusals import BusyError, RefusedError
 from balancer.cluster.member.proposals import Done, NumberedProposals, Proposals, no_leader, timed_out
-from balancer.cluster.member.read_rounds import ReadRounds, Turn
+from balancer.cluster.member.read_rounds import ReadCallback, ReadRounds
 from balancer.cluster.peers.frames import Change, ChangeReply, Forward, ForwardReply, Frame, KeepAlive, KeepAliveReply
 from balancer.cluster.store.command import ANYONE, Caller, Command, RegisterSessionResponse, Request, encode, has_user
 from balancer.cluster.store.errors import CoordinationError
@@ -148,10 +148,10 @@ class Replica:
         else:
             self._numbered.submit(request, caller.ticket, now, deadline=deadline, done=done, caller=caller)
 
-    def read(self, now: float, deadline: float, turn: Turn) -> None:
-        """Start a read. Call `turn` once `machine` has all changes that any member confirmed before this call."""
+    def read(self, now: float, deadline: float, callback: ReadCallback) -> None:
+        """Start a read. Call `callback` once `machine` has all changes that any member confirmed before this call."""
         self._now = now
-        self._reads.join(turn, deadline)
+        self._reads.join(callback, deadline)
 
     def keep_alive(self, lease: int, now: float, deadline: float, done: KeptAlive, *, renew: bool = True) -> None:
         """Renew a lease for its whole TTL, or only return its remaining time if `renew` is False."""
@@ -408,7 +408,7 @@ class Replica:
     def _keep_alive_here(self, lease: int, deadline: float, renew: bool, done: KeptAlive) -> None:
         """Renew a lease or return its remaining time, once heartbeats have confirmed that this member still leads."""
 
-        def turn(refused: CoordinationError | None) -> None:
+        def callback(refused: CoordinationError | None) -> None:
             if refused is not None or not self._lessor_term:
                 done(refused or no_leader())
             elif not renew:
@@ -418,7 +418,7 @@ class Replica:
             else:
                 done(0)  # the lease is gone or about to end
 
-        self._reads.join(turn, deadline)
+        self._reads.join(callback, deadline)
 
     def _keep_alive_for(self, sender: NodeId, frame: KeepAlive) -> None:
         def done(kept: int | CoordinationError) -> None:

@@ -20,28 +20,29 @@ from balancer.cluster.paxos.state import State
 
 def propose(state: State, new: Membership) -> int:
     """Propose a membership and return its slot. Raise MembershipRefusedError if the change is not allowed."""
-    if problem := malformed(new) or two_at_once(state.membership, new) or unsettled(state) or lagging(state, new):
+    if problem := malformed(new) or two_at_once(state.membership, new):
         raise MembershipRefusedError(problem, state.id)
+    check_no_pending_change(state)
+    check_caught_up(state, new)
     state.proposer.change = phase_two.add(state, encode(new), EntryKind.MEMBERSHIP)
     return state.proposer.change
 
 
-def unsettled(state: State) -> str:
-    """Return an error text if another change of this leader or of an earlier one may be in progress, else ""."""
-    if state.applied < state.proposer.start:
-        return "this leader has not committed an entry of its term yet"
-    return "the previous change is not applied yet" if state.applied < state.proposer.change else ""
+def check_no_pending_change(state: State) -> None:
+    if state.applied < state.proposer.start:  # an earlier leader may have begun a change
+        raise MembershipRefusedError("this leader has not committed an entry of its term yet", state.id)
+    if state.applied < state.proposer.change:
+        raise MembershipRefusedError("the previous change is not applied yet", state.id)
 
 
-def lagging(state: State, new: Membership) -> str:
-    """Check that each new voter is already a learner and has nearly all of the log. Return the problem, or ""."""
+def check_caught_up(state: State, new: Membership) -> None:
     for voter in set(new.voters) - set(state.membership.voters):
         peer = state.proposer.peers.get(voter)
         if peer is None:
-            return f"member {voter:x} must be a learner first"
-        if not peer.chosen or state.chosen - peer.chosen > state.limits.promote_lag_max:
-            return f"member {voter:x} has not caught up: it lacks {state.chosen - peer.chosen} entries"
-    return ""
+            raise MembershipRefusedError(f"member {voter:x} must be a learner first", state.id)
+        lag = state.chosen - peer.chosen
+        if not peer.chosen or lag > state.limits.promote_lag_max:
+            raise MembershipRefusedError(f"member {voter:x} has not caught up: it lacks {lag} entries", state.id)
 
 
 def apply_through(state: State, index: int) -> None:

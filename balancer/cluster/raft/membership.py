@@ -4,8 +4,8 @@ A member begins to use a new membership when it applies the entry with this memb
 two leaders share a voter, even while the membership changes. Three rules ensure this:
 
 1. A membership differs from the previous one in at most one voter (`two_at_once`).
-2. The previous change is applied before the next one is appended (`unsettled`).
-3. The leader has committed an entry of its own term. It then knows all changes of earlier leaders (`unsettled`).
+2. The previous change is applied before the next one is appended (`check_no_pending_change`).
+3. The leader has committed an entry of its own term. It then knows all changes of earlier leaders (the same check).
 
 Learners receive the log but do not count for a majority.
 """
@@ -29,43 +29,33 @@ def propose(core: Core, membership: Membership) -> int:
         raise NotLeaderError("only the leader can change the membership", core.leader)
     if core.transfer_to:
         raise TransferringError("leadership is being transferred", core.transfer_to)
-    for problem in (
-        malformed(membership),
-        two_at_once(core.membership, membership),
-        unsettled(core),
-        lagging(core, membership),
-    ):
-        if problem:
-            raise MembershipRefusedError(problem, core.id)
+    if problem := malformed(membership) or two_at_once(core.membership, membership):
+        raise MembershipRefusedError(problem, core.id)
+    check_no_pending_change(core)
+    check_caught_up(core, membership)
     index = replication.add(core, encode(membership), EntryKind.MEMBERSHIP)
     core.pending_membership_index = index
     return index
 
 
-def unsettled(core: Core) -> str:
-    """Return an error text if another change of this leader or of an earlier one may be in progress, else ""."""
+def check_no_pending_change(core: Core) -> None:
     if not commit.in_own_term(core):
-        return "this leader has not committed an entry of its term yet"
+        raise MembershipRefusedError("this leader has not committed an entry of its term yet", core.id)
     if core.applied < core.pending_membership_index:
-        return "the previous change is not applied yet"
-    return ""
+        raise MembershipRefusedError("the previous change is not applied yet", core.id)
 
 
-def lagging(core: Core, new: Membership) -> str:
-    """Check that each new voter is already a learner and has nearly all of the log. Return the problem, or "".
-
-    A voter that lags behind could delay commits until it has caught up (section 4.2.1).
-    """
+def check_caught_up(core: Core, new: Membership) -> None:
+    """A new voter that lags behind could delay commits until it has caught up (section 4.2.1)."""
     for voter in new.voters:
         if voter in core.membership.voters:
             continue
         progress = core.progress.get(voter)
         if progress is None:
-            return f"member {voter:x} must be a learner first"
+            raise MembershipRefusedError(f"member {voter:x} must be a learner first", core.id)
         lag = core.log.last_index - progress.match
         if progress.pace is not Pace.REPLICATE or lag > core.limits.promote_lag_max:
-            return f"member {voter:x} has not caught up: it lacks {lag} entries"
-    return ""
+            raise MembershipRefusedError(f"member {voter:x} has not caught up: it lacks {lag} entries", core.id)
 
 
 def apply_through(core: Core, index: int) -> None:

@@ -22,14 +22,12 @@ A member opens a session at each start. At the limit, a new session replaces the
 """
 
 OWNED_MAX = 100
-"""At the limit SESSIONS_MAX, a new session ends an old session. This number decides which session ends.
-
-If the user of the new session has this many sessions already, one of this user's sessions ends. Otherwise, the least
-recently used session of all users ends. So a user cannot end all sessions of other users by opening many sessions.
+"""Per-user quota, so that one user cannot evict all others. At SESSIONS_MAX, evict this user's LRU session if the user
+has reached the quota, else the global LRU.
 """
 
 CLIENTS_FROM = 1 << 62
-"""The lowest number for a client's session. Sessions of members have lower numbers, so clients cannot use them."""
+"""The lowest id for a client's session. Sessions of members have lower ids, so clients cannot use them."""
 
 ANSWERS_MAX = 4096
 """The maximum number of unconfirmed answers in a session.
@@ -96,42 +94,42 @@ class Sessions:
         yield from self._of_members.items()
         yield from self._of_clients.items()
 
-    def _like(self, number: int) -> dict[int, Session]:
-        return self._of_clients if number >= CLIENTS_FROM else self._of_members
+    def _table_for(self, session_id: int) -> dict[int, Session]:
+        return self._of_clients if session_id >= CLIENTS_FROM else self._of_members
 
-    def register(self, number: int, owner: str = "") -> None:
-        """Open the session `number` for the user `owner`. If there are too many sessions, an older session ends."""
-        sessions = self._like(number)
+    def register(self, session_id: int, owner: str = "") -> None:
+        """Open the session `session_id` for the user `owner`. If there are too many sessions, an older session ends."""
+        sessions = self._table_for(session_id)
         if len(sessions) >= SESSIONS_MAX:
             own = [each for each, session in sessions.items() if session.owner == owner]
-            self._give_up(sessions, own[0] if len(own) >= OWNED_MAX else next(iter(sessions)))
-        sessions[number] = Session(owner=owner)
+            self._evict(sessions, own[0] if len(own) >= OWNED_MAX else next(iter(sessions)))
+        sessions[session_id] = Session(owner=owner)
 
     def end_all_of(self, owner: str) -> None:
         """End all sessions of a deleted user. Otherwise, a new user with the same name could use them."""
-        for number in [number for number, session in self._of_clients.items() if session.owner == owner]:
-            self._give_up(self._of_clients, number)
+        for session_id in [session_id for session_id, session in self._of_clients.items() if session.owner == owner]:
+            self._evict(self._of_clients, session_id)
 
     def owners(self) -> list[tuple[int, str]]:
-        """Return the number and the user of each session that belongs to a user."""
-        return [(number, session.owner) for number, session in self._of_clients.items() if session.owner]
+        """Return the id and the user of each session that belongs to a user."""
+        return [(session_id, session.owner) for session_id, session in self._of_clients.items() if session.owner]
 
-    def restore_owner(self, number: int, owner: str) -> None:
+    def restore_owner(self, session_id: int, owner: str) -> None:
         """Restore the owner of a session. Raise ValueError if there is no such session."""
-        session = self._of_clients.get(number)
+        session = self._of_clients.get(session_id)
         if session is None:
-            raise ValueError(f"session {number} does not exist")
+            raise ValueError(f"session {session_id} does not exist")
         session.owner = owner
 
-    def restore(self, number: int, session: Session) -> None:
+    def restore(self, session_id: int, session: Session) -> None:
         """Restore a session. The caller restores all sessions in the order in which `__iter__` returned them."""
-        self._like(number)[number] = session
+        self._table_for(session_id)[session_id] = session
 
-    def restore_answer(self, number: int, seq: int, answer: Answer) -> None:
+    def restore_answer(self, session_id: int, seq: int, answer: Answer) -> None:
         """Restore an answer of a session. Raise ValueError if a valid session could not have this answer."""
-        session = self._like(number).get(number)
+        session = self._table_for(session_id).get(session_id)
         if session is None or seq in session.answers:
-            raise ValueError(f"session {number} cannot contain this answer")
+            raise ValueError(f"session {session_id} cannot contain this answer")
         self._add(session, seq, answer)
 
     def recall(self, command: Command) -> Answer | None:
@@ -140,7 +138,7 @@ class Sessions:
         If the command is new, the caller must execute it and pass the answer to `keep`. Raise CoordinationError if the
         command must not be executed.
         """
-        sessions = self._like(command.session)
+        sessions = self._table_for(command.session)
         session = sessions.get(command.session)
         if session is None or (session.owner != command.user and sessions is self._of_clients):
             raise UNKNOWN_SESSION.error()
@@ -160,17 +158,17 @@ class Sessions:
 
         `recall` has made the session the most recently used one, so this method never drops that session.
         """
-        session = self._like(command.session)[command.session]
+        session = self._table_for(command.session)[command.session]
         added = size(answer)
         if added > ANSWER_SIZE_MAX or session.size + added > SESSION_SIZE_MAX:
             answer = ANSWER_TOO_LARGE.error()
         self._add(session, command.seq, _unraised(answer))
         for sessions in (self._of_clients, self._of_members):
             while self.size > SIZE_MAX and sessions and next(iter(sessions.values())) is not session:
-                self._give_up(sessions, next(iter(sessions)))
+                self._evict(sessions, next(iter(sessions)))
 
-    def _give_up(self, sessions: dict[int, Session], number: int) -> None:
-        self.size -= sessions.pop(number).size
+    def _evict(self, sessions: dict[int, Session], session_id: int) -> None:
+        self.size -= sessions.pop(session_id).size
 
     def _add(self, session: Session, seq: int, answer: Answer) -> None:
         cost = ANSWER_COST + size(answer)

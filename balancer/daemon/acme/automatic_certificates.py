@@ -20,7 +20,7 @@ from balancer.config.model import Certificate, Config, Listener
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_orders import CertificateOrders, Reapply
 from balancer.daemon.acme.certificate_process import CertificateProcess
-from balancer.daemon.acme.held import Held
+from balancer.daemon.acme.certificate_state import CertificateState
 from balancer.daemon.acme.messages import Made, MakePlaceholder
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule
@@ -62,7 +62,7 @@ class AutomaticCertificates:
             from balancer.daemon.acme.shared_orders import SharedOrders
 
             self._orders = SharedOrders(self._process, answers, counted, rng, parts)
-        self._known: dict[str, Held] = {}  # the certificates that the configuration needs, by path
+        self._known: dict[str, CertificateState] = {}  # the certificates that the configuration needs, by path
         self._placeholder = b""
         self._without: set[str] = set()  # the names of the listeners that use the placeholder
 
@@ -97,8 +97,8 @@ class AutomaticCertificates:
     async def _expanded(self, listener: Listener, config: Config) -> Listener:
         if listener.tls is None or listener.tls.acme is None:
             return listener
-        held = [self._of(wanted) for wanted in wanted_by(listener, config)]
-        paths = [one.wanted.path for one in held if one.content]
+        states = [self._of(wanted) for wanted in wanted_by(listener, config)]
+        paths = [one.wanted.path for one in states if one.content]
         if not paths and not listener.tls.certificates:
             if not self._placeholder:
                 made = await self._placeholders.ask(MakePlaceholder())
@@ -112,14 +112,14 @@ class AutomaticCertificates:
         tls = msgspec.structs.replace(listener.tls, certificates=(*listener.tls.certificates, *automatic))
         return msgspec.structs.replace(listener, tls=tls)
 
-    def _of(self, wanted: Wanted) -> Held:
+    def _of(self, wanted: Wanted) -> CertificateState:
         """Return the state of the certificate `wanted`. The first call reads the file of the certificate."""
-        held = self._known.get(wanted.path)
-        if held is None:
-            held = self._known[wanted.path] = Held(wanted, storage.read_schedule(wanted) or Schedule())
+        state = self._known.get(wanted.path)
+        if state is None:
+            state = self._known[wanted.path] = CertificateState(wanted, storage.read_schedule(wanted) or Schedule())
             with suppress(OSError):  # if this fails, the next order reports that the folder cannot be used
-                held.take(storage.read(wanted.path), self._rng.random())
-        return held
+                state.install(storage.read(wanted.path), self._rng.random())
+        return state
 
     def files(self, config: Config) -> dict[str, bytes]:
         """Return the contents of the automatic certificates in `config`, by path. `config` is a result of `expand`."""
@@ -139,10 +139,10 @@ class AutomaticCertificates:
             del self._known[path]
             self._orders.forget(path)
         for path, one in wanted.items():
-            held = self._known[path]
-            held.wanted = one
-            self._orders.count(held)
-        self._orders.held = dict(self._known)
+            state = self._known[path]
+            state.wanted = one
+            self._orders.count(state)
+        self._orders.states = dict(self._known)
         without = {
             listener.name
             for listener in config.listeners
@@ -161,8 +161,8 @@ class AutomaticCertificates:
         because reloads can be frequent.
         """
         now = wall()
-        for held in self._orders.held.values():
-            held.try_early(now)
+        for state in self._orders.states.values():
+            state.try_early(now)
         self._orders.wake()
 
     # ---- for operators
@@ -173,9 +173,9 @@ class AutomaticCertificates:
         return [
             f"{one.wanted.host}: {'the renewal keeps failing' if one.content else 'there is no certificate yet'}: "
             f"{one.schedule.error}; the next attempt is at {one.status(now).next_order}"
-            for one in self._orders.held.values()
+            for one in self._orders.states.values()
             if one.schedule.failures >= (_KEEPS_FAILING if one.content else 1)
         ]
 
     def statuses(self) -> list[CertificateStatus]:
-        return [held.status(wall()) for held in self._orders.held.values()]
+        return [state.status(wall()) for state in self._orders.states.values()]

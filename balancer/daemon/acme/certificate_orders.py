@@ -17,7 +17,7 @@ from balancer.admin.status import time_text
 from balancer.clock import wall
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_process import CertificateProcess
-from balancer.daemon.acme.held import Held
+from balancer.daemon.acme.certificate_state import CertificateState
 from balancer.daemon.acme.messages import Advice, Authority, Challenge, Issued, Order, WhenToRenew
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import DAY, HOUR, Schedule, advised_renewal
@@ -47,18 +47,18 @@ _ASK_AGAIN: Final = 6 * HOUR
 """If the authority does not answer when we ask for a renewal time, we ask again after this many seconds."""
 
 Reapply = Callable[[], Awaitable[ReloadResult]]
-Step = Callable[[Held], Awaitable[None]]
+Step = Callable[[CertificateState], Awaitable[None]]
 
 
 class CertificateOrders:
     """The orders of a balancer that works alone. `SharedOrders` is the class for several balancers.
 
-    `held` has the wanted certificates by path. Call `wake` after a change of `held`. `reapply` makes the workers use a
-    new certificate.
+    `states` has the wanted certificates by path. Call `wake` after changing it. `reapply` makes the workers use a new
+    certificate.
     """
 
     def __init__(self, process: CertificateProcess, answers: PublishedAnswers, counted: Aggregate, rng: Random) -> None:
-        self.held: Mapping[str, Held] = {}
+        self.states: Mapping[str, CertificateState] = {}
         self.reapply: Reapply | None = None
         self._process = process
         self._answers = answers
@@ -77,45 +77,45 @@ class CertificateOrders:
         """In an endless loop, wait until a certificate is due, and do what its schedule requires."""
         while True:
             self._wake.clear()
-            steps = [(*self._next(held), held) for held in self.held.values()]
+            steps = [(*self._next(state), state) for state in self.states.values()]
             left = _LOOK_EVERY
             if steps:
-                at, step, held = min(steps, key=lambda each: each[0])
+                at, step, state = min(steps, key=lambda each: each[0])
                 left = min(at - wall(), _LOOK_EVERY)
                 if left <= 0:
-                    await step(held)
+                    await step(state)
                     continue
             with suppress(TimeoutError):
                 async with asyncio.timeout(left):
                     await self._wake.wait()
 
-    def _next(self, held: Held) -> tuple[float, Step]:
+    def _next(self, state: CertificateState) -> tuple[float, Step]:
         """Return the time and the kind of the next action for a certificate.
 
         There are three kinds: save the certificate, ask the authority for the renewal time, or order the certificate.
         """
-        order_at = max(held.order_at, held.wait_until)
-        if 0 < held.save_at < order_at:
-            return held.save_at, self._save
-        if held.content and 0 < held.schedule.ask_at < order_at:
-            return held.schedule.ask_at, self._ask_for_advice
+        order_at = max(state.order_at, state.wait_until)
+        if 0 < state.save_at < order_at:
+            return state.save_at, self._save
+        if state.content and 0 < state.schedule.ask_at < order_at:
+            return state.schedule.ask_at, self._ask_for_advice
         return order_at, self._order
 
-    async def _order(self, held: Held) -> None:
+    async def _order(self, state: CertificateState) -> None:
         """Order a certificate. The log and the schedule show whether this succeeded."""
-        wanted = held.wanted
+        wanted = state.wanted
         try:
             # Check the folder before the order. If the folder cannot be used, the new certificate cannot be saved. The
             # certificate would then be lost at each start, and be ordered again.
             make_folder(wanted.settings.storage)
-            if held.read_again(self._rng.random()):
-                await self._use(held)
+            if state.read_again(self._rng.random()):
+                await self._use(state)
                 return
-            storage.write_schedule(wanted, held.schedule)
-            order = _question(held)
+            storage.write_schedule(wanted, state.schedule)
+            order = _question(state)
         except (OSError, EncodingError) as error:
             path = getattr(error, "filename", None) or wanted.folder
-            self._failed(held, f"{path} cannot be used: {why(error)}")
+            self._failed(state, f"{path} cannot be used: {why(error)}")
             return
         try:
             answer = await self._process.ask(order, self._publish)
@@ -126,9 +126,9 @@ class CertificateOrders:
             with suppress(OSError):  # if this fails, the next order creates another account
                 storage.write_account(wanted, account)
         if isinstance(answer, Issued):
-            await self._issued(held, f"{answer.chain.rstrip()}\n{answer.key}".encode())
+            await self._issued(state, f"{answer.chain.rstrip()}\n{answer.key}".encode())
         else:
-            self._failed(held, getattr(answer, "reason", "no answer"), getattr(answer, "wait", 0.0))
+            self._failed(state, getattr(answer, "reason", "no answer"), getattr(answer, "wait", 0.0))
 
     async def _publish(self, challenge: Challenge) -> None:
         await self._answers.publish(challenge)
@@ -137,91 +137,91 @@ class CertificateOrders:
         """Make the workers delete the challenge answers of the last order."""
         self._answers.withdraw()
 
-    async def _issued(self, held: Held, content: bytes) -> None:
-        before, held.schedule = held.schedule, Schedule(ask_at=wall())
-        if not held.take(content, self._rng.random()) or held.leaf is None:
-            held.schedule = before
-            self._failed(held, "the authority sent a certificate that does not fit the order")
+    async def _issued(self, state: CertificateState, content: bytes) -> None:
+        before, state.schedule = state.schedule, Schedule(ask_at=wall())
+        if not state.install(content, self._rng.random()) or state.leaf is None:
+            state.schedule = before
+            self._failed(state, "the authority sent a certificate that does not fit the order")
             return
         log.info(
             events.CERTIFICATE_ISSUED,
-            host=held.wanted.host,
-            authority=held.wanted.settings.authority,
-            expires=time_text(held.leaf.ends),
+            host=state.wanted.host,
+            authority=state.wanted.settings.authority,
+            expires=time_text(state.leaf.ends),
         )
-        await self._save_and_use(held)
+        await self._save_and_use(state)
 
-    async def _save_and_use(self, held: Held) -> None:
-        held.save_at = 0.0
-        await self._save(held)
-        await self._use(held)
+    async def _save_and_use(self, state: CertificateState) -> None:
+        state.save_at = 0.0
+        await self._save(state)
+        await self._use(state)
 
-    async def _save(self, held: Held) -> None:
+    async def _save(self, state: CertificateState) -> None:
         """Save a certificate. If this fails, try again later. The workers use the certificate in any case."""
         try:
-            storage.write(held.wanted.path, held.content)
-            storage.write_schedule(held.wanted, held.schedule)
+            storage.write(state.wanted.path, state.content)
+            storage.write_schedule(state.wanted, state.schedule)
         except OSError as error:
-            if not held.save_at:
-                log.error(events.CERTIFICATE_NOT_SAVED, file=held.wanted.path, error=why(error))  # noqa: TRY400
-            held.save_at = wall() + _SAVE_AGAIN
+            if not state.save_at:
+                log.error(events.CERTIFICATE_NOT_SAVED, file=state.wanted.path, error=why(error))  # noqa: TRY400
+            state.save_at = wall() + _SAVE_AGAIN
         else:
-            held.save_at = 0.0
+            state.save_at = 0.0
 
-    async def _use(self, held: Held) -> None:
-        self.count(held)
+    async def _use(self, state: CertificateState) -> None:
+        self.count(state)
         assert self.reapply is not None
         for _ in range(_TRIES):
             if (await self.reapply()).ok:
                 return
             await asyncio.sleep(_BEFORE_ANOTHER_TRY)
 
-    def _failed(self, held: Held, reason: str, wait: float = 0.0) -> None:
-        life = None if held.leaf is None else held.leaf.ends - held.leaf.begins
-        held.schedule = held.schedule.after_failure(reason, wait, wall(), self._rng.random(), life=life)
+    def _failed(self, state: CertificateState, reason: str, wait: float = 0.0) -> None:
+        life = None if state.leaf is None else state.leaf.ends - state.leaf.begins
+        state.schedule = state.schedule.after_failure(reason, wait, wall(), self._rng.random(), life=life)
         # Ignore an error here. The order may have failed for the same reason, such as a full disk, and that failure is
         # logged below.
         with suppress(OSError):
-            storage.write_schedule(held.wanted, held.schedule)
-        self.count(held)
+            storage.write_schedule(state.wanted, state.schedule)
+        self.count(state)
         log.warning(
             events.CERTIFICATE_ORDER_FAILED,
-            host=held.wanted.host,
+            host=state.wanted.host,
             error=reason,
-            failures=held.schedule.failures,
-            next_attempt=time_text(held.schedule.order_at),
+            failures=state.schedule.failures,
+            next_attempt=time_text(state.schedule.order_at),
         )
 
-    async def _ask_for_advice(self, held: Held) -> None:
+    async def _ask_for_advice(self, state: CertificateState) -> None:
         """Ask the authority when to renew the certificate (RFC 9773), and change its schedule accordingly."""
-        ask_at, renew_at = wall() + _ASK_AGAIN, held.schedule.renew_at
+        ask_at, renew_at = wall() + _ASK_AGAIN, state.schedule.renew_at
         with suppress(OSError, EncodingError):  # if a file cannot be read, the next order reports the problem
-            question = WhenToRenew(_authority(held.wanted), held.content.decode())
+            question = WhenToRenew(_authority(state.wanted), state.content.decode())
             answer = await self._process.ask(question)
-            if isinstance(answer, Advice) and held.leaf is not None:
+            if isinstance(answer, Advice) and state.leaf is not None:
                 if answer.renew_at:
-                    renew_at = advised_renewal(answer.renew_at, held.leaf.begins, held.leaf.ends)
+                    renew_at = advised_renewal(answer.renew_at, state.leaf.begins, state.leaf.ends)
                     ask_at = min(max(answer.ask_again_at, wall() + _LOOK_EVERY), wall() + DAY)
                 else:
                     ask_at = 0.0  # the authority gives no advice, so do not ask it again
-        held.schedule = msgspec.structs.replace(held.schedule, renew_at=renew_at, ask_at=ask_at)
-        self.count(held)
+        state.schedule = msgspec.structs.replace(state.schedule, renew_at=renew_at, ask_at=ask_at)
+        self.count(state)
         with suppress(OSError):  # if this fails, the authority is asked again after a restart
-            storage.write_schedule(held.wanted, held.schedule)
+            storage.write_schedule(state.wanted, state.schedule)
 
-    def count(self, held: Held) -> None:
-        path = held.wanted.path
-        self._counted.set(metrics.CERTIFICATE_ORDER_FAILURES, (path,), float(held.schedule.failures))
-        self._counted.set(metrics.CERTIFICATE_ORDER_TIME, (path,), held.order_at)
+    def count(self, state: CertificateState) -> None:
+        path = state.wanted.path
+        self._counted.set(metrics.CERTIFICATE_ORDER_FAILURES, (path,), float(state.schedule.failures))
+        self._counted.set(metrics.CERTIFICATE_ORDER_TIME, (path,), state.order_at)
 
     def forget(self, path: str) -> None:
         self._counted.remove(metrics.CERTIFICATE_ORDER_FAILURES, (path,))
         self._counted.remove(metrics.CERTIFICATE_ORDER_TIME, (path,))
 
 
-def _question(held: Held) -> Order:
+def _question(state: CertificateState) -> Order:
     """Return the order for the certificate process. Raises OSError and EncodingError if a file cannot be read."""
-    wanted, settings = held.wanted, held.wanted.settings
+    wanted, settings = state.wanted, state.wanted.settings
     external = settings.external_account
     return Order(
         host=wanted.host,
@@ -230,9 +230,9 @@ def _question(held: Held) -> Order:
         email=settings.email,
         external_account=None if external is None else (external.key_id, storage.read_named(external.key_file).strip()),
         key_type=settings.key_type,
-        challenge=wanted.challenges[held.schedule.failures % len(wanted.challenges)],
+        challenge=wanted.challenges[state.schedule.failures % len(wanted.challenges)],
         dns_program=settings.dns_program,
-        replaces="" if held.leaf is None else held.leaf.pem.decode("ascii"),
+        replaces="" if state.leaf is None else state.leaf.pem.decode("ascii"),
     )
 
 

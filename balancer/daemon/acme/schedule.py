@@ -1,6 +1,6 @@
 """Decides when a certificate is renewed, and when an order that failed is tried again.
 
-These functions read no clock and draw no random numbers. The caller passes a random number from 0 to 1 as `chance`.
+These functions read no clock and draw no random numbers. The caller passes a random number from 0 to 1 as `jitter`.
 This number spreads the orders of balancers that were started together, so that they do not all ask the authority at the
 same time.
 """
@@ -61,7 +61,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.renew_at, self.not_before)
 
     def after_failure(
-        self, reason: str, wait: float, now: float, chance: float, *, life: float | None = None
+        self, reason: str, wait: float, now: float, jitter: float, *, life: float | None = None
     ) -> "Schedule":
         """Return the schedule after an order has failed because of `reason`. `wait` is the pause in seconds that the
         authority asks for, or 0. `life` is the lifetime in seconds of the current certificate, or None if there is
@@ -70,7 +70,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         pause = _PAUSES[min(self.failures, len(_PAUSES) - 1)]
         if life is not None:
             pause = max(_PAUSES[0], min(pause, life * _LONGEST_PAUSE))
-        pause *= 1 + chance / 10
+        pause *= 1 + jitter / 10
         demanded = min(wait, WAIT_MAX)
         return msgspec.structs.replace(
             self,
@@ -81,13 +81,13 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def renewal_time(begins: float, ends: float, chance: float) -> float:
+def renewal_time(begins: float, ends: float, jitter: float) -> float:
     """Return the default renewal time for this validity period.
 
     The default is used if the authority advises no time.
     """
     life = ends - begins
-    return begins + life * (_share(life) - _EARLIER * chance)
+    return begins + life * (_share(life) - _EARLIER * jitter)
 
 
 def _share(life: float) -> float:

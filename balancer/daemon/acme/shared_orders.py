@@ -17,7 +17,7 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_orders import CertificateOrders, Step, why
 from balancer.daemon.acme.certificate_process import CertificateProcess
-from balancer.daemon.acme.held import Held, leaf_of
+from balancer.daemon.acme.certificate_state import CertificateState, leaf_of
 from balancer.daemon.acme.messages import Answer, Challenge, Failed, Made, Seal, Unseal
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule, alone_after
@@ -60,46 +60,46 @@ class SharedOrders(CertificateOrders):
 
     def _go_on(self) -> None:
         """Check at once what is due. Earlier attempts may have failed only because the cluster had no leader yet."""
-        for held in self.held.values():
-            held.wait_until = 0.0
+        for state in self.states.values():
+            state.wait_until = 0.0
         self.wake()
 
-    def _next(self, held: Held) -> tuple[float, Step]:
+    def _next(self, state: CertificateState) -> tuple[float, Step]:
         """Return the next action.
 
         A cluster adds two kinds of action: use the certificate of another balancer, and share our certificate.
         """
-        if held.wanted.settings.shared_secret_file is not None:
-            sealed = self._sharing.sealed.get(held.wanted.shared_name, "")
-            if sealed and sealed != held.judged:
+        if state.wanted.settings.shared_secret_file is not None:
+            sealed = self._sharing.sealed.get(state.wanted.shared_name, "")
+            if sealed and sealed != state.judged:
                 return 0.0, self._judge
-            if held.content and (held.must_share or (self._sharing.is_known and not sealed)):
-                return held.wait_until, self._share
-        return super()._next(held)
+            if state.content and (state.must_share or (self._sharing.is_known and not sealed)):
+                return state.wait_until, self._share
+        return super()._next(state)
 
-    async def _order(self, held: Held) -> None:
+    async def _order(self, state: CertificateState) -> None:
         """Order a certificate. Do nothing if another balancer is ordering it now or has just ordered it."""
-        if held.wanted.settings.shared_secret_file is None:
-            await super()._order(held)
+        if state.wanted.settings.shared_secret_file is None:
+            await super()._order(state)
             return
-        name, before = held.wanted.shared_name, held.content
+        name, before = state.wanted.shared_name, state.content
         try:
             async with self._sharing.turn(name) as grant:
-                if await self._sharing.latest(name) in ("", held.judged):
-                    await super()._order(held)
-                    if held.content != before:
-                        held.must_share = True
-                        await self._store(held, grant)
+                if await self._sharing.latest(name) in ("", state.judged):
+                    await super()._order(state)
+                    if state.content != before:
+                        state.must_share = True
+                        await self._store(state, grant)
         except NotAcquiredError:
-            held.wait_until = wall() + _LOCKED
+            state.wait_until = wall() + _LOCKED
         except CoordinationError:
-            now, ends = wall(), None if held.leaf is None else held.leaf.ends
-            if held.order_at > now:
+            now, ends = wall(), None if state.leaf is None else state.leaf.ends
+            if state.order_at > now:
                 return  # the order itself is complete; only sharing the certificate has failed
-            if now >= alone_after(max(held.order_at, self._began), ends):
-                await super()._order(held)
+            if now >= alone_after(max(state.order_at, self._began), ends):
+                await super()._order(state)
             else:
-                held.wait_until = now + _OUT_OF_REACH
+                state.wait_until = now + _OUT_OF_REACH
 
     async def _publish(self, challenge: Challenge) -> None:
         await super()._publish(challenge)
@@ -109,51 +109,51 @@ class SharedOrders(CertificateOrders):
         await super()._withdraw()
         await self._sharing.withdraw()
 
-    async def _judge(self, held: Held) -> None:
+    async def _judge(self, state: CertificateState) -> None:
         """Compare the certificate of another balancer with ours, and use the certificate that is valid for longer."""
-        name = held.wanted.shared_name
-        held.judged = sealed = self._sharing.sealed[name]
-        answer = await self._ask(held, Unseal, sealed)
+        name = state.wanted.shared_name
+        state.judged = sealed = self._sharing.sealed[name]
+        answer = await self._ask(state, Unseal, sealed)
         content = answer.text.encode() if isinstance(answer, Made) else b""
-        leaf = leaf_of(held.wanted, content)
+        leaf = leaf_of(state.wanted, content)
         if leaf is None:
             reason = answer.reason if isinstance(answer, Failed) else "it does not fit this configuration"
             log.warning(events.KEY_IGNORED, part="certificates", key=CERTIFICATES + name, reason=reason)
-        elif held.leaf is not None and held.leaf.ends >= leaf.ends:
-            held.must_share = held.leaf.ends > leaf.ends
+        elif state.leaf is not None and state.leaf.ends >= leaf.ends:
+            state.must_share = state.leaf.ends > leaf.ends
         else:
-            held.schedule, held.must_share = Schedule(ask_at=wall()), False
-            held.take(content, self._rng.random())
-            log.info(events.CERTIFICATE_RECEIVED, host=held.wanted.host, expires=time_text(leaf.ends))
-            await self._save_and_use(held)
+            state.schedule, state.must_share = Schedule(ask_at=wall()), False
+            state.install(content, self._rng.random())
+            log.info(events.CERTIFICATE_RECEIVED, host=state.wanted.host, expires=time_text(leaf.ends))
+            await self._save_and_use(state)
 
-    async def _share(self, held: Held) -> None:
+    async def _share(self, state: CertificateState) -> None:
         """Store our certificate in the cluster, unless another balancer has just stored one."""
-        name = held.wanted.shared_name
+        name = state.wanted.shared_name
         try:
             async with self._sharing.turn(name) as grant:
-                if await self._sharing.latest(name) in ("", held.judged):
-                    await self._store(held, grant)
+                if await self._sharing.latest(name) in ("", state.judged):
+                    await self._store(state, grant)
         except CoordinationError:
-            held.wait_until = wall() + _LOCKED
+            state.wait_until = wall() + _LOCKED
 
-    async def _store(self, held: Held, grant: Grant) -> None:
+    async def _store(self, state: CertificateState, grant: Grant) -> None:
         """Store our certificate in the cluster, encrypted. `grant` is the lock. Raises CoordinationError."""
-        name = held.wanted.shared_name
-        answer = await self._ask(held, Seal, held.content.decode())
+        name = state.wanted.shared_name
+        answer = await self._ask(state, Seal, state.content.decode())
         if isinstance(answer, Made):
-            held.judged, held.must_share = answer.text, False
+            state.judged, state.must_share = answer.text, False
             await self._sharing.store(grant, name, answer.text)
             return
-        held.wait_until = wall() + _OUT_OF_REACH
+        state.wait_until = wall() + _OUT_OF_REACH
         reason = answer.reason if isinstance(answer, Failed) else "no answer"
         log.warning(events.KEY_IGNORED, part="certificates", key=CERTIFICATES + name, reason=reason)
 
-    async def _ask(self, held: Held, question: type[Seal] | type[Unseal], text: str) -> Answer:
+    async def _ask(self, state: CertificateState, question: type[Seal] | type[Unseal], text: str) -> Answer:
         """Encrypt or decrypt `text` with the shared secret. `question` is Seal to encrypt, and Unseal to decrypt."""
-        path = held.wanted.settings.shared_secret_file or ""
+        path = state.wanted.settings.shared_secret_file or ""
         try:
             secret = storage.read_named(path).strip()
-            return await self._process.ask(question(secret, held.wanted.shared_name, text))
+            return await self._process.ask(question(secret, state.wanted.shared_name, text))
         except (OSError, EncodingError) as error:
             return Failed(f"{path}: {why(error)}")

@@ -1,23 +1,23 @@
 """Decides when each name is looked up. The callers pass the time.
 
-Invariants: there are at most 50 lookups per second. Names with problems never occupy all threads, so they cannot delay
-the lookups of other names. This matters because a DNS server that does not answer occupies a thread for half a minute.
+Invariants: there are at most 50 lookups per second. Failing names never occupy all threads, so they cannot delay the
+lookups of other names. This matters because a DNS server that does not answer occupies a thread for half a minute.
 """
 
 from collections.abc import Collection, Iterable
 from heapq import heappop, heappush
 from typing import NamedTuple
 
-PER_TURN = 10
+BATCH_SIZE = 10
 EVERY = 0.2
-"""Seconds between two turns (batches of lookups). Without batches, lookups would cost three times the CPU time."""
+"""Seconds between two batches. Without batches, lookups would cost three times the CPU time."""
 THREADS = 16
-"""At most this many turns (batches of lookups) run at the same time.
+"""At most this many batches run at the same time.
 
 This is enough for DNS servers that need 300 ms per name.
 """
-TROUBLED_MAX = 12
-"""At most this many threads look up names with problems at the same time."""
+FAILING_MAX = 12
+"""At most this many threads look up failing names at the same time."""
 AT_ONCE = 4
 """At most this many lookups of the same name run at the same time.
 
@@ -27,22 +27,22 @@ More than one is useful: while older lookups still wait, a new lookup may reach 
 _GOLDEN = 0.6180339887498949  # the multiples of this number, modulo 1, are evenly distributed
 
 
-class Turn(NamedTuple):
-    """A batch of names that one thread looks up now, one after the other."""
+class Batch(NamedTuple):
+    """Names that one thread looks up now, one after the other."""
 
     names: tuple[str, ...]
-    troubled: bool
+    failing: bool
 
 
 class _Name:
     """One name. `at` is the time of its next lookup, or None if there is none."""
 
-    __slots__ = ("at", "pause", "running", "troubled")
+    __slots__ = ("at", "failing", "pause", "running")
 
     def __init__(self) -> None:
         self.at: float | None = None
         self.pause: float | None = None
-        self.troubled = False
+        self.failing = False
         self.running = 0
 
 
@@ -51,25 +51,22 @@ class LookUpSchedule:
 
     def __init__(self) -> None:
         self._names: dict[str, _Name] = {}
-        # Two heaps of the next lookups, as (time, name). The key is True for names with problems.
-        self._due: dict[bool, list[tuple[float, str]]] = {False: [], True: []}
-        # The number of running turns (batches); the key is True for names with problems.
-        self._running = {False: 0, True: 0}
-        # When the next turn (batch) may begin; the key is True for names with problems.
-        self._next = {False: 0.0, True: 0.0}
-        # If names with problems and other names are both due, this flag says whether the names with problems go first.
-        self._prefers_troubled = True
+        # The key of these three dicts is `failing`.
+        self._due: dict[bool, list[tuple[float, str]]] = {False: [], True: []}  # heaps of (time, name)
+        self._running_batches = {False: 0, True: 0}
+        self._next_batch_at = {False: 0.0, True: 0.0}
+        self._failing_first = True  # alternates, so that neither kind starves
         self._phase = 0.0
 
     def keep(self, names: Iterable[str]) -> None:
         for gone in self._names.keys() - frozenset(names):
             del self._names[gone]
 
-    def plan(self, name: str, now: float, pause: float | None, *, troubled: bool) -> None:
+    def plan(self, name: str, now: float, pause: float | None, *, failing: bool) -> None:
         """Look up `name` every `pause` seconds, or never if `pause` is None.
 
         A new name is looked up for the first time within `pause` seconds, at a different time for each name. So the
-        names of a new configuration are not all due at the same time. `troubled` means that the name has no address, or
+        names of a new configuration are not all due at the same time. `failing` means that the name has no address, or
         that its last lookup failed.
         """
         known = self._names.get(name)
@@ -77,31 +74,32 @@ class LookUpSchedule:
             known = self._names[name] = _Name()
             self._phase = (self._phase + _GOLDEN) % 1.0
             first = self._phase
-        elif (known.pause, known.troubled) == (pause, troubled):
+        elif (known.pause, known.failing) == (pause, failing):
             return
         else:
             first = 1.0
-        known.pause, known.troubled = pause, troubled
+        known.pause, known.failing = pause, failing
         self._set(name, known, None if pause is None else now + first * pause)
 
-    def take(self, now: float) -> Turn | None:
+    def take(self, now: float) -> Batch | None:
         """Return the names to look up now, or None if no lookup may begin now. Call `ended` after the lookups."""
-        for troubled in (self._prefers_troubled, not self._prefers_troubled):
-            if now < self._next[troubled] or not self._has_room(troubled):
+        for failing in (self._failing_first, not self._failing_first):
+            if now < self._next_batch_at[failing] or not self._has_room(failing):
                 continue
-            names = self._take(now, troubled)
+            names = self._take(now, failing)
             if names:
-                self._prefers_troubled = not troubled
-                self._next[troubled] = now + EVERY
-                self._next[not troubled] = max(self._next[not troubled], now + EVERY * len(names) / PER_TURN)
-                self._running[troubled] += 1
-                return Turn(names, troubled)
+                self._failing_first = not failing
+                self._next_batch_at[failing] = now + EVERY
+                after_this = now + EVERY * len(names) / BATCH_SIZE
+                self._next_batch_at[not failing] = max(self._next_batch_at[not failing], after_this)
+                self._running_batches[failing] += 1
+                return Batch(names, failing)
         return None
 
-    def ended(self, turn: Turn, now: float, left: Collection[str] = ()) -> None:
-        """Call this when the lookups of `turn` have ended. The names in `left` were skipped, so they are due now."""
-        self._running[turn.troubled] -= 1
-        for name in turn.names:
+    def ended(self, batch: Batch, now: float, left: Collection[str] = ()) -> None:
+        """Call this when the lookups of `batch` have ended. The names in `left` were skipped, so they are due now."""
+        self._running_batches[batch.failing] -= 1
+        for name in batch.names:
             known = self._names.get(name)
             if known is not None:
                 # If a name was forgotten and added again while its lookup ran, its count is already 0.
@@ -114,31 +112,31 @@ class LookUpSchedule:
         called.
         """
         times = [
-            max(due[0][0], self._next[troubled]) - now
-            for troubled, due in self._due.items()
-            if due and self._has_room(troubled)
+            max(due[0][0], self._next_batch_at[failing]) - now
+            for failing, due in self._due.items()
+            if due and self._has_room(failing)
         ]
         return min(times, default=None)
 
-    def _has_room(self, troubled: bool) -> bool:
-        every = self._running[True] + self._running[False] < THREADS
-        return every and not (troubled and self._running[True] >= TROUBLED_MAX)
+    def _has_room(self, failing: bool) -> bool:
+        every = self._running_batches[True] + self._running_batches[False] < THREADS
+        return every and not (failing and self._running_batches[True] >= FAILING_MAX)
 
-    def _take(self, now: float, troubled: bool) -> tuple[str, ...]:
-        """Return at most PER_TURN names whose lookups are due, the oldest first."""
-        due = self._due[troubled]
+    def _take(self, now: float, failing: bool) -> tuple[str, ...]:
+        """Return at most BATCH_SIZE names whose lookups are due, the oldest first."""
+        due = self._due[failing]
         names: list[str] = []
         while due and due[0][0] <= now:
             name = due[0][1]
             known = self._names.get(name)
-            if known is None or known.at != due[0][0] or known.troubled is not troubled or known.pause is None:
+            if known is None or known.at != due[0][0] or known.failing is not failing or known.pause is None:
                 heappop(due)  # remove the old time: the name was forgotten, or now has another time
                 continue
-            if len(names) == PER_TURN:
+            if len(names) == BATCH_SIZE:
                 break
             heappop(due)
             self._set(name, known, now + known.pause)
-            if known.running < (AT_ONCE if troubled else 1):
+            if known.running < (AT_ONCE if failing else 1):
                 names.append(name)
                 known.running += 1
         return tuple(names)
@@ -146,4 +144,4 @@ class LookUpSchedule:
     def _set(self, name: str, known: _Name, at: float | None) -> None:
         known.at = at
         if at is not None:
-            heappush(self._due[known.troubled], (at, name))
+            heappush(self._due[known.failing], (at, name))

@@ -11,7 +11,7 @@ from balancer.clock import monotonic
 from balancer.daemon.names.address_groups import Server
 from balancer.daemon.names.backend_names import TRIES_MAX, BackendNames
 from balancer.daemon.names.known_name import KnownName, pause
-from balancer.daemon.names.look_up_schedule import LookUpSchedule, Turn
+from balancer.daemon.names.look_up_schedule import Batch, LookUpSchedule
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -59,9 +59,9 @@ class NameRefresh:
                 news.clear()
                 self._follow()
                 now = monotonic()
-                turn = self._schedule.take(now)
-                if turn is not None:
-                    tasks.create_task(self._look_up(turn))
+                batch = self._schedule.take(now)
+                if batch is not None:
+                    tasks.create_task(self._look_up(batch))
                 seconds = self._schedule.wait(now)
                 timer = None if seconds is None else loop.call_later(seconds, news.set)
                 await news.wait()
@@ -87,10 +87,10 @@ class NameRefresh:
         if names.version != names.version_in_use:
             self._changed.set()
 
-    async def _look_up(self, turn: Turn) -> None:
-        done = await self._names.look_up(turn.names)
+    async def _look_up(self, batch: Batch) -> None:
+        done = await self._names.look_up(batch.names)
         now = monotonic()
-        self._schedule.ended(turn, now, left=set(turn.names).difference(done))
+        self._schedule.ended(batch, now, left=set(batch.names).difference(done))
         for name in done:
             known = self._names.known().get(name)
             if known is not None:
@@ -101,8 +101,8 @@ class NameRefresh:
     def _plan(self, name: str, known: KnownName, now: float) -> None:
         settings = self._names.settings
         seconds = pause(known, now, refresh=settings.refresh, grace=settings.grace)
-        troubled = known.failed or not known.means
-        self._schedule.plan(name, now, seconds, troubled=troubled)
+        failing = known.failed or not known.means
+        self._schedule.plan(name, now, seconds, failing=failing)
 
     def _log_failing(self, name: str, known: KnownName) -> None:
         """Log when lookups begin to fail, and when all lookups work again."""

@@ -13,9 +13,9 @@ from balancer.daemon.acme.schedule import (
 )
 
 
-@pytest.mark.parametrize(("days", "chance", "day"), [(90, 0.0, 60), (90, 1.0, 57), (6, 0.0, 3), (45, 0.0, 30)])
-def test_a_renewal_leaves_time_for_further_attempts(days: int, chance: float, day: float) -> None:
-    assert renewal_time(DAY, DAY * (1 + days), chance) == pytest.approx(DAY * (1 + day))
+@pytest.mark.parametrize(("days", "jitter", "day"), [(90, 0.0, 60), (90, 1.0, 57), (6, 0.0, 3), (45, 0.0, 30)])
+def test_a_renewal_leaves_time_for_further_attempts(days: int, jitter: float, day: float) -> None:
+    assert renewal_time(DAY, DAY * (1 + days), jitter) == pytest.approx(DAY * (1 + day))
 
 
 def test_pauses_grow_after_failures_and_a_success_resets_them() -> None:

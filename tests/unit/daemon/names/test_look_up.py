@@ -96,7 +96,7 @@ def test_an_event_loop_that_ended_does_not_wait_for_a_lookup() -> None:
 
 
 def test_a_slow_name_does_not_delay_other_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a slow name, the turn ends. The other names wait for the next turn, which may use another thread."""
+    """After a slow name, the batch ends. The other names wait for the next batch, which may use another thread."""
     monkeypatch.setattr(look_up, "SLOW", -1.0)
 
     async def work() -> None:

@@ -3,7 +3,7 @@
 import itertools
 from collections import defaultdict
 
-from balancer.daemon.names.look_up_schedule import AT_ONCE, THREADS, TROUBLED_MAX, LookUpSchedule, Turn
+from balancer.daemon.names.look_up_schedule import AT_ONCE, FAILING_MAX, THREADS, Batch, LookUpSchedule
 
 
 class Clock:
@@ -14,19 +14,19 @@ class Clock:
         self.now = 0.0
         self.takes: dict[str, float] = {}
         self.began: dict[str, list[float]] = defaultdict(list)
-        self.running: list[tuple[float, Turn]] = []
+        self.running: list[tuple[float, Batch]] = []
         self.most = 0
 
     def run(self, until: float) -> None:
         while True:
-            for end, turn in [each for each in self.running if each[0] <= self.now]:
-                self.running.remove((end, turn))
-                self.schedule.ended(turn, self.now)
-            turn = self.schedule.take(self.now)
-            if turn is not None:
-                for name in turn.names:
+            for end, batch in [each for each in self.running if each[0] <= self.now]:
+                self.running.remove((end, batch))
+                self.schedule.ended(batch, self.now)
+            batch = self.schedule.take(self.now)
+            if batch is not None:
+                for name in batch.names:
                     self.began[name].append(self.now)
-                self.running.append((self.now + max(self.takes.get(name, 0.0) for name in turn.names), turn))
+                self.running.append((self.now + max(self.takes.get(name, 0.0) for name in batch.names), batch))
                 self.most = max(self.most, len(self.running))
             wait = self.schedule.wait(self.now)
             times = [end for end, _ in self.running] + ([] if wait is None else [self.now + max(wait, 0.0)])
@@ -36,10 +36,10 @@ class Clock:
             self.now = min(times)
 
 
-def planned(count: int, pause: float = 10.0, *, troubled: bool = False) -> Clock:
+def planned(count: int, pause: float = 10.0, *, failing: bool = False) -> Clock:
     clock = Clock(LookUpSchedule())
     for number in range(count):
-        clock.schedule.plan(f"n{number}", 0.0, pause, troubled=troubled)
+        clock.schedule.plan(f"n{number}", 0.0, pause, failing=failing)
     return clock
 
 
@@ -72,39 +72,39 @@ def test_at_most_fifty_lookups_begin_in_a_second_and_none_is_omitted() -> None:
 def test_names_that_a_batch_of_lookups_did_not_reach_are_due_again() -> None:
     schedule = LookUpSchedule()
     for name in "abc":
-        schedule.plan(name, 0.0, 10.0, troubled=False)
-    turn = schedule.take(10.0)
-    assert turn is not None
-    assert sorted(turn.names) == ["a", "b", "c"]
-    schedule.ended(turn, 10.5, left={"b", "c"})
-    turn = schedule.take(10.5)
-    assert turn is not None
-    assert sorted(turn.names) == ["b", "c"]
+        schedule.plan(name, 0.0, 10.0, failing=False)
+    batch = schedule.take(10.0)
+    assert batch is not None
+    assert sorted(batch.names) == ["a", "b", "c"]
+    schedule.ended(batch, 10.5, left={"b", "c"})
+    batch = schedule.take(10.5)
+    assert batch is not None
+    assert sorted(batch.names) == ["b", "c"]
 
 
 def test_a_failing_name_does_not_wait_for_two_thousand_other_names() -> None:
     clock = planned(2000)
     clock.run(20.0)
-    clock.schedule.plan("new", 20.0, 1.0, troubled=True)
+    clock.schedule.plan("new", 20.0, 1.0, failing=True)
     clock.run(30.0)
     assert len(clock.began["new"]) >= 9
 
 
 def test_lookups_at_a_silent_dns_server_leave_threads_free_for_other_names() -> None:
-    clock = planned(200, 1.0, troubled=True)
+    clock = planned(200, 1.0, failing=True)
     clock.takes = dict.fromkeys(clock.schedule._names, 30.0)
     for number in range(20):
-        clock.schedule.plan(f"well{number}", 0.0, 10.0, troubled=False)
+        clock.schedule.plan(f"well{number}", 0.0, 10.0, failing=False)
     clock.run(100.0)
     assert clock.most <= THREADS
     assert all(len(clock.began[f"well{number}"]) >= 9 for number in range(20))
 
 
 def test_a_new_lookup_begins_while_an_old_lookup_waits_for_a_silent_dns_server() -> None:
-    clock = planned(1, 1.0, troubled=True)
+    clock = planned(1, 1.0, failing=True)
     clock.takes["n0"] = 30.0
     clock.run(10.0)
-    assert len(clock.began["n0"]) == AT_ONCE < TROUBLED_MAX
+    assert len(clock.began["n0"]) == AT_ONCE < FAILING_MAX
 
 
 def test_a_name_that_resolves_normally_has_only_one_lookup_at_a_time() -> None:
@@ -117,7 +117,7 @@ def test_a_name_that_resolves_normally_has_only_one_lookup_at_a_time() -> None:
 def test_forgotten_names_and_those_without_a_period_are_not_looked_up() -> None:
     clock = planned(3, 1.0)
     clock.schedule.keep(["n1", "n2"])
-    clock.schedule.plan("n2", 0.0, None, troubled=False)
+    clock.schedule.plan("n2", 0.0, None, failing=False)
     clock.run(5.0)
     assert set(clock.began) == {"n1"}
     clock.schedule.keep([])
@@ -128,6 +128,6 @@ def test_forgotten_names_and_those_without_a_period_are_not_looked_up() -> None:
 def test_a_name_that_lost_its_address_is_looked_up_at_the_new_shorter_interval() -> None:
     clock = planned(1, 600.0)
     clock.run(100.0)
-    clock.schedule.plan("n0", 100.0, 1.0, troubled=True)
+    clock.schedule.plan("n0", 100.0, 1.0, failing=True)
     clock.run(105.0)
     assert len([time for time in clock.began["n0"] if time >= 100.0]) >= 4

@@ -12,7 +12,7 @@ from balancer.config.model import Backend, Config, Dns, Pool
 from balancer.daemon.names import name_refresh
 from balancer.daemon.names.address_groups import Groups
 from balancer.daemon.names.backend_names import BackendNames
-from balancer.daemon.names.look_up_schedule import PER_TURN
+from balancer.daemon.names.look_up_schedule import BATCH_SIZE
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
@@ -127,9 +127,9 @@ def test_the_hosts_of_srv_records_are_looked_up_as_often_as_other_names() -> Non
         it.config = Config(listeners=(), routes=(), pools=(pool,), dns=Dns(refresh=0.05, servers=("127.0.0.1",)))
         await it.use(again=True)
         it.refresh._follow()
-        turn = it.refresh._schedule.take(monotonic() + 1.0)
-        assert turn is not None
-        assert len(turn.names) == PER_TURN
+        batch = it.refresh._schedule.take(monotonic() + 1.0)
+        assert batch is not None
+        assert len(batch.names) == BATCH_SIZE
 
     run(work)
 

@@ -19,7 +19,7 @@ Let's Encrypt allows five failed checks of a name per hour, and the normal sched
 """
 
 
-class Held(msgspec.Struct):
+class CertificateState(msgspec.Struct):
     """The state of one wanted certificate.
 
     - `content`: the content of the file with the certificate and its key, or b"" if there is none. `leaf` is the
@@ -49,21 +49,18 @@ class Held(msgspec.Struct):
         fits = self.leaf is not None and self.leaf.key_type.lower() == self.wanted.settings.key_type
         return self.schedule.order_at if fits else self.schedule.not_before
 
-    def take(self, content: bytes, chance: float) -> bool:
-        """Use the content of a certificate file.
-
-        Returns whether the content is valid. `chance` is a random number from 0 to 1, as in the module `schedule`.
-        """
-        leaf = leaf_of(self.wanted, content)
+    def install(self, pem: bytes, jitter: float) -> bool:
+        """Returns whether `pem` is usable. `jitter` is a random number from 0 to 1."""
+        leaf = leaf_of(self.wanted, pem)
         if leaf is None:
             return False
-        self.content, self.leaf = content, leaf
+        self.content, self.leaf = pem, leaf
         if not self.schedule.renew_at:
-            renew_at = renewal_time(leaf.begins, leaf.ends, chance)
+            renew_at = renewal_time(leaf.begins, leaf.ends, jitter)
             self.schedule = msgspec.structs.replace(self.schedule, renew_at=renew_at)
         return True
 
-    def read_again(self, chance: float) -> bool:
+    def read_again(self, jitter: float) -> bool:
         """Read the certificate file again. If its certificate is newer than the present one, use it and return True.
         Otherwise, return False. Raises OSError.
 
@@ -75,7 +72,7 @@ class Held(msgspec.Struct):
         if leaf is None or (self.leaf is not None and self.leaf.ends >= leaf.ends):
             return False
         self.schedule = storage.read_schedule(self.wanted) or Schedule()
-        return self.take(content, chance)
+        return self.install(content, jitter)
 
     def try_early(self, now: float) -> None:
         """End the pause after a failed order, so that the next order is made at once. The pause does not end if the
