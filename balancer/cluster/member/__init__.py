@@ -1,7 +1,7 @@
 """One running member of a cluster: it joins, applies the log, answers reads, and changes the membership.
 
 - `bootstrap` starts a member for the first time. `backups` creates backups, and `restored_start` starts from a backup.
-- `client_api` serves clients. `own_access` serves the balancer of the same machine.
+- `client_api` serves clients, and the balancer of the same machine.
 - `disk_watch` notices a disk that hangs. `peer_survey` asks the other members for their state.
 - `user_gate` refuses commands that name a user, until all members can apply such commands.
 """

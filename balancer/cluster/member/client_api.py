@@ -1,4 +1,4 @@
-"""The API of a member for its clients, with or without TLS.
+"""The API of a member for its clients, with or without TLS, and for the balancer to which the member belongs.
 
 This module logs refused clients. It also logs a warning if programs on other machines can use the API without
 permission.
@@ -105,3 +105,34 @@ async def warn_if_open(service: CoordinationService, host: str, tls: ClusterTls 
             await asyncio.sleep(_RETRY)
     if reason := open_api(host, tls, insecure=insecure, login=service.machine.users.enabled):
         log.warning(events.API_OPEN, address=host, reason=reason)
+
+
+class OwnAccess:
+    """Serves the member's own balancer from `begin` until `close`.
+
+    Only its supervisor can open these connections. So the requests need no certificate and no token.
+    """
+
+    def __init__(self) -> None:
+        self._server: HttpServer | None = None
+        self._service: CoordinationService | None = None
+
+    def begin(self, service: CoordinationService) -> None:
+        self._service, self._server = service, Gateway(service, own=True).server()
+
+    async def attach(self, connection: socket.socket) -> None:
+        """Serve a connection of the balancer, or close it if this API is not running."""
+        if self._server is None:
+            connection.close()
+        else:
+            await self._server.attach(connection)
+
+    def allow_reading(self, prefixes: tuple[bytes, ...]) -> None:
+        """Let the balancer read the keys below these prefixes, in addition to its own keys."""
+        if self._service is not None:
+            self._service.let_own_parts_read(prefixes)
+
+    async def close(self) -> None:
+        if self._server is not None:
+            server, self._server = self._server, None
+            await server.close(grace=0)

@@ -28,14 +28,13 @@ from balancer.cluster.member.bootstrap import (
     save_origin,
 )
 from balancer.cluster.member.bootstrap_rules import Begin, Origin, Own, answer_of, decode_members
-from balancer.cluster.member.client_api import ClientApi
+from balancer.cluster.member.client_api import ClientApi, OwnAccess
 from balancer.cluster.member.disk_watch import watch_disk
 from balancer.cluster.member.driver import Driver
 from balancer.cluster.member.engines import start_engine
 from balancer.cluster.member.member_addresses import moved
 from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.member.membership_changes import MembershipChanges
-from balancer.cluster.member.own_access import OwnAccess
 from balancer.cluster.member.peer_survey import PeerSurvey
 from balancer.cluster.member.removal import RemovedError, until_removed
 from balancer.cluster.member.replica import Replica

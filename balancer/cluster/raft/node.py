@@ -12,7 +12,7 @@ from balancer.cluster.engine.limits import Limits
 from balancer.cluster.engine.log_entry import Entry, EntryKind, HardState, Membership, NodeId, SnapshotMark
 from balancer.cluster.engine.ready import Ready, SnapshotStore, SoftState
 from balancer.cluster.engine.refusals import NotLeaderError, SafetyBrokenError, TransferringError
-from balancer.cluster.engine.status import Role, Status
+from balancer.cluster.engine.status import PeerStatus, Role, Status
 from balancer.cluster.raft import (
     commit,
     election,
@@ -41,7 +41,6 @@ from balancer.cluster.raft.message import (
     VoteRequest,
 )
 from balancer.cluster.raft.restore import restored_hard_state, restored_log
-from balancer.cluster.raft.status import status_of
 
 if TYPE_CHECKING:
     from random import Random
@@ -240,7 +239,32 @@ class Node:
         return self._make_ready(entries, snapshot, state, soft) if something else None
 
     def status(self) -> Status:
-        return status_of(self._core)
+        core = self._core
+        peers = tuple(
+            PeerStatus(
+                progress.id,
+                progress.match,
+                progress.next,
+                progress.pace.name.lower(),
+                progress.active,
+                progress.id in core.membership.voters,
+                progress.match,
+            )
+            for progress in core.peers
+        )
+        return Status(
+            id=core.id,
+            role=core.role,
+            term=core.term,
+            vote=core.vote,
+            leader=core.leader,
+            last_index=core.log.last_index,
+            commit=core.commit,
+            applied=core.applied,
+            membership=core.membership,
+            transfer_to=core.transfer_to,
+            peers=peers,
+        )
 
     # Internals
 

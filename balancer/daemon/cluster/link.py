@@ -10,16 +10,22 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
+from itertools import groupby
+from pathlib import Path
 
 from balancer.client import Coordination
 from balancer.client.errors import CompactedError, NotReachedError
+from balancer.client.tls import Tls
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, RangeResponse
 from balancer.config.model import Coordination as Settings
-from balancer.daemon.cluster.etcd_access import password_of, tls_of
+from balancer.config.model import Etcd
 from balancer.daemon.cluster.member_connections import MemberConnections
+from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.text_encoding import EncodingError, decoded
 
 log = get_logger()
 
@@ -204,3 +210,46 @@ class ClusterLink:
             async with asyncio.timeout_at(until):
                 await self._over.wait()
         await self.client.close(max(0.0, until - now()))
+
+
+def tls_of(settings: Etcd) -> Tls | None:
+    tls = settings.tls
+    if tls is None:
+        return None
+    return Tls(ca=tls.ca, cert=tls.cert, key=tls.key, server_name=tls.server_name, read=_read)
+
+
+def password_of(settings: Etcd) -> Callable[[], str]:
+    """Return a function that reads the password for each login. That function raises NotReachedError if it fails."""
+    return partial(_password, settings.password_file or "")
+
+
+def _password(path: str) -> str:
+    try:
+        return decoded(_read(path)).strip()
+    except (OSError, EncodingError) as error:
+        raise NotReachedError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
+
+
+def _read(path: str) -> bytes:
+    """Each use reads the file again, so a renewed one needs no reload. A file of root is read with root's rights."""
+    try:
+        return Path(path).read_bytes()
+    except PermissionError:
+        with as_starter():
+            return Path(path).read_bytes()
+
+
+async def warn_of_faults(link: ClusterLink) -> None:
+    """Once the etcd answers, warn of each version with a bug that lets two clients hold the same lock."""
+    while True:
+        try:
+            await link.client.members()
+        except CoordinationError:  # the modules that use the cluster log this error
+            await asyncio.sleep(RETRY_MAX)
+            continue
+        found = sorted((flaw, url) for url, flaw in (await link.client.outdated()).items())
+        for flaw, group in groupby(found, key=lambda pair: pair[0]):
+            endpoints = [url for _, url in group]
+            log.warning(events.ETCD_OUTDATED, version=flaw.version, fixed_in=flaw.right, endpoints=endpoints)
+        return

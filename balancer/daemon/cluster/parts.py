@@ -12,8 +12,7 @@ from balancer.daemon.cluster.compaction import Compaction
 from balancer.daemon.cluster.discovery import Discovery
 from balancer.daemon.cluster.drained_work import DrainedWork
 from balancer.daemon.cluster.duties import Duties
-from balancer.daemon.cluster.etcd_faults import warn_of_faults
-from balancer.daemon.cluster.link import ClusterLink
+from balancer.daemon.cluster.link import ClusterLink, warn_of_faults
 from balancer.daemon.cluster.membership import Membership
 from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.shared_limits import SharedLimits

@@ -15,9 +15,8 @@ from balancer.cluster.api.json.callers import Callers
 from balancer.cluster.api.json.errors import JSON, PERMISSION_DENIED, error_answer, refusal
 from balancer.cluster.api.json.methods import Methods, Route
 from balancer.cluster.api.json.required_leader import RequiredLeader, requires_leader
-from balancer.cluster.api.json.routes import key_routes, lease_routes, lock_routes, member_routes
+from balancer.cluster.api.json.routes import key_routes, lease_routes, lock_routes, member_routes, user_routes
 from balancer.cluster.api.json.streams import GatewayStreams
-from balancer.cluster.api.json.user_routes import user_routes
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store.checks import REQUEST_MAX
 from balancer.cluster.store.errors import Code, CoordinationError

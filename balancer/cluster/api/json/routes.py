@@ -5,10 +5,12 @@ from collections.abc import Mapping
 
 import msgspec
 
+from balancer.cluster.api.json.callers import Access
 from balancer.cluster.api.json.methods import Methods, Route
 from balancer.cluster.api.service import CoordinationService
+from balancer.cluster.api.user_calls import UserCalls
 from balancer.cluster.peers.frames import ADDRESS_MAX
-from balancer.cluster.store import requests, responses
+from balancer.cluster.store import requests, requests_of_users, responses, responses_of_users
 from balancer.cluster.store.command import Caller, RegisterSessionResponse
 from balancer.cluster.store.errors import Code, CoordinationError
 
@@ -109,3 +111,49 @@ def member_routes(methods: Methods, service: CoordinationService) -> Mapping[str
             requests.MoveLeaderRequest, service.move_leader, responses.MoveLeaderResponse
         ),
     }
+
+
+_USER_CHANGES: Mapping[str, type[requests_of_users.UserChange]] = {
+    "enable": requests_of_users.AuthEnableRequest,
+    "disable": requests_of_users.AuthDisableRequest,
+    "user/delete": requests_of_users.AuthUserDeleteRequest,
+    "user/grant": requests_of_users.AuthUserGrantRoleRequest,
+    "user/revoke": requests_of_users.AuthUserRevokeRoleRequest,
+    "role/add": requests_of_users.AuthRoleAddRequest,
+    "role/delete": requests_of_users.AuthRoleDeleteRequest,
+    "role/grant": requests_of_users.AuthRoleGrantPermissionRequest,
+    "role/revoke": requests_of_users.AuthRoleRevokePermissionRequest,
+}
+
+
+def user_routes(methods: Methods, users: UserCalls) -> Mapping[str, Route]:
+    changed = responses_of_users.AuthChangeResponse
+    routes = {
+        "authenticate": methods.unary(
+            requests_of_users.AuthenticateRequest,
+            users.authenticate,
+            responses_of_users.AuthenticateResponse,
+            Access.ANYONE,
+        ),
+        "status": methods.read(
+            requests_of_users.AuthStatusRequest, users.status, responses_of_users.AuthStatusResponse
+        ),
+        "user/add": methods.administrative(requests_of_users.AuthUserAddRequest, users.add_user, changed),
+        "user/changepw": methods.administrative(
+            requests_of_users.AuthUserChangePasswordRequest, users.set_password, changed
+        ),
+        "user/get": methods.read(
+            requests_of_users.AuthUserGetRequest, users.get_user, responses_of_users.AuthUserGetResponse
+        ),
+        "user/list": methods.read(
+            requests_of_users.AuthUserListRequest, users.list_users, responses_of_users.AuthUserListResponse
+        ),
+        "role/get": methods.read(
+            requests_of_users.AuthRoleGetRequest, users.get_role, responses_of_users.AuthRoleGetResponse
+        ),
+        "role/list": methods.read(
+            requests_of_users.AuthRoleListRequest, users.list_roles, responses_of_users.AuthRoleListResponse
+        ),
+        **{name: methods.administrative(kind, users.change, changed) for name, kind in _USER_CHANGES.items()},
+    }
+    return {f"/v3/auth/{name}": route for name, route in routes.items()}

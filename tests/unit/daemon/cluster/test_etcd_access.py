@@ -9,7 +9,7 @@ import pytest
 
 from balancer.client.errors import NotReachedError
 from balancer.config.model import Etcd, PoolTls
-from balancer.daemon.cluster.etcd_access import password_of, tls_of
+from balancer.daemon.cluster.link import password_of, tls_of
 from tests.support.network.certificates import authority, issued
 
 URL = "https://etcd:2379"
@@ -48,7 +48,7 @@ def test_files_of_root_are_read_by_a_daemon_that_became_another_user(tmp_path: P
     secret.chmod(0o600)
     script = (
         "import os\nfrom balancer.config.model import Etcd\n"
-        "from balancer.daemon.cluster.etcd_access import password_of\n"
+        "from balancer.daemon.cluster.link import password_of\n"
         "from balancer.daemon.privileges.privileges import become, find_account\nbecome(find_account('nobody', None))\n"
         f"settings = Etcd(endpoints=(), user='lb', password_file={str(secret)!r})\n"
         "print(password_of(settings)(), os.geteuid() != 0)"
