@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from balancer.cluster.store import large_deletions, state_machine, versions, watches
+from balancer.cluster.store import key_space, large_deletions, state_machine, watches
 from balancer.cluster.store.command import Command, Request, encode
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.requests import (
@@ -135,7 +135,7 @@ def check(seed: int) -> None:
     quota = rng.choice((2_000, 3_000, 1_000_000))
     with (
         patch.multiple(state_machine, SWEEP_AT_COMPACTION=sweep[0], SWEEP_PER_ENTRY=sweep[1]),
-        patch.object(versions, "STEP", 1),
+        patch.object(key_space, "STEP", 1),
         patch.object(watches, "PART_MAX", rng.choice((1, 2, 300))),
         patch.multiple(large_deletions, LARGE=1, LARGE_AFTER_MANY=rng.choice((0, 2, 32))),
     ):

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from balancer.cluster.store import large_deletions, state_machine, versions
+from balancer.cluster.store import key_space, large_deletions, state_machine
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.requests import (
     CompactionRequest,
@@ -138,7 +138,7 @@ class StoreAgainstNaive(RuleBasedStateMachine):
         self.patches = [
             patch.multiple(state_machine, SWEEP_AT_COMPACTION=sweep[0], SWEEP_PER_ENTRY=sweep[1]),
             patch.object(large_deletions, "LARGE", large),
-            patch.object(versions, "STEP", 1),
+            patch.object(key_space, "STEP", 1),
         ]
         for one in self.patches:
             one.start()

@@ -3,7 +3,7 @@
 An empty store is at revision 1. Each transaction that changes something increases the revision by exactly 1. If a key
 is put again after its deletion, it gets a new create_revision, and its version starts at 1.
 
-- `_current` has the newest version of each existing key, so reading it takes O(1).
+- `_current` has the newest version of each existing key, so reading it takes O(1). `_live` has these keys in order.
 - `_histories` has the versions of each key that are still in the log, including deletions. Older versions are found by
   bisection.
 - `_bases` has the versions that are older than the log but still readable. There is at most one for each key.
@@ -11,26 +11,30 @@ is put again after its deletion, it gets a new create_revision, and its version 
 Deleted keys are sorted in a set of their own, so that reading a range at the newest revision does not visit the deleted
 keys. This matters for locks, because their keys are created and deleted often.
 
-A deletion of very many keys takes effect at once, but the cleanup is done later (module `versions`). Until then,
-`_current` and `_bases` still have outdated versions. So every method that uses a single key calls `_finish` first.
+A deletion of very many keys takes effect at once: it corrects the sorted keys and the size. The versions are removed
+later, in short steps between other work. Until then, `_current` and `_bases` still have outdated versions. Each member
+does this cleanup at its own pace, so no answer may depend on its progress.
+
+Invariant: every method that uses a single key calls `_finish` first, which removes the outdated versions of that key.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
+from typing import Protocol
 from weakref import ref
 
 from balancer.cluster.store import deleted_versions, digests, large_deletions
 from balancer.cluster.store.deleted_versions import DeletedVersions
 from balancer.cluster.store.key_run import KeyRun
-from balancer.cluster.store.large_changes import LargeChanges
+from balancer.cluster.store.large_changes import LargeChanges, deletion_of
 from balancer.cluster.store.large_deletions import LargeDeletion, LargeDeletions
+from balancer.cluster.store.postponed_work import PostponedWork
 from balancer.cluster.store.refusals import COMPACTED, FUTURE_REVISION
 from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.revision_log import Changes, RevisionLog
 from balancer.cluster.store.sorted_keys import CHUNK, SortedKeys
-from balancer.cluster.store.versions import VERSION_COST, Attachments, Versions, cost, cost_of_keys
 
 NOT_COMPACTED = -1
 """The value of `compacted` in a new store, as in etcd. Revision 0 can then be compacted once."""
@@ -41,7 +45,40 @@ Deleted = tuple[KeyValue, ...] | DeletedVersions
 EVERYTHING_ON = b"\0"
 """A range with this `range_end` contains all keys from its `key` on."""
 
+VERSION_COST = 256
+"""Each version adds this many bytes to the store's size, for its objects and references. etcd's quota also counts
+overhead.
+"""
+
+STEP = 32
+"""One step of the cleanup visits this many keys, in less than a millisecond."""
+
 _mod_revision = attrgetter("mod_revision")
+
+
+class Attachments(Protocol):
+    """The leases to which keys are attached.
+
+    The leases call `finish` for keys that a large deletion may have deleted.
+    """
+
+    finish: Callable[[Iterable[bytes]], None]
+
+    def attach(self, lease: int, key: bytes, /) -> None: ...
+
+    def detach(self, lease: int, key: bytes, /) -> None: ...
+
+    def detach_range(self, start: bytes, end: bytes | None, /) -> None: ...
+
+
+def cost(kv: KeyValue) -> int:
+    """Return the bytes that a version adds to `size`."""
+    return VERSION_COST + len(kv.key) + len(kv.value)
+
+
+def cost_of_keys(keys: KeyRun) -> int:
+    """Return the `cost` of one version without a value for each of the `keys`."""
+    return len(keys) * VERSION_COST + keys.size
 
 
 def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
@@ -51,15 +88,26 @@ def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
     return key, None if range_end == EVERYTHING_ON else range_end
 
 
-class KeySpace(Versions):
+class KeySpace:
     """The keys with all their versions. All changes between two calls of `commit` get the same revision.
 
     `size` is the sum of the `cost` of all versions, in bytes. It includes compacted versions until `sweep` frees them.
+    It may also be too high while a large deletion is being freed; `settle_size` corrects this.
+
+    `work` is the remaining cleanup after large deletions.
     A deletion of more than `large` keys counts as large. This limit may differ between members.
     """
 
     def __init__(self, attachments: Attachments) -> None:
-        super().__init__(attachments)
+        self.size = 0
+        self.digest = 0
+        self.work = PostponedWork()
+        self._attachments = attachments
+        self._current: dict[bytes, KeyValue] = {}
+        self._bases: dict[bytes, KeyValue] = {}
+        self._live = SortedKeys()
+        self._unfinished: list[LargeDeletion] = []  # deletions whose outdated versions are still stored
+        attachments.finish = self._finish_all
         self.revision = 1
         self.compacted = NOT_COMPACTED
         self.log = RevisionLog()
@@ -507,6 +555,105 @@ class KeySpace(Versions):
         This call is the only step of a snapshot that pauses the member.
         """
         return list(self._bases.values())
+
+    # ---- cleanup after large deletions
+
+    def settle_size(self) -> None:
+        """Subtract the values of all freed versions from `size`.
+
+        This can be slow: if a large deletion was compacted before its work was done, all its keys are visited. So call
+        this only if the answer to a request depends on the exact size.
+        """
+        for deletion in self._unfinished:
+            if deletion.freed and not deletion.counted:
+                bases = filter(None, map(self._bases.get, deletion.keys))
+                self.size -= sum(len(kv.value) for kv in bases if kv.mod_revision < deletion.revision)
+                deletion.counted = True
+
+    def _finish_all(self, keys: Iterable[bytes]) -> None:
+        if self._unfinished:
+            for key in keys:
+                self._finish(key)
+
+    def _finish(self, key: bytes) -> None:
+        """Remove the outdated versions of a key. Repeated calls have no further effect."""
+        for deletion in self._unfinished:
+            if key in deletion.keys:
+                self._apply(deletion, key)
+                if deletion.freed:
+                    self._free(deletion, key)
+
+    def _apply(self, deletion: LargeDeletion, key: bytes) -> None:
+        """Remove the newest version of a deleted key, unless the key was put again."""
+        before = self._current.get(key)
+        if before is not None and before.mod_revision < deletion.revision:
+            del self._current[key]
+            deletion.values += len(before.value)
+            if (answer := deletion.answer()) is not None:
+                answer.add(before)
+            if before.lease:
+                self._attachments.detach(before.lease, key)
+
+    def _apply_deletions(self, changes: LargeChanges, deletions: list[LargeDeletion]) -> Iterator[None]:
+        """Apply the large deletions of a revision, and compute their digest."""
+        order = digests.OrderDigest()
+        remaining = iter(deletions)
+        for part in changes.parts:
+            if isinstance(part, KeyValue):
+                order.add((part,))
+                continue
+            deletion = next(remaining)
+            for keys in part.pieces(STEP):
+                gone = [deletion_of(key, changes.revision) for key in keys]
+                order.add(gone)
+                deletion.digest += sum(map(digests.of_version, gone))
+                for key in keys:
+                    self._apply(deletion, key)
+                yield
+            deletion.applied = True
+            if not deletion.freed:
+                self._unfinished.remove(deletion)
+        if len(changes) > 1:
+            deletions[0].digest += order.number()
+        self.digest = (self.digest + sum(deletion.digest for deletion in deletions)) % digests.MODULUS
+        while self._live.filter_one():
+            yield
+
+    def _free_later(self, deletion: LargeDeletion) -> None:
+        """Schedule the work that frees the versions of a large deletion. They are all in `_bases`. O(1)."""
+        if deletion.freed:
+            return
+        deletion.freed = True
+        deletion.counted = deletion.applied
+        self.size -= cost_of_keys(deletion.keys) + (deletion.values if deletion.applied else 0)
+        if deletion.applied:
+            self._unfinished.append(deletion)
+        self.work.add(self._free_all(deletion))
+
+    def _free(self, deletion: LargeDeletion, key: bytes) -> None:
+        """Remove the version of a deleted key from `_bases`."""
+        base = self._bases.get(key)
+        if base is not None and base.mod_revision < deletion.revision:
+            del self._bases[key]
+            self.digest = (self.digest - digests.of_version(base)) % digests.MODULUS
+            if not deletion.counted:
+                self.size -= len(base.value)
+
+    def _free_all(self, deletion: LargeDeletion) -> Iterator[None]:
+        for keys in deletion.keys.pieces(STEP):
+            for key in keys:
+                self._free(deletion, key)
+            yield
+        self._unfinished.remove(deletion)
+
+    def _forget(self, deletion: LargeDeletion) -> Iterator[None]:
+        """Free the memory of a large deletion whose revision is compacted, and remove its part of the digest."""
+        self.digest = (self.digest - deletion.digest) % digests.MODULUS
+        lists = deletion.keys.lists() + deletion.returned.cut(b"", None).lists()
+        del deletion
+        while lists:
+            lists.pop()
+            yield
 
 
 def _runs(changes: tuple[KeyValue, ...], large: int) -> list[KeyValue | KeyRun]:

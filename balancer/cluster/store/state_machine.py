@@ -12,7 +12,7 @@ from typing import NamedTuple
 from balancer.cluster.store import checks, ranges, transactions
 from balancer.cluster.store.command import Caller, Command, RegisterSession, RegisterSessionResponse, Result, decode
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster.store.key_space import KeySpace
+from balancer.cluster.store.key_space import VERSION_COST, KeySpace
 from balancer.cluster.store.leases import LEASE_COST, Leases
 from balancer.cluster.store.refusals import (
     INVALID_TOKEN,
@@ -47,7 +47,6 @@ from balancer.cluster.store.responses_of_users import AuthChangeResponse
 from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.sessions import CLIENTS_FROM, Answer, Sessions
 from balancer.cluster.store.users import FIRST_REVISION, Users
-from balancer.cluster.store.versions import VERSION_COST
 from balancer.errors import BalancerError
 
 QUOTA = 256 * 1024 * 1024

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from balancer.cluster.store import ranges
-from balancer.cluster.store.key_space import KeySpace, bounds
+from balancer.cluster.store.key_space import VERSION_COST, KeySpace, bounds
 from balancer.cluster.store.leases import Leases
 from balancer.cluster.store.range_set import RangeSet
 from balancer.cluster.store.refusals import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, TOO_MANY_KEYS
@@ -34,7 +34,6 @@ from balancer.cluster.store.responses import (
     ResponseOp,
     TxnResponse,
 )
-from balancer.cluster.store.versions import VERSION_COST
 
 KEYS_MAX = 256_000
 """A transaction may visit at most this many keys, which is 2,000 for each of 128 operations. All members must have the

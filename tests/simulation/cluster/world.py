@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import Membership, NodeId
-from balancer.cluster.store import lessor, versions
+from balancer.cluster.store import key_space, lessor
 from tests.simulation.cluster.calm import heal
 from tests.simulation.cluster.clients import CROWD, KEYS, LOCKS, Clients
 from tests.simulation.cluster.dials import drawn
@@ -165,7 +165,7 @@ def play(seed: int, tell: Tell | None = None, *, span: float | None = None, engi
     if span is not None:
         world.dials = replace(world.dials, span=span)
     try:
-        with patch.object(versions, "STEP", 2), patch.object(lessor, "STEP", 2):  # interrupt work very often
+        with patch.object(key_space, "STEP", 2), patch.object(lessor, "STEP", 2):  # interrupt work very often
             world.run()
     except Exception as error:
         replay = f"replay: python -m tests.simulation.cluster --seed {seed}" + (f" --span {span:g}" if span else "")

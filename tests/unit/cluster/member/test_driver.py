@@ -20,7 +20,7 @@ from balancer.cluster.peers.frames import Frame
 from balancer.cluster.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply, SnapshotChunk, SnapshotReply
 from balancer.cluster.raft.node import Node
 from balancer.cluster.storage.errors import SnapshotCorruptError
-from balancer.cluster.store import versions
+from balancer.cluster.store import key_space
 from balancer.cluster.store.command import Command, encode
 from balancer.cluster.store.requests import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from balancer.cluster.store.revision_log import Changes
@@ -262,7 +262,7 @@ def test_an_idle_member_finishes_postponed_work_before_its_next_snapshot(
 ) -> None:
     monkeypatch.setattr(driver_module, "SNAPSHOT_EVERY", 2)
     monkeypatch.setattr(driver_module, "WORK", 0.0)  # one step in each turn
-    monkeypatch.setattr(versions, "STEP", 1)
+    monkeypatch.setattr(key_space, "STEP", 1)
     puts = TxnRequest(success=tuple(RequestOp(request_put=PutRequest(b"%d" % number)) for number in range(20)))
     unfinished: list[bool] = []
 

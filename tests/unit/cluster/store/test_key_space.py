@@ -4,11 +4,10 @@ import pytest
 
 from balancer.cluster.store import state_machine
 from balancer.cluster.store.errors import Code
-from balancer.cluster.store.key_space import KeySpace
+from balancer.cluster.store.key_space import KeySpace, cost
 from balancer.cluster.store.leases import Leases
 from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.revision_log import RevisionLog
-from balancer.cluster.store.versions import cost
 from tests.unit.cluster.store.machine import Machine, op_delete, op_put, op_txn, refusal
 
 

@@ -7,15 +7,15 @@ import pytest
 
 from balancer.cluster.api.json.json import Encoder
 from balancer.cluster.api.json.long_answers import encode_long
-from balancer.cluster.store import deleted_versions, large_deletions, versions, watches
+from balancer.cluster.store import deleted_versions, key_space, large_deletions, watches
 from balancer.cluster.store.deleted_versions import DeletedVersions
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.key_run import KeyRun
+from balancer.cluster.store.key_space import VERSION_COST
 from balancer.cluster.store.large_changes import LargeChanges
 from balancer.cluster.store.locks import Claim, ClaimState
 from balancer.cluster.store.requests import WatchCreateRequest, WatchFilter
 from balancer.cluster.store.responses import DeleteRangeResponse, KeyValue, WatchPart
-from balancer.cluster.store.versions import VERSION_COST
 from balancer.cluster.store.waiters import Waiters
 from tests.unit.cluster.store.machine import Machine, copy_of, op_delete, op_put, refusal
 from tests.unit.cluster.store.watching import Watched, told
@@ -26,7 +26,7 @@ KEYS = [b"k%02d" % number for number in range(20)]
 @pytest.fixture(autouse=True)
 def _large_from_ten_keys_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_deletions, "LARGE", 9)
-    monkeypatch.setattr(versions, "STEP", 4)
+    monkeypatch.setattr(key_space, "STEP", 4)
 
 
 def filled(machine: Machine, *, lease: int = 0) -> None:

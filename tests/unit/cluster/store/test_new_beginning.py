@@ -4,11 +4,11 @@ import pytest
 
 from balancer.cluster.store import large_deletions
 from balancer.cluster.store.command import RegisterSession
+from balancer.cluster.store.key_space import cost
 from balancer.cluster.store.new_beginning import JUMP_LEAST, JUMP_MOST, JUMP_PER_SECOND, begin_new_cluster, jump_after
 from balancer.cluster.store.refusals import COMPACTED, UNKNOWN_SESSION
 from balancer.cluster.store.requests import PutRequest, WatchCreateRequest
 from balancer.cluster.store.sessions import CLIENTS_FROM
-from balancer.cluster.store.versions import cost
 from balancer.cluster.store.watches import WatchHub
 from tests.unit.cluster.store.machine import Machine, copy_of, refusal
 

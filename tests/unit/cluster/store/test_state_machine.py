@@ -21,10 +21,10 @@ from balancer.cluster.store import (
 )
 from balancer.cluster.store.command import Command, RegisterSession, encode
 from balancer.cluster.store.errors import Code, CoordinationError
+from balancer.cluster.store.key_space import VERSION_COST
 from balancer.cluster.store.requests import CompactionRequest, PutRequest
 from balancer.cluster.store.snapshot import Reader, View
 from balancer.cluster.store.state_machine import OutOfOrderError, StateMachine
-from balancer.cluster.store.versions import VERSION_COST
 from tests.unit.cluster.store.machine import Machine, op_delete, op_put, op_txn, refusal
 
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
