@@ -1,1 +1,1 @@
-"""Measures the balancer beside nginx and HAProxy on one machine. Start it with `python -m loadtest`."""
+"""The measurements of the balancer. `python -m loadtest --help` lists them."""

@@ -1,41 +1,105 @@
-"""`python -m loadtest`: the canonical workload, our balancer beside nginx and HAProxy."""
+"""`python -m loadtest`: one subcommand for each measurement. A subcommand's module is imported only when it is used."""
 
 import signal
-import sys
-import time
-from collections.abc import Sequence
-from dataclasses import replace
-from pathlib import Path
+from importlib import import_module
 from types import FrameType
+from typing import Any
 
 import click
-from rich.console import Console
 
-from loadtest import report
-from loadtest.benchmarks.command import benchmarks
-from loadtest.builds import balancer_option
-from loadtest.gates import GATES, needed, rule
-from loadtest.instructions.command import instructions
-from loadtest.processes import RunError
-from loadtest.proxies import NAMES, OURS
-from loadtest.rounds import Plan, Row, measure
-from loadtest.sites import build_at, running_site
-from loadtest.templates import HERE
-from loadtest.workloads import WORKLOADS, Workload
+from loadtest.harness.processes import RunError
 
-_ROUNDS, _SECONDS = 5, 4
-_GATES_ROUNDS, _GATES_SECONDS = 15, 2  # many short rounds: what disturbs the machine for seconds is in few of them
-_QUICK_ROUNDS, _QUICK_SECONDS = 2, 1  # shows that everything runs; decides nothing
+_SECTIONS = {
+    "Published figures": {
+        "benchmarks": ("benchmarks.command", "Measure all of them, and write docs/benchmarks.md."),
+    },
+    "Proxy": {
+        "cpu": ("proxy.cpu.command", "CPU time per request, beside nginx and HAProxy."),
+        "instructions": ("proxy.instructions.command", "Instructions per request, beside another version."),
+        "latency": ("proxy.latency", "The latency that each proxy adds."),
+        "workers": ("proxy.workers", "Whether two workers serve twice the requests of one."),
+        "files": ("proxy.files", "CPU time of a file, beside nginx."),
+        "cache": ("proxy.cache", "CPU time of a cache hit, beside nginx."),
+    },
+    "Balancing": {
+        "uneven": ("balancing.uneven.command", "Latency with slow, full and uneven backends, beside peers."),
+        "predictions": ("balancing.predictions", "How well `balancer simulate` predicts `uneven`."),
+        "ablation": ("balancing.ablation", "What each part of the strategy `adaptive` is good for."),
+    },
+    "Resilience": {
+        "faults": ("resilience.faults", "Failed requests while backends fail, beside peers."),
+        "ejection": ("resilience.ejection", "How soon a failing backend gets no more requests."),
+        "overload": ("resilience.overload", "Whether retries make an overload worse."),
+        "fair-queue": ("resilience.fair_queue", "Whether the queue is fair and keeps its order."),
+        "floods": ("resilience.floods", "What other clients notice of a flood over HTTP/2."),
+        "harm": ("resilience.harm.command", "Whether default protections lose requests in simulations."),
+    },
+    "Daemon": {
+        "reload": ("daemon.reload", "Pauses of a reload, and how soon a new backend is used."),
+        "dashboard": ("daemon.dashboard", "CPU time of an open dashboard."),
+    },
+    "Cluster": {
+        "coordination": ("cluster.coordination", "The cluster beside etcd, and under full load."),
+        "engines": ("cluster.engines", "Paxos beside Raft."),
+        "registration": ("cluster.registration", "How soon a backend that registers gets requests."),
+        "deletions": ("cluster.deletions", "How long a large deletion delays other requests."),
+        "encrypted-puts": ("cluster.encrypted_puts", "Writes per second with and without TLS."),
+        "member-start": ("cluster.member_start", "CPU time of the restart of a member."),
+    },
+    "Microbenchmarks": {
+        "access-log": ("micro.access_log", "CPU time of a line of the access log."),
+        "heads": ("micro.heads", "CPU time to parse a head."),
+        "routing": ("micro.routing", "CPU time to find a route."),
+        "picks": ("micro.picks", "CPU time of a pick, for each strategy."),
+        "health-checks": ("micro.health_checks", "What checks of 10,000 backends cost the supervisor."),
+        "names": ("micro.names", "What looking up 2,000 names costs the supervisor."),
+        "scrape": ("micro.scrape", "What a scrape of /metrics costs the supervisor."),
+        "long-turns": ("micro.long_turns", "The longest pauses of a member with very many keys."),
+    },
+}
+"""Heading -> subcommand -> the module that defines it as the click command `main`, and its line in the help."""
+MODULES = {name: f"loadtest.{module}" for section in _SECTIONS.values() for name, (module, _) in section.items()}
+_DEFAULT = "cpu"
+_HELP = ["-h", "--help"]
 
 
-def _chosen(known: tuple[str, ...], text: str | None) -> tuple[str, ...]:
-    """The names in `a,b`, in the order in which `known` has them; all without a text."""
-    if text is None:
-        return known
-    names = {name.strip() for name in text.split(",")}
-    for name in sorted(names - set(known)):
-        raise click.BadParameter(f"{name!r} is not one of {', '.join(known)}")
-    return tuple(name for name in known if name in names)
+class Measurements(click.Group):
+    """The subcommands of `_SECTIONS`."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(MODULES)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command:
+        if cmd_name not in MODULES:
+            ctx.fail(f"{cmd_name!r} is not a subcommand. These are: {', '.join(MODULES)}.")
+        return import_module(MODULES[cmd_name]).main
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, MODULES))
+        for heading, section in _SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in section.items()])
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not args or (args[0].startswith("-") and args[0] not in _HELP):
+            args = [_DEFAULT, *args]
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except RunError as why:
+            raise click.ClickException(str(why)) from why
+
+
+@click.group(
+    cls=Measurements, subcommand_metavar="[SUBCOMMAND] [ARGS]...", context_settings={"help_option_names": _HELP}
+)
+def main() -> None:
+    """Measure the balancer. Without a subcommand, `cpu` runs and gets the options.
+
+    `python -m loadtest SUBCOMMAND --help` explains a measurement. loadtest/README.md lists the programs that they need.
+    """
 
 
 def _stop(signum: int, _frame: FrameType | None) -> None:
@@ -43,86 +107,6 @@ def _stop(signum: int, _frame: FrameType | None) -> None:
     raise KeyboardInterrupt(signum)
 
 
-def _for_gates(workload: Workload, plan: Plan) -> tuple[Workload, Plan]:
-    """Leave out what no gate of the workload compares."""
-    return replace(workload, peers_also=()), replace(plan, proxies=needed(workload.name))
-
-
-def _measure_all(
-    work: Sequence[tuple[Workload, Plan]], balancer: tuple[str, ...], host: dict[str, object], console: Console
-) -> dict[str, list[Row]]:
-    """Runs the workloads and prints each table as soon as it is known. Adds the balancer's build to `host`."""
-    results: dict[str, list[Row]] = {}
-    with running_site(balancer) as site:
-        build = build_at(site) if any(OURS in plan.proxies for _, plan in work) else None
-        host.update(build.facts() if build else {})
-        report.print_host(console, host, build)
-        for workload, plan in work:
-            with console.status(workload.name) as status:
-                results[workload.name] = measure(workload, plan, site, status.update)
-            report.print_workload(console, workload, results[workload.name])
-    return results
-
-
-@click.group(invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--workload", help=f"Only these, comma-separated: {', '.join(WORKLOADS)}.")
-@click.option("--proxy", help=f"Only these, comma-separated: {', '.join(NAMES)}.")
-@click.option(
-    "--rounds",
-    type=click.IntRange(min=1),
-    help=f"Rounds per workload (default {_ROUNDS}, and {_GATES_ROUNDS} with --gates).",
-)
-@click.option(
-    "--seconds",
-    type=click.IntRange(min=1),
-    help=f"Seconds per run (default {_SECONDS}, and {_GATES_SECONDS} with --gates).",
-)
-@click.option("--quick", is_flag=True, help=f"{_QUICK_ROUNDS} rounds of {_QUICK_SECONDS} s: shows that it runs.")
-@click.option(
-    "--gates",
-    is_flag=True,
-    help="Exit 1 when a gate is unmet. Without --workload and --proxy, only what the gates compare is measured.",
-)
-@click.option("--json", "target", type=click.Path(path_type=Path, dir_okay=False), help="Where the JSON goes.")
-@balancer_option
-@click.pass_context
-def main(
-    context: click.Context, workload: str | None, proxy: str | None, rounds: int | None, seconds: int | None,
-    quick: bool, gates: bool, target: Path | None, balancer: tuple[str, ...],
-) -> None:  # fmt: skip
-    """Measure the balancer beside nginx and HAProxy; see loadtest/README.md for how to read it."""
-    signal.signal(signal.SIGTERM, _stop)
-    if context.invoked_subcommand is not None:
-        return
-    console = Console(width=None if sys.stdout.isatty() else 200)
-    names = _chosen(tuple(WORKLOADS), workload)
-    if gates and workload is None:
-        names = tuple(name for name in names if any(gate.workload == name for gate in GATES))
-    usual = (_GATES_ROUNDS, _GATES_SECONDS) if gates else (_ROUNDS, _SECONDS)
-    usual = (_QUICK_ROUNDS, _QUICK_SECONDS) if quick else usual
-    plan = Plan(_chosen(NAMES, proxy), rounds or usual[0], seconds or usual[1])
-    work = [(WORKLOADS[name], plan) for name in names]
-    if gates and proxy is None:
-        work = [_for_gates(*each) for each in work]
-    host = report.machine()
-    try:
-        results = _measure_all(work, balancer, host, console)
-    except RunError as why:
-        raise click.ClickException(str(why)) from why
-    except KeyboardInterrupt:
-        raise click.Abort from None
-    rulings = rule(results) if OURS in plan.proxies or gates else []
-    if rulings:
-        report.print_rulings(console, rulings)
-    path = target or HERE / "results" / time.strftime("%Y%m%dT%H%M%SZ.json", time.gmtime())
-    report.write(path, report.document(results, plan, rulings, host))
-    console.print(f"{path}", soft_wrap=True)
-    if gates and not all(ruling.met for ruling in rulings):
-        sys.exit(1)
-
-
-main.add_command(benchmarks)
-main.add_command(instructions)
-
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, _stop)
     main(prog_name="python -m loadtest")

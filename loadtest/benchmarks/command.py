@@ -19,13 +19,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from loadtest import report
 from loadtest.benchmarks.page import PROJECT, RESULTS, published_files
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, write_record
-from loadtest.builds import command_words
-from loadtest.processes import RunError, core_busy_seconds, environment
-from loadtest.sites import build_at, running_site
+from loadtest.harness import report
+from loadtest.harness.builds import command_words
+from loadtest.harness.processes import RunError, core_busy_seconds, environment
+from loadtest.harness.sites import build_at, running_site
 
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
@@ -161,7 +161,7 @@ def _measure_parts(
 @click.option("--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="nginx for the part uneven.")
 @click.option("--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="HAProxy for it.")
 @click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="Envoy for it.")
-def benchmarks(
+def main(
     *, names: Sequence[str], rounds: int | None, stored: bool, quick: bool, balancer: str | None, **newer: str
 ) -> None:
     """Measure all published figures. Write docs/benchmarks.md, its plots, and the headlines of README.md."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from loadtest.benchmarks.records import Row
-from loadtest.statistics import Estimate, mean, ratio
+from loadtest.harness.statistics import Estimate, mean, ratio
 
 BETTER, EQUAL, WORSE, UNDECIDED = "better", "equal", "worse", "undecided"
 ROUNDS_MIN = 3

@@ -16,15 +16,15 @@ from loadtest.benchmarks.parts import PARTS
 from loadtest.benchmarks.plots import plot
 from loadtest.benchmarks.records import Record, read_record
 from loadtest.benchmarks.rows import PRODUCTS, compared, product_of
-from loadtest.processes import RunError
-from loadtest.proxies import NAMES, OURS
-from loadtest.report import shown
-from loadtest.statistics import Estimate, ratio
-from loadtest.templates import HERE
-from loadtest.workers import APART, TOGETHER
+from loadtest.harness.processes import RunError
+from loadtest.harness.proxies import NAMES, OURS
+from loadtest.harness.report import shown
+from loadtest.harness.statistics import Estimate, ratio
+from loadtest.harness.templates import LOADTEST
+from loadtest.proxy.workers import APART, TOGETHER
 
-PROJECT = HERE.parent
-RESULTS = HERE / "results"
+PROJECT = LOADTEST.parent
+RESULTS = LOADTEST / "results"
 PAGE = "docs/benchmarks.md"
 OTHER_LOAD_MAX = 0.25  # cores; an idle machine needs a few hundredths
 DISTURBED_MAX = 0.1  # of the runs

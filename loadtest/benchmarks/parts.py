@@ -19,23 +19,27 @@ import click
 from balancer.admin.scrape import compressed
 from balancer.daemon.processes.process_setup import settle_memory
 from balancer.telemetry import exposition
-from loadtest import cache, coordination, engines, files, latency, predictions, workers
+from loadtest.balancing import predictions
+from loadtest.balancing.uneven import runs as uneven_runs
+from loadtest.balancing.uneven.contestants import CONTESTANTS
+from loadtest.balancing.uneven.program import compile_load_program
+from loadtest.balancing.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
+from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
-from loadtest.capacity import side_by_side
-from loadtest.capacity.conditions import CONDITIONS, Figure
-from loadtest.capacity.proxies import Proxy
-from loadtest.faults import AT_ONCE
+from loadtest.cluster import coordination, engines
+from loadtest.cluster.trio import GET, PUT, etcd, load
+from loadtest.harness.processes import RunError, come_first
+from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
+from loadtest.harness.sites import running_site
+from loadtest.harness.statistics import in_turn
 from loadtest.micro import scrape
-from loadtest.processes import RunError, come_first
-from loadtest.proxies import NAMES, OURS, PEERS, Site
-from loadtest.rounds import Plan, Row, in_turn, measure
-from loadtest.sites import running_site
-from loadtest.uneven import runs as uneven_runs
-from loadtest.uneven.contestants import CONTESTANTS
-from loadtest.uneven.program import compile_load_program
-from loadtest.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
-from loadtest.uneven.workloads import load_of
-from loadtest.workloads import WORKLOADS, Workload
+from loadtest.proxy import cache, files, latency, workers
+from loadtest.proxy.cpu.rounds import Plan, Row, measure
+from loadtest.proxy.cpu.workloads import WORKLOADS, Workload
+from loadtest.resilience.capacity import side_by_side
+from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
+from loadtest.resilience.capacity.proxies import Proxy
+from loadtest.resilience.faults import AT_ONCE
 from tests.integration.faults.load import Size
 from tests.integration.faults.run import run_row
 from tests.integration.faults.scenarios import SCENARIOS
@@ -220,9 +224,9 @@ def _uneven(order: Order) -> Samples:
 
 _CLUSTER_SECONDS = 2
 _CLUSTER_LOADS = {
-    "puts 64": ("/v3/kv/put", coordination.PUT, 64),
-    "puts 1": ("/v3/kv/put", coordination.PUT, 1),
-    "reads 64": ("/v3/kv/range", coordination.GET, 64),
+    "puts 64": ("/v3/kv/put", PUT, 64),
+    "puts 1": ("/v3/kv/put", PUT, 1),
+    "reads 64": ("/v3/kv/range", GET, 64),
 }
 
 
@@ -230,14 +234,14 @@ def _cluster(order: Order) -> Samples:
     samples = Samples(facts={"seconds": _CLUSTER_SECONDS})
     with ExitStack() as stack:
         trios = engines.start(stack, None, order.balancer)
-        trios.append(coordination.etcd(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-")))))
+        trios.append(etcd(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-")))))
         stack.callback(trios[-1].stop)
         trios[-1].start()
-        coordination.load(trios[-1].leader().port, "/v3/kv/put", coordination.PUT, 16, 1)  # the others had theirs
+        load(trios[-1].leader().port, "/v3/kv/put", PUT, 16, 1)  # the others had theirs
         for number in range(order.rounds):
             for name in order.some(list(_CLUSTER_LOADS)):
                 for trio in in_turn(trios, number):
-                    rate, _, _ = coordination.load(trio.leader().port, *_CLUSTER_LOADS[name], _CLUSTER_SECONDS)
+                    rate, _, _ = load(trio.leader().port, *_CLUSTER_LOADS[name], _CLUSTER_SECONDS)
                     samples.add(name, trio.name, rate)
             for trio in in_turn(trios, number):
                 rate = asyncio.run(coordination.hand_overs(trio.leader().port, _CLUSTER_SECONDS))

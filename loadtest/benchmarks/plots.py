@@ -8,7 +8,7 @@ from html import escape
 
 from loadtest.benchmarks.comparisons import Comparison, number
 from loadtest.benchmarks.rows import PRODUCTS, product_of
-from loadtest.proxies import OURS
+from loadtest.harness.proxies import OURS
 
 _COLUMNS = 2
 _PANEL, _NAMES, _BARS = 400, 165, 175  # widths in pixels

@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping
 
+from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.benchmarks.comparisons import Comparison, Measure
 from loadtest.benchmarks.records import Record
-from loadtest.capacity.conditions import CONDITIONS, Figure
-from loadtest.capacity.verdicts import TOLERANCE
-from loadtest.proxies import OURS
-from loadtest.uneven.contestants import CONTESTANTS
+from loadtest.harness.proxies import OURS
+from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
+from loadtest.resilience.capacity.verdicts import TOLERANCE
 
 PRODUCTS = {OURS: "balancer", "nginx": "nginx", "haproxy": "HAProxy", "envoy": "Envoy", "etcd": "etcd"}
 _ENGINES = ("raft", "paxos")

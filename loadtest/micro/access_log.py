@@ -1,18 +1,17 @@
 """What an access log line costs: on the loop thread (the goal: at most 1.5 us), and in all with its writer. Then what a
 line costs in each format that users can choose.
 
-    python -m loadtest.micro.access_log [LINES]
-
 The two are measured apart. Loop thread: CPU time of this thread for formatting and appending, without the writer's.
 In all: CPU time of the process until the last line is written, to a file and to a pipe that somebody reads.
 """
 
 import os
-import sys
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
+
+import click
 
 from balancer.balancing.backend import Address
 from balancer.protocols.http1.message import RequestHead
@@ -137,9 +136,9 @@ def to_a_pipe(count: int) -> tuple[float, float, int]:
         os.waitpid(child, 0)
 
 
-def main() -> None:
-    """Print one row per measurement."""
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 200_000
+@click.command(help=__doc__)
+@click.argument("count", default=200_000, type=click.IntRange(4), metavar="[LINES]")
+def main(count: int) -> None:
     now = time.time()
 
     def format_only() -> None:
@@ -160,7 +159,3 @@ def main() -> None:
     print(f"values of a request: {best(logged, time.time(), count // 4):6.2f} us")
     for name in FORMATS:
         print_format(name, count // 4)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """What reading a head costs: llhttp's verdict, the full reader, and the one for plain heads, compiled and in Python.
 
-    python -m loadtest.micro.heads [--no-gate]
-
 The gate: compiled, a plain head is read at no more than a third of what the full reader takes after the verdict; else
 the trick goes. CPU time of this thread, the best of several rounds. "whole" is what the data path calls per message.
 """
@@ -10,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable
 
+import click
 from httptools import HttpRequestParser, HttpResponseParser
 
 from balancer.config.model import ListenerLimits
@@ -71,23 +70,19 @@ def cases() -> dict[str, dict[str, Callable[[], object]]]:
     }
 
 
-def main() -> int:
-    """Print one row per kind of head; 1 when the gate is missed or nothing is compiled."""
+@click.command(help=__doc__)
+@click.option("--no-gate", is_flag=True, help="Exit with 0 even if the gate is missed.")
+def main(no_gate: bool) -> None:
     if not plain_heads.COMPILED:
         print(
             "balancer.protocols.http1._plain_heads is not built; with a compiler and Python's headers: pip install -e ."
         )
-        return 1
+        sys.exit(1)
     missed = False
     for kind, readers in cases().items():
         costs = {name: microseconds(read) for name, read in readers.items()}
         print(f"{kind}: " + ", ".join(f"{name} {cost:.2f} us" for name, cost in costs.items()))
         missed |= costs["compiled"] > GATE * costs["full"]
-    if missed and "--no-gate" not in sys.argv[1:]:
+    if missed and not no_gate:
         print(f"missed: the compiled reader costs more than {GATE:.2f} of the full one")
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        sys.exit(1)

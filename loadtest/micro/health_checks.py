@@ -1,7 +1,5 @@
 """What active health checks cost the supervisor: 10,000 backends every 5 s; the gate: no loop stall over 50 ms.
 
-    python -m loadtest.micro.health_checks [--kind http|tcp|tls] [--backends N] [--interval S] [--seconds S] [--no-gate]
-
 The backends are slots on a few loopback listeners of a second process that answers at once. CPU is that of the
 probing thread: on loopback the kernel does the backend's half of a connection in it, too. A stall is how late a
 callback comes that asks to run every millisecond (which costs a few percent of CPU itself); `ours` is the worst
@@ -9,7 +7,6 @@ without the time in which this thread could have run but other programs had the 
 first round (all are due at once, and the configuration with them) is shown apart.
 """
 
-import argparse
 import asyncio
 import multiprocessing
 import os
@@ -24,6 +21,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple, cast
 
+import click
 import uvloop
 
 from balancer.config.model import HealthCheck
@@ -176,29 +174,35 @@ async def measure(checks: dict[int, Check], seconds: float) -> list[Phase]:
     return phases
 
 
-def checks_for(ports: list[int], options: argparse.Namespace, tls: Tls | None) -> dict[int, Check]:
+def checks_for(ports: list[int], kind: str, backends: int, interval: float, tls: Tls | None) -> dict[int, Check]:
     """One check per slot."""
-    check = HealthCheck(type="tcp" if options.kind == "tcp" else "http", path="/healthz", interval=options.interval)
+    check = HealthCheck(type="tcp" if kind == "tcp" else "http", path="/healthz", interval=interval)
     return {
-        slot: Check(
-            slot, Target(("127.0.0.1", ports[slot % LISTENERS], ""), "b"), check, tls, _Steady(options.interval)
-        )
-        for slot in range(options.backends)
+        slot: Check(slot, Target(("127.0.0.1", ports[slot % LISTENERS], ""), "b"), check, tls, _Steady(interval))
+        for slot in range(backends)
     }
 
 
-def main() -> int:
-    """Print the figures; 1 when the gate is missed."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--kind", choices=("http", "tcp", "tls"), default="http")
-    parser.add_argument("--backends", type=int, default=10_000)
-    parser.add_argument("--interval", type=float, default=5.0)
-    parser.add_argument("--seconds", type=float, default=15.0)
-    parser.add_argument("--no-gate", action="store_true")
-    options = parser.parse_args()
+@click.command(help=__doc__)
+@click.option(
+    "--kind", type=click.Choice(["http", "tcp", "tls"]), default="http", show_default=True, help="What a probe does."
+)
+@click.option("--backends", default=10_000, type=click.IntRange(1), show_default=True, help="Backends to check.")
+@click.option(
+    "--interval",
+    default=5.0,
+    type=click.FloatRange(0, min_open=True),
+    show_default=True,
+    help="Seconds between two probes of a backend.",
+)
+@click.option(
+    "--seconds", default=15.0, type=click.FloatRange(0, min_open=True), show_default=True, help="Length of the run."
+)
+@click.option("--no-gate", is_flag=True, help="Exit with 0 even if the gate is missed.")
+def main(kind: str, backends: int, interval: float, seconds: float, no_gate: bool) -> None:
     with tempfile.TemporaryDirectory() as folder:
         pair, tls = None, None
-        if options.kind == "tls":
+        if kind == "tls":
             pair = Path(folder, "pair.pem")
             command = ["openssl", *_NEW_PAIR.split(), "-keyout", str(pair), "-out", f"{folder}/cert.pem"]
             subprocess.run(command, check=True, capture_output=True)
@@ -210,18 +214,13 @@ def main() -> int:
         process = spawn.Process(target=serve, args=(theirs, pair), daemon=True)
         process.start()
         theirs.close()
-        phases = uvloop.run(measure(checks_for(ours.recv(), options, tls), options.seconds))
+        phases = uvloop.run(measure(checks_for(ours.recv(), kind, backends, interval, tls), seconds))
         ours.close()
         process.join()
-    print(f"{options.backends} backends, {options.kind}, every {options.interval:g} s")
+    print(f"{backends} backends, {kind}, every {interval:g} s")
     print("                   s   probes  failed  probes/s   us/probe       CPU   stall ms    ours ms")
     print("\n".join(map(str, phases)))
     missed = [phase.name for phase in phases if phase.failed or phase.own_stall * 1e3 > GATE_MS]
-    if missed and not options.no_gate:
+    if missed and not no_gate:
         print(f"missed: a stall of more than {GATE_MS:g} ms, or a probe that failed: {', '.join(missed)}")
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        sys.exit(1)

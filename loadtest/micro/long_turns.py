@@ -1,17 +1,15 @@
 """The longest turns of a cluster member that has very many keys or leases, in milliseconds of CPU time.
 
-    python -m loadtest.micro.long_turns [--keys N] [--only deletion|revocation|leases]
-
 While a member carries out a command, it answers no other client and sends no heartbeat. Each row is one command, or the
 longest step of the work that the command leaves for later. CPU time does not contain the time of other programs.
 """
 
-import argparse
 import gc
 import random
-import sys
 import time
 from collections.abc import Callable
+
+import click
 
 from balancer.cluster.store.command import Command, Request, encode
 from balancer.cluster.store.lessor import Lessor
@@ -124,20 +122,15 @@ def leases(count: int) -> None:
     steps("election: a further step for the leases", lambda: lessor.work, lessor.work.proceed)
 
 
-def main() -> int:
-    """The command."""
-    parser = argparse.ArgumentParser(prog="python -m loadtest.micro.long_turns", description=__doc__)
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parts = {"deletion": deletion, "revocation": revocation, "leases": leases}
-    parser.add_argument("--only", choices=parts)
-    given = parser.parse_args()
+_PARTS = {"deletion": deletion, "revocation": revocation, "leases": leases}
+
+
+@click.command(help=__doc__)
+@click.option("--keys", default=1_000_000, type=click.IntRange(1), show_default=True, help="Keys or leases.")
+@click.option("--only", type=click.Choice(list(_PARTS)), help="Only this part.")
+def main(keys: int, only: str | None) -> None:
     collect_rarely()
     gc.freeze()
-    for name, part in parts.items():
-        if given.only in (None, name):
-            part(given.keys)
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    for name, part in _PARTS.items():
+        if only in (None, name):
+            part(keys)

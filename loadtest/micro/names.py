@@ -1,13 +1,10 @@
 """What looking up names again costs the supervisor: 2,000 names; the gate: at most 2 % of a core.
 
-    python -m loadtest.micro.names [--names N] [--seconds S] [--no-gate]
-
 The names are asked for at a name server on loopback, which answers at once. It has port 53 in network and mount
 namespaces of their own, so this needs root or a kernel that gives ordinary users namespaces. CPU is that of all threads
 of this process, which does nothing else; on loopback the kernel does the name server's half in it, too.
 """
 
-import argparse
 import asyncio
 import os
 import socket
@@ -17,6 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import click
 import uvloop
 
 from balancer.admin.changes import ReloadResult
@@ -91,25 +89,21 @@ def inside(count: int, seconds: float) -> int:
     return int(share > GATE)
 
 
-def main() -> int:
-    """Print the figures; 1 when the gate is missed."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--names", type=int, default=2000)
-    parser.add_argument("--seconds", type=float, default=30.0)
-    parser.add_argument("--no-gate", action="store_true")
-    parser.add_argument(_INSIDE, action="store_true", help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.inside:
-        return inside(options.names, options.seconds)
+@click.command(help=__doc__)
+@click.option("--names", default=2000, type=click.IntRange(1), show_default=True, help="Names to look up.")
+@click.option(
+    "--seconds", default=30.0, type=click.FloatRange(0, min_open=True), show_default=True, help="Length of the run."
+)
+@click.option("--no-gate", is_flag=True, help="Exit with 0 even if the gate is missed.")
+@click.option(_INSIDE, "is_inside", is_flag=True, hidden=True)
+def main(names: int, seconds: float, no_gate: bool, is_inside: bool) -> None:
+    if is_inside:
+        sys.exit(inside(names, seconds))
     with tempfile.TemporaryDirectory() as folder:
         for name, text in _FILES.items():
             Path(folder, name).write_text(text, encoding="ascii")
         mounts = " && ".join(f"mount --bind {folder}/{name} /etc/{name}" for name in _FILES)
         apart = ["unshare", "--net", "--mount", *([] if os.geteuid() == 0 else ["--map-root-user"])]
-        again = [sys.executable, "-m", "loadtest.micro.names", _INSIDE, *sys.argv[1:]]
+        again = [sys.executable, "-m", "loadtest", "names", _INSIDE, f"--names={names}", f"--seconds={seconds}"]
         code = subprocess.run([*apart, "sh", "-c", f'{mounts} && exec "$@"', "sh", *again], check=False).returncode
-    return 0 if options.no_gate else code
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(0 if no_gate else code)

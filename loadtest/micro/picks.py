@@ -1,7 +1,5 @@
 """What one pick costs, for every strategy; the gate: at most 5 us with 10,000 backends of eight weights.
 
-    python -m loadtest.micro.picks [--no-gate]
-
 CPU time of this thread, the best of several rounds: the others tell of the machine's other work. The strategy is
 driven as the data path drives it: picks, attempts that begin and end, counts in shared rows, four workers, a clock
 that goes on. `attempt` is what the reports about an attempt cost on top, `idle pace` a pick at 1,000 a second, when
@@ -14,6 +12,8 @@ from collections import deque
 from itertools import count
 from random import Random
 from typing import NamedTuple, cast, get_args
+
+import click
 
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.pool import PoolState, make_strategy, times_of
@@ -93,9 +93,9 @@ def measure(name: StrategyName, size: int) -> Row:
     return Row(both - attempt, attempt - loop, idle - attempt)
 
 
-def main() -> int:
-    """Print one row per strategy and size; 1 when the gate is missed."""
-    gated = "--no-gate" not in sys.argv[1:]
+@click.command(help=__doc__)
+@click.option("--no-gate", is_flag=True, help="Exit with 0 even if the gate is missed.")
+def main(no_gate: bool) -> None:
     missed = []
     print(f"{'strategy':18} {'backends':>8} {'pick':>7} {'attempt':>8} {'idle pace':>10}   us, best of {ROUNDS}")
     for name in get_args(StrategyName):
@@ -104,11 +104,6 @@ def main() -> int:
             print(f"{name:18} {size:8} {row.pick:7.2f} {row.attempt:8.2f} {row.idle_pace:10.2f}", flush=True)
             if size == GATE_SIZE and row.pick > GATE_US:
                 missed.append(name)
-    if missed and gated:
+    if missed and not no_gate:
         print(f"missed: more than {GATE_US} us per pick with {GATE_SIZE} backends: {', '.join(missed)}")
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        sys.exit(1)

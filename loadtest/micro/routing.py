@@ -1,13 +1,13 @@
 """What finding a route costs. The gates: with 10,000 hosts at most 1.5 times what it costs with ten, and with 18,000
 paths of one host at most twice what it costs with 20.
 
-    python -m loadtest.micro.routing [--no-gate]
-
 CPU time of this thread, the best of several rounds.
 """
 
 import sys
 import time
+
+import click
 
 from balancer.config.model import Match
 from balancer.routing.table import RoutingTable
@@ -55,8 +55,9 @@ def table_of(hosts: int) -> RoutingTable[int]:
     return RoutingTable([*routes, (Match(), -1)])
 
 
-def main() -> int:
-    """Print one row per kind of look-up; 1 when the gate is missed."""
+@click.command(help=__doc__)
+@click.option("--no-gate", is_flag=True, help="Exit with 0 even if the gate is missed.")
+def main(no_gate: bool) -> None:
     missed = False
     everything = microseconds(RoutingTable([(Match(), 0)]), Request(b"h1.example.com"))
     print(f"one route for everything: {everything:.2f} us")
@@ -76,11 +77,6 @@ def main() -> int:
         ]
         print(f"{key:12} {costs[0]:6.2f} us with {PATHS[0]} paths, {costs[1]:6.2f} us with {PATHS[1]}")
         missed |= costs[1] > PATHS_GATE * costs[0]
-    if missed and "--no-gate" not in sys.argv[1:]:
+    if missed and not no_gate:
         print("missed: the cost grows too much with the number of hosts or paths")
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        sys.exit(1)

@@ -1,15 +1,14 @@
 """What a scrape of /metrics costs the supervisor, in milliseconds of CPU time.
 
-    python -m loadtest.micro.scrape [--backends N] [--pools N]
-
 The supervisor does nothing else during a turn of its event loop, so the longest turn matters most. The times include
 garbage collections. They leave out the reports of the workers. CPU time does not contain the time of other programs.
 """
 
-import argparse
 import time
 from collections.abc import Iterator
 from statistics import median
+
+import click
 
 from balancer.admin.scrape import compressed
 from balancer.daemon.processes.process_setup import settle_memory
@@ -48,14 +47,13 @@ def measure(pieces: Iterator[bytes]) -> tuple[float, float, int]:
     return sum(turns), max(turns), size
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--backends", type=int, default=2000)
-    parser.add_argument("--pools", type=int, default=1)
-    options = parser.parse_args()
+@click.command(help=__doc__)
+@click.option("--backends", default=2000, type=click.IntRange(1), show_default=True, help="Backends of all pools.")
+@click.option("--pools", default=1, type=click.IntRange(1), show_default=True, help="Pools that share them.")
+def main(backends: int, pools: int) -> None:
     settle_memory()
     exposition.import_library()
-    aggregate = busy_balancer(options.backends, options.pools)
+    aggregate = busy_balancer(backends, pools)
     print(f"{'scrape':40}{'total':>8}{'longest turn':>14}{'KiB':>8}")
     for title, selection, content_type, gzip in (
         ("text", Selection(), TEXT, False),
@@ -67,7 +65,3 @@ def main() -> None:
         scrapes = [exposition.pieces(aggregate, selection, content_type) for _ in range(RUNS)]
         totals, longest, sizes = zip(*(measure(compressed(each) if gzip else each) for each in scrapes), strict=True)
         print(f"{title:40}{median(totals):8.0f}{max(longest):14.1f}{sizes[0] / 1024:8.0f}")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,5 +1,5 @@
-# The balancer as it is measured. @NAME@ is filled in by loadtest/proxies.py; GUARDS is empty but for `get64_guarded`.
-workers: @WORKERS@                       # 1, because every proxy has one core; loadtest/workers.py also measures 2
+# The balancer as it is measured. @NAME@ is filled in by loadtest/harness/proxies.py; GUARDS is empty but for `get64_guarded`.
+workers: @WORKERS@                       # 1, because every proxy has one core; loadtest/proxy/workers.py also measures 2
 runtime_dir: @RUNTIME@
 log: {access: @ACCESS@}                  # off, or a file
 admin: {bind: "127.0.0.1:0"}             # metrics are on, as always

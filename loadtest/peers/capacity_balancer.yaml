@@ -1,4 +1,4 @@
-# The balancer in front of backends with a limited capacity. @NAME@ is filled in by loadtest/capacity/proxies.py.
+# The balancer in front of backends with a limited capacity. @NAME@ is filled in by loadtest/resilience/capacity/proxies.py.
 runtime_dir: @FOLDER@/runtime
 log: {access: off}
 admin: {bind: "127.0.0.1:0"}

@@ -1,4 +1,4 @@
-# The balancer in front of uneven backends. @NAME@ is filled in by loadtest/uneven/configurations.py.
+# The balancer in front of uneven backends. @NAME@ is filled in by loadtest/balancing/uneven/configurations.py.
 workers: @WORKERS@
 runtime_dir: @RUNTIME@
 log: {access: off}

@@ -1,4 +1,4 @@
-# Envoy in front of uneven backends. @NAME@ is filled in by loadtest/uneven/configurations.py.
+# Envoy in front of uneven backends. @NAME@ is filled in by loadtest/balancing/uneven/configurations.py.
 static_resources:
   listeners:
     - address: {socket_address: {address: 127.0.0.1, port_value: @PORT@}}

@@ -22,7 +22,7 @@ LONG_FUNCTIONS: set[str] = set()
 MANY_PARAMETERS: set[str] = {
     "balancer/telemetry/access_line.py::format_line_twin",  # hot: called once per request, keywords cost
     # Hot as well: made once per message, and written out only where a head is parsed.
-    "loadtest/load.py::_expect",
+    "loadtest/harness/load.py::_expect",
     # Tables of cases, where the column says what a value is.
     "tests/conformance/build.py::case",
 }
@@ -56,7 +56,7 @@ BANNED_WORDS = (
 )
 RESERVED = "cluster"  # for consensus
 RESERVED_FOR = (
-    "loadtest/benchmarks/",
+    *("loadtest/benchmarks/", "loadtest/cluster/", "tests/unit/loadtest/cluster/"),
     *("balancer/cluster/", "balancer/client/", "balancer/cli/cluster", "balancer/daemon/cluster/"),
     *("balancer/config/model/", "balancer/telemetry/metrics.py", "balancer/telemetry/events.py"),
     *("tests/unit/cluster/", "tests/unit/client/", "tests/unit/daemon/cluster/"),

@@ -1,4 +1,4 @@
-"""The short form of `python -m loadtest.harm`: the default protections lose no requests that plain settings serve."""
+"""The short form of `python -m loadtest harm`: the default protections lose no requests that plain settings serve."""
 
 from contextlib import ExitStack
 
@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
-from loadtest.ablation import WORKLOADS
-from loadtest.harm.campaign import HARM, compare
-from loadtest.harm.draws import described, draw
-from loadtest.harm.rules import RULES
+from loadtest.balancing.ablation import WORKLOADS
+from loadtest.resilience.harm.campaign import HARM, compare
+from loadtest.resilience.harm.draws import described, draw
+from loadtest.resilience.harm.rules import RULES
 
 # Release 776e46a served 3 to 71 points fewer requests of these sites than plain settings.
 ONCE_HARMED = {

@@ -11,8 +11,8 @@ from typing import Any
 
 import yaml
 
-from loadtest.origin import nginx_user
-from loadtest.processes import running, wait_listening
+from loadtest.harness.origin import nginx_user
+from loadtest.harness.processes import running, wait_listening
 from tests.integration.conditions.backends import Backend
 from tests.integration.conditions.table import STRATEGIES, Condition
 from tests.support.daemons.daemon import Daemon, wait_until

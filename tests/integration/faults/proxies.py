@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from loadtest.builds import CHECKOUT
-from loadtest.origin import nginx_user
-from loadtest.processes import environment, tree
-from loadtest.templates import fill
+from loadtest.harness.builds import CHECKOUT
+from loadtest.harness.origin import nginx_user
+from loadtest.harness.processes import environment, tree
+from loadtest.harness.templates import fill
 from tests.support.daemons.daemon import Daemon, children_of
 from tests.support.real_parts.programs import find_program
 

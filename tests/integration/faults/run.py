@@ -7,7 +7,7 @@ from pathlib import Path
 
 import uvloop
 
-from loadtest.builds import CHECKOUT
+from loadtest.harness.builds import CHECKOUT
 from tests.integration.faults.bounds import nothing_twice
 from tests.integration.faults.load import Load, Size
 from tests.integration.faults.proxies import RunningProxy, running_proxy

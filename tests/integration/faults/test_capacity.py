@@ -5,16 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from loadtest.builds import CHECKOUT
-from loadtest.capacity import side_by_side
-from loadtest.capacity.backend import SLOW_PAGE
-from loadtest.capacity.conditions import CONDITIONS, Condition
-from loadtest.capacity.proxies import Proxy
-from loadtest.capacity.run import RandomLoad, Run, count
-from loadtest.capacity.table import table
-from loadtest.capacity.troubles import BAD_PAGE
-from loadtest.capacity.verdicts import unmet
-from loadtest.processes import RunError
+from loadtest.harness.builds import CHECKOUT
+from loadtest.harness.processes import RunError
+from loadtest.resilience.capacity import side_by_side
+from loadtest.resilience.capacity.backend import SLOW_PAGE
+from loadtest.resilience.capacity.conditions import CONDITIONS, Condition
+from loadtest.resilience.capacity.proxies import Proxy
+from loadtest.resilience.capacity.run import RandomLoad, Run, count
+from loadtest.resilience.capacity.table import table
+from loadtest.resilience.capacity.troubles import BAD_PAGE
+from loadtest.resilience.capacity.verdicts import unmet
 from tests.integration.faults.load import Result
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loadtest.faults import NAMES, WINS_DUE, gate, judge
+from loadtest.resilience.faults import NAMES, WINS_DUE, gate, judge
 from tests.integration.faults import bounds
 from tests.integration.faults.load import Request, Result, Size
 from tests.integration.faults.proxies import NOBODY, OURS, PEERS

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from loadtest.origin import nginx_user
+from loadtest.harness.origin import nginx_user
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.reloads import by_request

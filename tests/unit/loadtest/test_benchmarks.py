@@ -14,8 +14,8 @@ from loadtest.benchmarks.comparisons import Comparison, Measure, number
 from loadtest.benchmarks.page import PAGE, PROJECT, RESULTS, doubts, page, published_files, with_headlines
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, read_record
+from loadtest.harness.processes import RunError
 from loadtest.micro.scrape import busy_balancer
-from loadtest.processes import RunError
 from tests.integration.faults.scenarios import SCENARIOS
 
 TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
@@ -109,7 +109,7 @@ def test_a_failed_part_loses_no_other_part_and_a_quick_run_publishes_nothing(
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     before = published_files(RESULTS)
     arguments = ["--quick", "--part", "latency", "--part", "workers", "--balancer", "true"]
-    done = CliRunner().invoke(command.benchmarks, arguments)
+    done = CliRunner().invoke(command.main, arguments)
     assert done.exit_code == 1
     assert "repeat with --part latency\n" in done.output
     assert "1.40 with `round_robin`" in next(tmp_path.glob(f"*/{PAGE}")).read_text(encoding="utf-8")

@@ -1,0 +1,1 @@
+"""How well the strategies choose among slow, full and uneven backends."""

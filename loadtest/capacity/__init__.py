@@ -1,1 +1,0 @@
-"""The rows of `python -m loadtest.faults` in which backends have a limited capacity."""

@@ -1,0 +1,1 @@
+"""The throughput and the delays of the cluster."""

@@ -1,0 +1,1 @@
+"""What reloads and the dashboard cost a running daemon."""

@@ -1,0 +1,52 @@
+"""A client of HTTP/2 that sends GET requests, several at a time, and waits for all responses."""
+
+import socket
+from collections.abc import Sequence
+
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import DataReceived, ResponseReceived, StreamEnded, StreamReset
+
+from loadtest.harness.processes import RunError
+
+_CREDIT = 2**30  # bytes; no load has so many, so this client sends no WINDOW_UPDATE
+_READ = 65536
+
+Fields = Sequence[tuple[str, str]]
+
+
+class Http2Client:
+    """One connection. `fields` are those of each request, in lower case and without `:method` and `:path`."""
+
+    def __init__(self, connected: socket.socket, fields: Fields) -> None:
+        self.socket = connected
+        self._fields = fields
+        self._state = H2Connection(H2Configuration(client_side=True))
+        self._state.initiate_connection()
+        self._state.update_settings({4: _CREDIT})  # SETTINGS_INITIAL_WINDOW_SIZE, for the content of each stream
+        self._state.increment_flow_control_window(_CREDIT)
+
+    def send(self, target: str, requests: int = 1) -> None:
+        """Send so many requests in one write."""
+        for _ in range(requests):
+            stream = self._state.get_next_available_stream_id()
+            self._state.send_headers(stream, [(":method", "GET"), (":path", target), *self._fields], end_stream=True)
+        self.socket.sendall(self._state.data_to_send())
+
+    def receive(self, responses: int = 1) -> bytes:
+        """Return the content of so many responses, joined. Raises RunError when one is not a 200."""
+        pieces: list[bytes] = []
+        while responses:
+            data = self.socket.recv(_READ)
+            if not data:
+                raise RunError("a connection of HTTP/2 was closed inside an answer")
+            for event in self._state.receive_data(data):
+                if isinstance(event, ResponseReceived) and dict(event.headers).get(b":status") != b"200":
+                    raise RunError(f"a request over HTTP/2 was answered with {event.headers}")
+                if isinstance(event, StreamReset):
+                    raise RunError(f"a stream was reset with code {event.error_code}")
+                if isinstance(event, DataReceived):
+                    pieces.append(event.data)
+                elif isinstance(event, StreamEnded):
+                    responses -= 1
+        return b"".join(pieces)

@@ -1,0 +1,116 @@
+"""Idle client connections: how much memory each one adds to a proxy."""
+
+import socket
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from loadtest.harness.http2_client import Http2Client
+from loadtest.harness.http2_load import FIELDS
+from loadtest.harness.origin import FILES, Origin
+from loadtest.harness.processes import RunError, resident_bytes
+from loadtest.harness.proxies import RunningProxy
+
+IDLE_CONNECTIONS = 1000
+_FIRST_REQUESTS = 200
+_PAUSE, _MOST_PAUSES = 1.5, 20  # seconds between two looks at memory that grows, and their number
+_GROWS = 256 * 1024  # bytes that memory may still grow in such a pause
+REQUEST = (
+    "GET /64 HTTP/1.1\r\nHost: 127.0.0.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in FIELDS) + "\r\n"
+).encode("ascii")
+
+
+@dataclass(frozen=True, slots=True)
+class IdleRun:
+    """Growth of resident memory by idle connections, in bytes per connection."""
+
+    bytes_per_connection: float
+    base_bytes: int
+    connections: int
+    void: str | None = None
+
+
+def run_idle(
+    proxy: RunningProxy, origin: Origin, connections: int = IDLE_CONNECTIONS, *, http2: bool = False
+) -> IdleRun:
+    """Resident memory that `connections` clients add after one request each, one after the other.
+
+    200 requests on one connection come first, so that code and pools which load once are not counted as theirs.
+    """
+    held: list[socket.socket] = []
+    connect = _http2_client if http2 else _http1_client
+    try:
+        request = connect(proxy, held)
+        for _ in range(_FIRST_REQUESTS):
+            request()
+        served, base = origin.settled(), _settled_bytes(proxy.pid)
+        for _ in range(connections):
+            connect(proxy, held)()
+        grown = resident_bytes(proxy.pid) - base
+        served = origin.settled() - served
+        gone = sum(1 for client in held if _is_closed(client))
+    finally:
+        for client in held:
+            client.close()
+    void = None
+    if served != connections:
+        void = f"{connections} requests were answered, the origin got {served}"
+    elif gone:
+        void = f"{gone} of {connections} connections were closed by the proxy"
+    return IdleRun(grown / connections, base, connections, void)
+
+
+def _settled_bytes(root: int) -> int:
+    """Resident memory once it has stopped growing, because some processes start in the background."""
+    before = resident_bytes(root)
+    for _ in range(_MOST_PAUSES):
+        time.sleep(_PAUSE)
+        now = resident_bytes(root)
+        if abs(now - before) < _GROWS:
+            return now
+        before = now
+    raise RunError(f"the proxy still grows {_MOST_PAUSES * _PAUSE:.0f} s after its start")
+
+
+def _connect(port: int, held: list[socket.socket]) -> socket.socket:
+    client = socket.create_connection(("127.0.0.1", port), timeout=10)
+    held.append(client)
+    return client
+
+
+def _http1_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
+    """Connect, and return a function that sends one request and receives its answer."""
+    client = _connect(proxy.plain_port, held)
+    return lambda: _exchange(client, proxy)
+
+
+def _http2_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
+    client = Http2Client(_connect(proxy.http2_port, held), ((":authority", "127.0.0.1"), (":scheme", "http"), *FIELDS))
+
+    def request() -> None:
+        client.send("/64")
+        client.receive()
+
+    return request
+
+
+def _exchange(client: socket.socket, proxy: RunningProxy) -> None:
+    client.sendall(REQUEST)
+    got = b""
+    while b"\r\n\r\n" not in got or len(got.partition(b"\r\n\r\n")[2]) < FILES["/64"]:
+        piece = client.recv(65536)
+        if not piece:
+            raise RunError(f"{proxy.name} closed an idle client's connection inside an answer: {got!r}")
+        got += piece
+    if not got.startswith(b"HTTP/1.1 200 "):
+        raise RunError(f"{proxy.name} answered {got[:60]!r} instead of 200")
+
+
+def _is_closed(client: socket.socket) -> bool:
+    client.setblocking(False)
+    try:
+        return client.recv(1, socket.MSG_PEEK) == b""
+    except BlockingIOError:
+        return False
+    except ConnectionResetError:
+        return True

@@ -1,0 +1,48 @@
+"""Copies of the balancer's source, of this checkout, another one or a commit, each compiled in its own folder.
+
+Invariant: a copy has the compiled parts of its own source. Those in a checkout may be older than the code beside them.
+"""
+
+import io
+import shutil
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+from loadtest.harness.processes import RunError, environment
+from loadtest.harness.templates import LOADTEST
+
+CHECKOUT = LOADTEST.parent
+_LEFT_OUT = shutil.ignore_patterns(".*", "__pycache__", "*.so", "*.egg-info", "build", "dist", "tests", "loadtest")
+
+
+def copy_source(version: str, target: Path, *, interpreted: bool = False) -> None:
+    """Copy `version`, a checkout's path or a commit of this one, to `target`. Compile it as an installation does.
+
+    With `interpreted`, only the C extensions are compiled, as in a clone. Raises RunError.
+    """
+    if Path(version, "balancer").is_dir():
+        shutil.copytree(version, target, ignore=_LEFT_OUT)
+    else:
+        target.mkdir()
+        archive = _run(["git", "-C", str(CHECKOUT), "archive", "--format=tar", version], CHECKOUT)
+        with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
+            opened.extractall(target, filter="data")
+    _run([sys.executable, "setup.py", "-q", "build_ext", "--inplace" if interpreted else "--build-lib=."], target)
+    has_data_path = not interpreted and "DATA_PATH" in (target / "setup.py").read_text(encoding="utf-8")
+    if has_data_path and not list(target.glob("balancer/data_path*.so")):
+        raise RunError("the data path was not compiled; `pip install -v .` prints the reason")
+    for source in target.glob("balancer/**/_*.c"):
+        if not list(source.parent.glob(f"{source.stem}.*.so")):
+            raise RunError(f"{source.name} was not compiled: apt-get install gcc python3-dev")
+    _run([sys.executable, "-m", "compileall", "-q", "balancer"], target)  # valgrind would make this slow
+
+
+def _run(argv: list[str], folder: Path) -> bytes:
+    try:
+        return subprocess.run(argv, cwd=folder, capture_output=True, check=True, env=environment()).stdout
+    except FileNotFoundError as missing:
+        raise RunError(f"{argv[0]} is not installed: apt-get install {argv[0]}") from missing
+    except subprocess.CalledProcessError as failed:
+        raise RunError(f"{' '.join(argv)}: {failed.stderr.decode(errors='replace').strip()}") from failed

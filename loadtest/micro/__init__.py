@@ -1,0 +1,1 @@
+"""Benchmarks of single parts of the balancer, without a daemon."""

@@ -1,0 +1,1 @@
+"""What a request costs: CPU time, instructions and latency."""

@@ -1,0 +1,1 @@
+"""The rows of `python -m loadtest faults` in which backends have a limited capacity."""
