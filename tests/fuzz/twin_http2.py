@@ -27,13 +27,15 @@ from tests.support.clients.frames import (
 
 STREAMS = 100  # as many as the balancer accepts at the same time
 _WINDOW = struct.pack(">HI", 4, 2**30)
-_OPENING = PREFACE + frame(SETTINGS, payload=_WINDOW) + frame(WINDOW_UPDATE, payload=struct.pack(">I", 2**30))
-_GONE = frozenset((b"host", b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b""))
+OPENING = PREFACE + frame(SETTINGS, payload=_WINDOW) + frame(WINDOW_UPDATE, payload=struct.pack(">I", 2**30))
+HOP_BY_HOP = frozenset(
+    (b"host", b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"")
+)
 
 
 def connection_bytes(rng: Random, drafts: Iterable[Draft]) -> bytes:
     """All that a client sends for these requests."""
-    return _OPENING + b"".join(_request(rng, 2 * number + 1, draft) for number, draft in enumerate(drafts))
+    return OPENING + b"".join(_request(rng, 2 * number + 1, draft) for number, draft in enumerate(drafts))
 
 
 def _request(rng: Random, stream: int, draft: Draft) -> bytes:
@@ -47,21 +49,21 @@ def _request(rng: Random, stream: int, draft: Draft) -> bytes:
         if name == b"host":
             fields.append((b":authority", value))
         chunked = chunked or name == b"transfer-encoding"
-        if name not in _GONE or rng.random() < 0.002:  # the balancer refuses these fields
+        if name not in HOP_BY_HOP or rng.random() < 0.002:  # the balancer refuses these fields
             regular.append((name, value))
-    head = b"".join(_field(name, value) for name, value in (*fields, *regular))
+    head = b"".join(literal_field(name, value) for name, value in (*fields, *regular))
     if not draft.rest:
         return frame(HEADERS, END_HEADERS | END_STREAM, stream, head)
     content = draft.rest[:300] if chunked else draft.rest  # the chunks are a body like any other
     cut = int(rng.random() * len(content))
     parts = frame(HEADERS, END_HEADERS, stream, head) + frame(DATA, 0, stream, content[:cut])
     if rng.random() < 0.1:
-        trailers = frame(HEADERS, END_HEADERS | END_STREAM, stream, _field(b"x-sum", one(rng, (b"", b"abc"))))
+        trailers = frame(HEADERS, END_HEADERS | END_STREAM, stream, literal_field(b"x-sum", one(rng, (b"", b"abc"))))
         return parts + frame(DATA, 0, stream, content[cut:]) + trailers
     return parts + frame(DATA, END_STREAM, stream, content[cut:])
 
 
-def _field(name: bytes, value: bytes) -> bytes:
+def literal_field(name: bytes, value: bytes) -> bytes:
     """A literal field that enters no table (RFC 7541 section 6.2.2)."""
     return b"\0" + _text(name) + _text(value)
 
