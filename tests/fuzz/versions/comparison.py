@@ -9,7 +9,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from loadtest.instructions.source_copies import CHECKOUT, copy_source
+from loadtest.harness.source_copies import CHECKOUT, copy_source
 from tests.fuzz.versions.side import Setup, Side
 from tests.fuzz.versions.site import BACKENDS, LISTENERS, write_files
 from tests.fuzz.versions.transcript import ComparisonError, Transcript
