@@ -41,7 +41,6 @@ class Player:
         self._address = address
         self._seed = seed
         self._dropped_at = dropped_at
-        self._rng = Random(seed)
         self._clients: dict[int, Client] = {}
         self._ports: set[bytes] = set()  # of the clients
         self._connections: list[BackendConnection] = []
@@ -111,11 +110,11 @@ class Player:
 
     def _play_round(self, calls: list[Call]) -> None:
         self._loop_alone = all(call.request.needs_only_the_loop for call in calls)
-        steps = 0
+        rng, steps = Random(f"{self._seed} {calls[0].request.case}"), 0
         while True:
             actions = self._actions(calls, steps)
             if actions:
-                one(self._rng, actions)()
+                one(rng, actions)()
                 steps += 1
             elif all(call.response.ending for call in calls) and not self._awaits_copy(calls[0]):
                 break

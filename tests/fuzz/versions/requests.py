@@ -4,6 +4,7 @@ A session is a few rounds. The requests of a round run at the same time: as stre
 an HTTP/1 connection of its own. Later rounds use the same connections, and find what earlier ones left in the cache.
 """
 
+import re
 from dataclasses import dataclass, field
 from random import Random
 
@@ -17,6 +18,7 @@ REPLAY_LIMIT = 64 * 1024
 COOKIE = b"Cookie: (the last one that the balancer has set)"
 
 _ROUTES = (*ROUTES, *(name for name in ROUTES if name.startswith(("cached", "asked", "files_php"))), *["plain"] * 3)
+_needs_more = re.compile("files|internal|cached|proxied").search
 _FRAMING = (b"content-length", b"transfer-encoding")
 _TRACES = (b"traceparent: 00-%b-%b-01", b"Traceparent: 00-%b-%b-00", b"traceparent: 00-%b-%b-01\r\ntracestate: a=b")
 _SELECTING = (
@@ -52,8 +54,8 @@ class Request:
 
     @property
     def needs_only_the_loop(self) -> bool:
-        """Threads read files and store long bodies, and the supervisor has the cache."""
-        return not self.route.startswith(("files", "internal", "cached")) and len(self.body or b"") < REPLAY_LIMIT
+        """Threads read files, store long bodies and connect for the PROXY protocol. The supervisor has the cache."""
+        return not _needs_more(self.route) and len(self.body or b"") < REPLAY_LIMIT
 
     @property
     def is_hedged(self) -> bool:
