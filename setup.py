@@ -25,8 +25,8 @@ from balancer.version import COMMIT, commit, version
 DATA_PATH = """
 clock
 transport/scheduling: timers turns
-protocols/http1: client_fields client_view forwarding framing host_fields loop_mark message partial plain_heads
-       proxy_fields request request_fields response trusted_proxies
+protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
+       plain_heads proxy_fields request request_fields response trusted_proxies
 routing: condition table
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
@@ -34,14 +34,13 @@ balancing: adaptive backend failover least_connections load_reader pool queue_bo
        round_robin strategy track_record weighted weighted_random
 proxy: server worker_context
 proxy/downstream: client_connection connection_server downstream http2_connection http2_ending http2_stream
-       protocol_choice request_turns response_writer tcp_connection tcp_exchange unread_responses
-proxy/plans: snapshot
-proxy/files: file_source
-proxy/cache: answers cached_response cached_route entry_source fetch follower lookup results
-proxy/exchange: body client_side encoded_body exchange gate_passage hedge held_response own_request rare_requests
-       recorder report special_responses streams tracer tunnel
-proxy/upstream: attempt backend_counters buffering_attempt connections fastcgi_upstream journal judging
-       local_source picking pool_plan replay stopwatch tcp_upstream upstream wait_queue
+       protocol_choice request_turns tcp_connection tcp_exchange unread_responses
+proxy/files: file_stream
+proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results
+proxy/exchange: base_exchange encoded_body exchange listener_plan recorder report route_plan tracer tunnel
+proxy/upstream: attempt backend_counters context hedge journal judging local_stream long_responses own_request
+       pool_plan request requester stopwatch stream wait_queue
+proxy/upstream/connections: fastcgi http1 pool tcp upstream
 """
 """The modules that mypyc compiles: all that a usual request runs through, and the classes that inherit from those.
 An interpreted class cannot inherit from a compiled one.

@@ -372,6 +372,11 @@ NOT_CONNECTED = _row(  # we could not connect to the backend, because the balanc
     cause="this machine cannot open connections to the backend",
     remedy="Check the free file descriptors, local ports and memory of this machine, and its load.",
 )
+STREAM_REFUSED = _row(  # the backend states that it has not processed the request (RFC 9113 section 8.7)
+    "stream_refused", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="destination_unavailable",
+    cause="the backend refuses requests before it processes them",
+    remedy="Check whether the backend is shutting down, or has reached its limit of requests.",
+)
 UPLOAD_NOT_STORED = _row(
     "upload_not_stored", _I, Phase.REQUEST_BODY, 503, proxy_status="proxy_internal_error",
     cause="uploads cannot be stored on the disk",

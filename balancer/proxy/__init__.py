@@ -2,12 +2,12 @@
 
 The folders, from the client to the backend:
 
-- `client`: the connections of clients, in all protocols.
+- `downstream`: the connections of clients, in all protocols.
 - `plans`: the configuration in the form that the data path uses.
 - `gates`: what a request must pass before the action of its route, such as limits and logins.
-- `files`: responses with files of a folder.
+- `files` and `cache`: responses without a backend.
 - `exchange`: one request and its response. Begin with `exchange/exchange.py`.
-- `backend`: attempts, and the connections to backends.
+- `upstream`: attempts, and the streams and connections to backends. It imports none of the other folders.
 
 `server` combines these folders. `worker_context` has the objects that all of them use.
 """

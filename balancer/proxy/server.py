@@ -22,21 +22,20 @@ from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.connection_server import ConnectionServer
 from balancer.proxy.downstream.listeners import WorkerListeners
 from balancer.proxy.downstream.retired_generations import RetiredGenerations
-from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.exchange.tracer import Tracer
 from balancer.proxy.plans.challenges import Challenges
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
 from balancer.proxy.upstream.attempt import Attempt
-from balancer.proxy.upstream.connections import BackendConnections, Tls
-from balancer.proxy.upstream.fastcgi_parameters import Parameters
-from balancer.proxy.upstream.fastcgi_upstream import FastCgiUpstream
-from balancer.proxy.upstream.former_roles import leave_former_role
-from balancer.proxy.upstream.retrying import leave_unhealthy
-from balancer.proxy.upstream.script_errors import ScriptErrors
+from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
+from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
+from balancer.proxy.upstream.connections.http1 import Http1Upstream
+from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
+from balancer.proxy.upstream.connections.script_errors import ScriptErrors
+from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.silence_watch import SilenceWatch
-from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.logs import get_logger
@@ -159,8 +158,8 @@ class ProxyServer(ConnectionServer):
             update()
         snapshot.updates.clear()
         self.retired.hold(False)
-        self.live.take_over(snapshot)
-        self.silence_watch.take_over(snapshot)
+        self.live.rebind(snapshot)
+        self.silence_watch.rebind(snapshot.config.pools, snapshot.pools)
         self._snapshot = snapshot
         if old is not None:
             self.retired.replaced(old, snapshot, monotonic())
@@ -191,7 +190,7 @@ class ProxyServer(ConnectionServer):
         )
 
     def _new_upstream(self, connections: BackendConnections) -> Upstream:
-        return Upstream(connections, self._age_limit(connections))
+        return Http1Upstream(connections, self._age_limit(connections))
 
     def _new_fastcgi_upstream(
         self, parameters: Parameters, errors: ScriptErrors, connections: BackendConnections
@@ -277,31 +276,31 @@ class ProxyServer(ConnectionServer):
         self.live.apply_standings(changes, down)
         unhealthy = frozenset(each.slot for each in changes if each.unhealthy and not each.ends_connections)
         if unhealthy:
-            self._leave_fetches(leave_unhealthy, unhealthy)
-            self._leave(leave_unhealthy, unhealthy, list(self.downstreams), MOVING_PER_TURN)
+            self._leave_fetches(Attempt.leave_unhealthy, unhealthy)
+            self._leave(Attempt.leave_unhealthy, unhealthy, list(self.downstreams), MOVING_PER_TURN)
         slots = frozenset(standing.slot for standing in changes if standing.ends_connections)
         if not slots or self._snapshot is None:
             return
         for backend in (*self._snapshot.backends.values(), *self.retired.backends().values()):
             if backend.slot in slots:
                 backend.connections.cut_unused()
-        self._leave_fetches(leave_former_role, slots)
-        self._leave(leave_former_role, slots, list(self.downstreams), LEAVING_PER_TURN)
+        self._leave_fetches(Attempt.leave_former_role, slots)
+        self._leave(Attempt.leave_former_role, slots, list(self.downstreams), LEAVING_PER_TURN)
 
-    def _leave_fetches(self, leave: "Callable[[Exchange], None]", slots: Collection[int]) -> None:
+    def _leave_fetches(self, leave: Callable[[Attempt], None], slots: Collection[int]) -> None:
         """Call `leave` for the cache's fetches at these backends. Fetches belong to no client connection."""
         for fetch in list(self.fetches):
             if fetch in self.fetches and fetch.attempt.is_at(slots):
-                leave(fetch)
+                leave(fetch.attempt)
 
     def _leave(
-        self, leave: "Callable[[Exchange], None]", slots: Collection[int], left: list[ClientConnection], per_turn: int
+        self, leave: Callable[[Attempt], None], slots: Collection[int], left: list[ClientConnection], per_turn: int
     ) -> None:
         """Call `leave` for each exchange at the backends in `slots`. `left` holds the client connections that are still
         to be checked. Each turn of the event loop takes `per_turn` connections from `left`.
         """
         for exchange in _under_way(left[-per_turn:], slots):
-            leave(exchange)
+            leave(exchange.attempt)
         del left[-per_turn:]
         if left:
             self.loop.call_soon(self._leave, leave, slots, left, per_turn)
@@ -364,7 +363,7 @@ class ProxyServer(ConnectionServer):
             return  # the caller ends everything that is left
 
 
-def _under_way(downstreams: Sequence[ClientConnection], slots: Collection[int]) -> "Iterator[Exchange]":
+def _under_way(downstreams: Sequence[ClientConnection], slots: Collection[int]) -> Iterator[BaseExchange]:
     """Yield the exchanges of these client connections whose backend is in `slots`. The caller may end each exchange."""
     for downstream in downstreams:
         for exchange in downstream.under_way():

@@ -6,30 +6,26 @@ from binascii import hexlify
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from balancer.balancing.backend import BackendState, LoadTable
+from balancer.balancing.backend import LoadTable
 from balancer.cache.store.store import Store
 from balancer.clock import DateField
-from balancer.errors import Outcome
 from balancer.protocols.http1.host_fields import host_fields
 from balancer.protocols.http1.loop_mark import LoopMark
 from balancer.proxy.exchange.encoded_turns import EncodingTurns
 from balancer.proxy.exchange.recorder import Recorder
+from balancer.proxy.exchange.redirect_loops import RedirectLoops
 from balancer.proxy.exchange.refusals import Refusals
 from balancer.proxy.exchange.tracer import Tracer
 from balancer.proxy.files.disk.file_cache import FileCache
 from balancer.proxy.gates.password_checks import PasswordChecks
 from balancer.proxy.gates.rate_limits import RateLimits
-from balancer.proxy.upstream.outcome_reports import OutcomeReports
-from balancer.telemetry import events, metrics
+from balancer.proxy.upstream.context import UpstreamContext
 from balancer.telemetry.access_log import AccessLog
-from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 
 if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
-
-log: Final = get_logger()
+    from balancer.proxy.upstream.requester import Requester
 
 PATIENCE: Final = 30.0  # the default for `WorkerContext.patience`, in seconds
 
@@ -60,7 +56,9 @@ class WorkerContext:
         self.wheel.start(self.loop)
         self.deadlines = Deadlines()
         self.deadlines.start(self.loop)
-        self.reports = OutcomeReports(self.loop)
+        self.upstream = UpstreamContext(loads, registry, self.rng, self.wheel, self.deadlines)
+        self.reports = self.upstream.reports
+        self.redirect_loops = RedirectLoops()
         self.refusals = Refusals()
         self.recorder = Recorder()
         self.tracer: Tracer | None = None  # None while tracing is off
@@ -68,7 +66,7 @@ class WorkerContext:
         self.encoding_turns = EncodingTurns(self.loop)
         self.files = FileCache(self.loop)
         self.cache = Store()  # closed until a route has `cache`
-        self.fetches: set[Exchange] = set()  # the requests that the cache has sent to pools
+        self.fetches: set[Requester] = set()  # the requests that the cache has sent to pools
         self.passwords = PasswordChecks(self.loop)
         self.closing = False
         self.patience = PATIENCE
@@ -82,17 +80,3 @@ class WorkerContext:
     def next_request_id(self) -> bytes:
         """Return an X-Request-Id: 16 digits that identify this worker process, and 12 digits of a counter."""
         return hexlify(next(self._ids).to_bytes(14, "big"))  # faster than a format string
-
-    def count_retry(self, pool: str, reason: str) -> None:
-        self.registry.cells(metrics.RETRIES, pool, reason)[0] += 1
-
-    def log_failure(self, request_id: bytes, backend: BackendState | None, outcome: Outcome, detail: str) -> None:
-        """Log why an attempt failed, at level debug. The access log has only a code for the reason."""
-        log.debug(
-            events.ATTEMPT_FAILED,
-            request_id=request_id.decode("ascii"),
-            pool=backend.pool if backend is not None else "-",
-            backend=backend.name if backend is not None else "-",
-            reason=outcome.reason,
-            detail=detail,
-        )

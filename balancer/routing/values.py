@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from balancer.routing.lookup_tables import LookupTables
 
 Escape = Callable[[bytes], bytes]
+_OF_CERTIFICATE: Final = [name.removeprefix("tls.") for name in VALUES if name.startswith("tls.")]
 _CONTROLS: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
@@ -29,6 +30,16 @@ class Client(Protocol):
 
     def certificate_value(self, name: str) -> bytes:
         """Return a value of the client's certificate, such as its `subject`, or b"" if there is no such value."""
+
+
+class _KeptCertificate:
+    __slots__ = ("_values",)
+
+    def __init__(self, client: Client) -> None:
+        self._values = {name: client.certificate_value(name) for name in _OF_CERTIFICATE}
+
+    def certificate_value(self, name: str) -> bytes:
+        return self._values[name]
 
 
 class RequestValues:
@@ -80,6 +91,13 @@ class RequestValues:
         copy._captured = groups
         copy.looked_up = self.looked_up
         return copy
+
+    def detached(self, head: RequestHead) -> "RequestValues":
+        """Return the values for `head` in a form that stays valid after the client has left."""
+        client = _KeptCertificate(self.client)
+        return RequestValues(
+            head, self.view, self.request_id, client, tables=self.tables, capture=self._capture, user=self.user
+        )
 
     def of_head(self, head: RequestHead) -> "RequestValues":
         return RequestValues(

@@ -37,8 +37,8 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
     "balancer/daemon/containers/container_routes.py::ContainerRoutes._translation",
     "balancer/daemon/starting/startup.py::supervise",
     # The request then gets 500, as for an error that one of its tasks raises.
-    "balancer/proxy/exchange/gate_passage.py::_after",
-    "balancer/proxy/exchange/gate_passage.py::_pass",
+    "balancer/proxy/exchange/base_exchange.py::BaseExchange._await_gate",
+    "balancer/proxy/exchange/base_exchange.py::BaseExchange._pass",
     "balancer/proxy/gates/password_checks.py::PasswordChecks._run",
 }
 ASSERTS: set[str] = set()

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from email.utils import formatdate
 from random import Random
 
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.cache_model import Copy, Directives, Request, Response, Route
 from tests.fuzz.cache_world import EPOCH, World, taken
 from tests.fuzz.in_memory import end_wire

@@ -17,7 +17,7 @@ from balancer.cache.store.memory import Memory
 from balancer.config import model
 from balancer.daemon.cache.open_store import OpenStore
 from balancer.proxy.downstream.downstream import Downstream
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.in_memory import InMemoryLoop, Proxy, awaits_request, end_wire, wire_of
 
 EPOCH = 1_800_000_000  # the wall clock at the time 0

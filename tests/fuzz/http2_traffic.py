@@ -40,7 +40,7 @@ from balancer.config.model import (
 )
 from balancer.proxy.downstream.http2_connection import Http2Connection
 from balancer.proxy.downstream.protocol_choice import PriorKnowledge
-from balancer.proxy.upstream.upstream import AWAITING_HEAD, IN_BODY, Upstream
+from balancer.proxy.upstream.connections.upstream import AWAITING_HEAD, IN_BODY, Upstream
 from tests.fuzz.findings import check
 from tests.fuzz.in_memory import InMemoryLoop, Proxy, Wire, end_wire, wire_of
 from tests.fuzz.numbered import Campaign
@@ -277,7 +277,7 @@ def _answer(rng: Random, upstream: Upstream) -> None:
     content = (found[-1][1] + b" ") * rng.choice((1, 1, 200, 10_000))
     if rng.random() < 0.05:
         end_wire(upstream)
-    elif upstream.stalled:
+    elif upstream.congested:
         upstream.resume_writing()
     elif upstream.state == IN_BODY:
         chunk = b"%x\r\n%b\r\n" % (len(content), content)
@@ -339,7 +339,7 @@ class Traffic:
     async def _step(self, number: int) -> None:
         rng, server = self._rng, self.proxy.server
         live = [client for client in self.clients if not client.wire.closed]
-        busy = [upstream for upstream in self._loop.upstreams if upstream.exchange is not None]
+        busy = [upstream for upstream in self._loop.upstreams if upstream.receiver is not None]
         choice = rng.random()
         if not live or (choice < 0.05 and len(live) < MOST_CLIENTS):
             self.clients.append(Client(self.proxy, rng, self._name))

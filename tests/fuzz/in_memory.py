@@ -32,8 +32,9 @@ from balancer.config.model import (
 )
 from balancer.proxy.downstream.downstream import AWAITING_HEAD, Downstream
 from balancer.proxy.server import ProxyServer
-from balancer.proxy.upstream.connections import BackendConnections
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.http1 import Http1Upstream
+from balancer.proxy.upstream.connections.pool import BackendConnections
+from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.telemetry.registry import Registry
 from tests.fuzz.forwarding_model import EXTRA_METHODS
 from tests.fuzz.forwarding_model import Listener as ModelListener
@@ -204,7 +205,7 @@ class Proxy:
         if len(idle) == 1:
             return idle[0]
         self.connections.close_idle()
-        upstream = Upstream(self.connections, UNBOUNDED)
+        upstream = Http1Upstream(self.connections, UNBOUNDED)
         upstream.connection_made(Wire())
         upstream.opened = monotonic()
         self.connections.active += 1

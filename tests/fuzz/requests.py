@@ -62,7 +62,7 @@ class RequestRun:
         exchange = self.client.exchange
         if self.client.state != BUSY or exchange is None:
             return False
-        check(exchange.attempt.upstream is self.upstream, "a request waits, but not at the backend")
+        check(exchange.attempt.stream is self.upstream, "a request waits, but not at the backend")
         self._note_own_answers()
         self.sent.append(self._new_up())
         self.upstream.data_received(RESPONSE)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 import h11
 
 from balancer.proxy.downstream.downstream import BUSY, Downstream
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.findings import FindingError, Judged, check, read_own_answer
 from tests.fuzz.in_memory import Proxy, awaits_request, end_wire, wire_of
 from tests.fuzz.model import Pairs
@@ -54,7 +54,7 @@ class ResponseRun:
         self.upstream: Upstream = proxy.idle_upstream()
         client.data_received(data)
         exchange = client.exchange
-        check(exchange is not None and exchange.attempt.upstream is self.upstream, "the request was not forwarded")
+        check(exchange is not None and exchange.attempt.stream is self.upstream, "the request was not forwarded")
 
     def feed(self, pieces: list[bytes], *, ended: bool) -> None:
         """Send the pieces as the backend, and then close its connection if `ended` is True."""
@@ -108,9 +108,9 @@ async def _sent_again(run: ResponseRun, expected: Expected) -> bool:
     assert exchange is not None
     for _ in range(5):
         await asyncio.sleep(0)
-        if exchange.attempt.upstream is not None:
+        if exchange.attempt.stream is not None:
             break
-    second = exchange.attempt.upstream
+    second = exchange.attempt.stream
     check(second is not None and second is not run.upstream, "no fresh connection was opened")
     assert second is not None
     run.upstream = second

@@ -10,11 +10,12 @@ from collections.abc import Iterator
 import pytest
 
 from balancer.clock import monotonic
-from balancer.protocols.http1.forwarding import request_head
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.exchange import exchange as exchange_module
 from balancer.proxy.upstream.attempt import Attempt
-from balancer.proxy.upstream.connections import POLL_AFTER
+from balancer.proxy.upstream.connections import http1
+from balancer.proxy.upstream.connections.http1 import Http1Upstream, request_head
+from balancer.proxy.upstream.connections.pool import POLL_AFTER
 from tests.fuzz.campaign import VALID_SHARE, CampaignError, Kind, Range, corpus, judge, make_grammar, make_input, run
 from tests.fuzz.findings import FindingError
 from tests.fuzz.in_memory import LISTENERS, InMemoryLoop, Proxy
@@ -136,14 +137,14 @@ def _fails(kind: Kind, finding: str) -> None:
 
 def test_the_fuzzer_finds_an_added_header_field(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        exchange_module, "request_head", lambda *given: request_head(*given).replace(b"\r\n", b"\r\nX-New: 1\r\n", 1)
+        http1, "request_head", lambda *given: request_head(*given).replace(b"\r\n", b"\r\nX-New: 1\r\n", 1)
     )
     _fails("requests", "the fields are")
 
 
 def test_the_fuzzer_finds_a_wrong_length(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        exchange_module, "request_head", lambda *given: request_head(*given).replace(b"-Length: 5", b"-Length: 6")
+        http1, "request_head", lambda *given: request_head(*given).replace(b"-Length: 5", b"-Length: 6")
     )
     _fails("requests", "Content-Length|waits for more")
 
@@ -154,26 +155,25 @@ def test_the_fuzzer_finds_an_exchange_that_stays_in_flight(monkeypatch: pytest.M
 
 
 def test_the_fuzzer_finds_a_truncated_response_that_looks_complete(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = exchange_module.Exchange.response_eof
+    right = Http1Upstream._end_at_fin
 
-    def ends_well(exchange: exchange_module.Exchange) -> None:
-        assert exchange.response_body is not None
-        exchange.response_body.until_close = True
-        right(exchange)
+    def ends_well(upstream: Http1Upstream, receiver: Attempt) -> None:
+        assert upstream._body is not None
+        upstream._body.until_close = True
+        right(upstream, receiver)
 
-    monkeypatch.setattr(exchange_module.Exchange, "response_eof", ends_well)
+    monkeypatch.setattr(Http1Upstream, "_end_at_fin", ends_well)
     _fails("responses", "ended like a whole one")
 
 
 def test_the_fuzzer_finds_the_reuse_of_a_connection_that_should_be_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = exchange_module.Exchange.respond
+    right = Http1Upstream._note_head
 
-    def respond(exchange: exchange_module.Exchange, *given: object) -> None:
-        heads = [head for head in given if isinstance(head, ResponseHead)]
-        heads[0].keep_alive = True
-        right(exchange, *given)  # type: ignore[arg-type]
+    def keeps(upstream: Http1Upstream, head: ResponseHead, had_body: bool) -> None:
+        head.keep_alive = True
+        right(upstream, head, had_body)
 
-    monkeypatch.setattr(exchange_module.Exchange, "respond", respond)
+    monkeypatch.setattr(Http1Upstream, "_note_head", keeps)
     _fails("responses", "the backend's connection is kept")
 
 

@@ -201,7 +201,7 @@ class World:
         def noted_join(*arguments: Any, **more: Any) -> bool:
             self.waited = True
             self.seen["waits"] += 1
-            self._comes_to(arguments[1].attempt._pool.name)
+            self._comes_to(arguments[1]._pool.name)
             return join(*arguments, **more)
 
         patch.setattr(Attempt, "_start", noted_start)

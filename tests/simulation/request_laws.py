@@ -142,7 +142,7 @@ class RequestLaws:
         """Whether the latest request at this backend can be repeated."""
         attempts = [client.protocol.exchange.attempt for client in self._worker.clients if client.protocol.exchange]
         here = sorted((each for each in attempts if each.backend is backend), key=lambda each: each.started)
-        return all(attempt.repeatable for attempt in here[-1:])
+        return all(attempt.requester.is_repeatable() for attempt in here[-1:])
 
     def _look_at_limit(self, backend: BackendState, allowed: int) -> None:
         world = self._world
@@ -178,7 +178,7 @@ class RequestLaws:
             world.broken(f"of {len(worker.clients)} requests {len(here)} wait and {sum(cells)} are in flight")
         self._line = here
         self._whose = {exchange: _client(exchange) for exchange in here}
-        self._retries = {each for each in here if line and line._order.tickets[each].lane is wait_queue.RETRIES}
+        self._retries = {each for each in here if line and line._order.tickets[each.attempt].lane is wait_queue.RETRIES}
 
     def _look_at_line(self, here: "list[Exchange]") -> None:
         if here != self._line:
@@ -329,7 +329,7 @@ class RequestLaws:
 
 def sorted_by_arrival(line: "wait_queue.WaitQueue") -> "list[Exchange]":
     tickets = line._order.tickets
-    return sorted(tickets, key=lambda one: tickets[one].since)
+    return [attempt.requester for attempt in sorted(tickets, key=lambda one: tickets[one].since)]
 
 
 def _failed_at(exchange: "Exchange") -> set[BackendState]:

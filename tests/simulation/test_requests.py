@@ -14,10 +14,10 @@ from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.errors import CLIENT_GONE, COMPLETED, QUEUE_TIMEOUT, UPSTREAM_RESET, Outcome
 from balancer.health.standing import Standing
 from balancer.proxy.downstream.retired_generations import RetiredGenerations
-from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.pool_plan import Destination, PoolPlan
+from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from tests.simulation.finding import found
 from tests.simulation.worker import DelayedRow
@@ -65,8 +65,8 @@ def test_the_simulation_finds_a_pick_of_a_removed_backend(monkeypatch: pytest.Mo
 def test_the_simulation_finds_a_trial_of_more_than_one_request(monkeypatch: pytest.MonkeyPatch) -> None:
     right = Attempt._start
 
-    def goes_on(attempt: Attempt, backend: BackendState, now: float, *, fresh: bool = False) -> None:
-        right(attempt, backend, now, fresh=fresh)
+    def goes_on(attempt: Attempt, backend: BackendState, now: float, *flags: bool) -> None:
+        right(attempt, backend, now, *flags)
         if attempt.trial:
             attempt._pool.state.offer_trial(backend, now, 0.0)
 
@@ -148,7 +148,7 @@ def test_the_simulation_finds_an_attempt_whose_end_is_not_counted(
 
     def forgets(attempt: Attempt, ended: Outcome, *arguments: float, **more: bool) -> None:
         if ended is outcome and attempt.backend is not None:
-            attempt._loads[attempt.backend.slot] += attempt._active
+            attempt._loads[attempt.backend.slot] += attempt.running
         right(attempt, ended, *arguments, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(Attempt, "end", forgets)
@@ -160,7 +160,7 @@ def test_the_simulation_finds_an_attempt_whose_end_is_counted_twice(monkeypatch:
 
     def twice(attempt: Attempt, ended: Outcome, *arguments: float, **more: bool) -> None:
         if ended is CLIENT_GONE and attempt.backend is not None:
-            attempt._loads[attempt.backend.slot] -= attempt._active
+            attempt._loads[attempt.backend.slot] -= attempt.running
         right(attempt, ended, *arguments, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(Attempt, "end", twice)
@@ -199,17 +199,17 @@ def test_the_simulation_finds_a_new_request_that_overtakes_the_queue(monkeypatch
     right = Attempt.first
 
     def pushes_in(
-        attempt: Attempt, destination: Destination, payload: bytes, now: float, fallback: bool = False
+        attempt: Attempt, destination: Destination, request: BackendRequest, now: float, fallback: bool = False
     ) -> Outcome | None:
         pool = destination.pool
         line, pool.queue, pool.policy.queue = pool.queue, None, None
-        before = attempt._server.rng.getstate()
-        nobody = right(attempt, destination, payload, now, fallback)
+        before = attempt._context.rng.getstate()
+        nobody = right(attempt, destination, request, now, fallback)
         pool.queue = pool.policy.queue = line
         if nobody is None or line is None:
             return nobody
-        attempt._server.rng.setstate(before)
-        return right(attempt, destination, payload, now, fallback)
+        attempt._context.rng.setstate(before)
+        return right(attempt, destination, request, now, fallback)
 
     monkeypatch.setattr(Attempt, "first", pushes_in)
     found("came later is served first")
@@ -253,20 +253,20 @@ def test_the_simulation_finds_a_request_that_leaves_the_queue_twice(monkeypatch:
     def answers_and_keeps(line: WaitQueue, now: float) -> None:
         waiting = list(line._order.tickets)
         right(line, now)
-        for exchange in waiting:
-            if exchange not in line._order.tickets and exchange.outcome is QUEUE_TIMEOUT:
-                line.join(exchange, now)
+        for attempt in waiting:
+            if attempt not in line._order.tickets and attempt.requester.outcome is QUEUE_TIMEOUT:
+                line.join(attempt, now)
 
     monkeypatch.setattr(WaitQueue, "wake", answers_and_keeps)
     found("wait and", "did not ask", "has changed places", "a client that is gone")
 
 
 def test_the_simulation_finds_a_request_that_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = Exchange.fail
+    right = Attempt.fail
 
-    def forgets(exchange: Exchange, outcome: Outcome, detail: str = "", answered: int = 0) -> None:
+    def forgets(attempt: Attempt, outcome: Outcome, detail: str = "", answered: int = 0) -> None:
         if outcome is not QUEUE_TIMEOUT:
-            right(exchange, outcome, detail, answered)
+            right(attempt, outcome, detail, answered)
 
-    monkeypatch.setattr(Exchange, "fail", forgets)
+    monkeypatch.setattr(Attempt, "fail", forgets)
     found("wait and")

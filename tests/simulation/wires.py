@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from balancer.proxy.downstream.downstream import Downstream
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 
 if TYPE_CHECKING:
     from tests.simulation.worker import SimulatedWorker

@@ -21,8 +21,8 @@ from balancer.daemon.workers.shared_memory import Area
 from balancer.health.standing import Standing
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
+from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.outcome_reports import FailureReport, SuccessReport
-from balancer.proxy.upstream.upstream import Upstream
 from balancer.telemetry.registry import Registry
 from tests.simulation.request_laws import RequestLaws
 from tests.simulation.servers import CONNECT_MAX, Manner
@@ -265,8 +265,8 @@ class SimulatedWorker:
         self.open[backend.slot] += 1
         if wire.number:
             self.began(backend)
-        exchange = wire.protocol.exchange
-        if exchange is None or exchange.downstream.closed:
+        attempt = wire.protocol.receiver
+        if attempt is None or attempt.requester.is_gone():
             self.world.broken("a backend gets a request of a client that is gone")
         self.world.server_at(backend.address.port).serve(wire, self.rng)
 

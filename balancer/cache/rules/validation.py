@@ -13,12 +13,6 @@ _OF_CLIENT: Final = lines_of(("if-none-match", "if-modified-since", "if-range", 
 _OF_BODY: Final = lines_of(("content-length", "content-encoding", "content-range", "etag"))
 
 
-def fill_request(payload: bytes, stored: Stored | None) -> bytes:
-    """Return the request for a whole response. `payload` is the head of a client's GET or HEAD, as backends get it."""
-    line_end = payload.find(b"\r\n")
-    return b"GET" + payload[payload.find(b" ") : line_end] + fill_lines(payload[line_end:-4], stored) + b"\r\n\r\n"
-
-
 def fill_lines(lines: bytes, stored: Stored | None) -> bytes:
     """Return the field lines of a request without its conditions and its range.
 

@@ -34,8 +34,8 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.partial import LINE_SLACK
 from balancer.protocols.http1.request import parse_request_head
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
+from balancer.proxy.exchange.route_plan import SAFE
 from balancer.proxy.plans.route_edits import cors_of
-from balancer.proxy.plans.snapshot import SAFE
 from balancer.proxy.plans.snapshot_builder import to_https_route
 from balancer.proxy.server import loop_mark_of
 from balancer.routing.cors import AllowedOrigins, requested_method

@@ -14,10 +14,12 @@ from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import FieldChange
 from balancer.diagnosis.explaining.field_changes import NEW_ID, FieldChanges
 from balancer.errors import Outcome
-from balancer.protocols.http1.forwarding import OF_BACKEND, host_of, name_backend, request_head
+from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.protocols.http1.message import ALLOW
 from balancer.proxy.exchange.local_replies import NO_CACHE, edited, for_outcome
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits
+from balancer.proxy.upstream.connections.http1 import request_head
+from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.destinations import PathFor, with_backend_urls
 from balancer.routing.edits import lines_of, without_lines
 from balancer.routing.error_pages import ErrorPage, ErrorPages
@@ -47,8 +49,10 @@ class Messages:
         self._request = request
         self._gates = case.found.gates
 
-    def request(self, target: bytes, pool: model.Pool, ours: bytes, service: model.ForwardAuth | None) -> bytes:
-        """Return the head for a backend of `pool`. `ours` are the fields about the client. `service` is the route's
+    def request(
+        self, target: bytes, pool: model.Pool, ours: bytes, service: model.ForwardAuth | None
+    ) -> BackendRequest:
+        """Return the request for a backend of `pool`. `ours` are the fields about the client. `service` is the route's
         login service. Fields that this service may set are replaced.
         """
         head, configured = self._request.head, self._edits.edit_request
@@ -63,13 +67,15 @@ class Messages:
 
         host = {"keep": None, "backend": OF_BACKEND}.get(pool.host, pool.host.encode("ascii"))
         ours += b"" if head.request_id else b"\r\nX-Request-Id: " + NEW_ID
-        return name_backend(request_head(head, target, host, ours, edit), BACKEND_NAME)
+        request = backend_request(head, target, host, ours, edit)
+        request.name_backend(BACKEND_NAME)
+        return request
 
-    def request_changes(self, sent: bytes, pool: model.Pool, path_for: PathFor) -> list[FieldChange]:
-        """Return the changes that lead to the head `sent`. `path_for` translates the paths in fields of WebDAV."""
-        request = self._request
+    def request_changes(self, forwarded: BackendRequest, pool: model.Pool, path_for: PathFor) -> list[FieldChange]:
+        """Return the changes that lead to `forwarded`. `path_for` translates the paths in fields of WebDAV."""
+        request, sent = self._request, request_head(forwarded)
         if request.head.rare.destination and self._translates:
-            backend = (b"http://" if pool.tls is None else b"https://") + host_of(sent)
+            backend = (b"http://" if pool.tls is None else b"https://") + forwarded.host
             sent = with_backend_urls(sent, request.view.authority, backend, path_for)
         return self._changes.of_request(request.head.raw, sent)
 

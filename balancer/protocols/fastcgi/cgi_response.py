@@ -1,7 +1,8 @@
-"""Turns the output of a script into an HTTP/1.1 response (RFC 3875 section 6).
+"""Finds the head of the response in the output of a script (RFC 3875 section 6).
 
-The output begins with header fields, and the field Status has the status. If the script announces no length, the
-response is sent in chunks. If the whole output has already arrived, the response gets a Content-Length instead.
+The output begins with header fields, and the field Status has the status. The head gets the form of HTTP/1.1, as all
+heads in the balancer. If the script announces no length, the head says `chunked`, which means that the length is
+unknown. If the whole output has already arrived, it gets a Content-Length instead.
 """
 
 import re
@@ -9,7 +10,6 @@ from typing import Final
 
 from balancer.errors import BAD_RESPONSE, RESPONSE_HEAD_TOO_LARGE, ProtocolError
 from balancer.protocols.http1.answers import REASONS
-from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk
 from balancer.protocols.http1.response import HEAD_BYTES
 
 _head_end = re.compile(rb"\r?\n\r?\n").search
@@ -18,24 +18,19 @@ _status = re.compile(rb"([2-5][0-9]{2})(?: ([\t -~\x80-\xff]*))?").fullmatch
 _WITHOUT_BODY: Final = (204, 205, 304)
 
 
-class CgiResponse:
-    """The response to one request. `for_head` means that the request had the method HEAD."""
+class CgiHead:
+    """The head of the response to one request. `for_head` means that the request had the method HEAD."""
 
-    __slots__ = ("_begun", "_chunked", "_dropped", "_for_head")
+    __slots__ = ("_begun", "_for_head")
 
     def __init__(self, *, for_head: bool) -> None:
         self._for_head = for_head
-        self._begun: bytes | None = b""  # collects output until the header fields are complete; then None
-        self._chunked = False
-        self._dropped = False  # whether the body is dropped, because this response must have none
+        self._begun = b""
 
-    def feed(self, output: bytes, *, ended: bool) -> bytes:
-        """Process more `output`. Returns the next part of the response. `ended` means that the request has ended.
-
-        Raises ProtocolError if the output is not a valid response.
+    def feed(self, output: bytes, *, ended: bool) -> tuple[bytes, bytes] | None:
+        """Return the head and the beginning of the body, or None if more output is needed. `ended` means that the
+        request has ended. Raises ProtocolError.
         """
-        if self._begun is None:
-            return self._body(output, ended=ended)
         output = self._begun + output
         end = _head_end(output, max(0, len(self._begun) - 3))
         if end is None:
@@ -44,11 +39,11 @@ class CgiResponse:
             if len(output) > HEAD_BYTES:
                 raise ProtocolError(RESPONSE_HEAD_TOO_LARGE, "the header fields of the script are over 80 KiB")
             self._begun = output
-            return b""
-        self._begun = None
+            return None
+        self._begun = b""
         return self._with_head(output[: end.start()], output[end.end() :], ended=ended)
 
-    def _with_head(self, head: bytes, body: bytes, *, ended: bool) -> bytes:
+    def _with_head(self, head: bytes, body: bytes, *, ended: bool) -> tuple[bytes, bytes]:
         status, lines = b"", []
         has_length = has_location = False
         for line in _line_end.split(head):
@@ -67,18 +62,7 @@ class CgiResponse:
         code = int(found[1])
         lines.insert(0, b"HTTP/1.1 %d %b" % (code, found[2] or REASONS.get(code, b"Unknown")))
         if self._for_head or code in _WITHOUT_BODY:
-            self._dropped = True
+            body = b""
         elif not has_length:
-            if ended:
-                lines.append(b"Content-Length: %d" % len(body))
-            else:
-                self._chunked = True
-                lines.append(b"Transfer-Encoding: chunked")
-        return b"\r\n".join(lines) + b"\r\n\r\n" + self._body(body, ended=ended)
-
-    def _body(self, content: bytes, *, ended: bool) -> bytes:
-        if self._dropped:
-            return b""
-        if not self._chunked:
-            return content
-        return encode_chunk([content]) + (LAST_CHUNK if ended else b"")
+            lines.append(b"Content-Length: %d" % len(body) if ended else b"Transfer-Encoding: chunked")
+        return b"\r\n".join(lines) + b"\r\n\r\n", body

@@ -45,14 +45,14 @@ def parent_of(head: bytes) -> Parent | None:
     return Parent(found[2].decode(), found[3].decode(), bool(flags & _SAMPLED), state.decode(), bool(flags & _RANDOM))
 
 
-def with_parent(payload: bytes, trace_id: str, span_id: str, *, keeps_state: bool, random: bool = False) -> bytes:
-    """Return the request `payload` with a new traceparent, which names this span and marks it as sampled.
+def new_parent(
+    trace_id: str, span_id: str, *, keeps_state: bool, random: bool = False
+) -> tuple[re.Pattern[bytes], bytes]:
+    """Return a pattern for the field lines to remove, and a traceparent that names this span and marks it as sampled.
 
-    An earlier traceparent is removed. A tracestate belongs to the trace of the client, so it is kept only if
-    `keeps_state` is true. The flag `random` must stay as the client sent it.
+    A tracestate belongs to the trace of the client, so it is kept only if `keeps_state` is true. The flag `random` must
+    stay as the client sent it.
     """
-    head, _, body = payload.partition(b"\r\n\r\n")
-    if b"\r\ntrace" in head.lower():
-        head = (_parents if keeps_state else _both).sub(b"", head)
     flags = _SAMPLED | _RANDOM if random else _SAMPLED
-    return b"%b\r\ntraceparent: 00-%b-%b-%02x\r\n\r\n%b" % (head, trace_id.encode(), span_id.encode(), flags, body)
+    line = b"\r\ntraceparent: 00-%b-%b-%02x" % (trace_id.encode(), span_id.encode(), flags)
+    return _parents if keeps_state else _both, line

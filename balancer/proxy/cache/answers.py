@@ -4,27 +4,23 @@ The response is processed like a response from a backend. So the route's header 
 apply for each client.
 """
 
-from typing import TYPE_CHECKING
-
 from balancer.cache.rules.selection import part_for
 from balancer.cache.rules.stored import Stored
 from balancer.clock import monotonic
 from balancer.proxy.cache.cached_response import head_of
-from balancer.proxy.cache.entry_source import EntrySource
+from balancer.proxy.cache.entry_stream import EntryStream
 from balancer.proxy.cache.results import Result
 
-if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
 
-
-def send_stored(exchange: "Exchange", source: EntrySource, stored: Stored, result: Result, more: bytes) -> None:
-    """Send the head `stored` with the body in `source`. `more` are further field lines, each preceded by CRLF."""
+def send_stored(stream: EntryStream, stored: Stored, result: Result, more: bytes) -> None:
+    """Send the head `stored` with the body in `stream`. `more` are further field lines, each preceded by CRLF."""
+    exchange = stream.exchange
     attempt, request = exchange.attempt, exchange.head
-    attempt.give_up()  # this ends the wait for the store
+    exchange.stop_waiting()
     exchange.note_cache(result)
-    part = part_for(request, stored, source.size)
+    part = part_for(request, stored, stream.size)
     if part is None:
-        start, stop = 0, source.size
+        start, stop = 0, stream.size
         head = head_of(stored.status_line, stored.lines + more, stop)
     else:
         start, stop = part.start, part.end
@@ -33,7 +29,7 @@ def send_stored(exchange: "Exchange", source: EntrySource, stored: Stored, resul
     if request.method == b"HEAD":
         head.omit_body()
     elif head.length:
-        first = source.select(start, stop)
+        first = stream.select(start, stop)
+    stream.prepare(head, first)
     # After a fetch, `first_byte_s` must stay the time that the backend needed.
-    attempt.read_from(source, monotonic() - max(attempt.first_byte_s, 0.0))
-    exchange.respond(source, head, first, 0)
+    attempt.read_from(stream, monotonic() - max(attempt.first_byte_s, 0.0))

@@ -17,7 +17,7 @@ from balancer.protocols.http1.message import UNTIL_CLOSE, ResponseHead
 from balancer.proxy.cache import passing
 from balancer.proxy.cache.answers import send_stored
 from balancer.proxy.cache.cached_response import ONLY_FOR_CACHE, hit_lines, response_of
-from balancer.proxy.cache.entry_source import EntrySource
+from balancer.proxy.cache.entry_stream import EntryStream
 from balancer.proxy.cache.lookup import Lookup
 from balancer.proxy.cache.refresh import refresh
 from balancer.proxy.cache.results import Result, Results
@@ -81,11 +81,11 @@ class CachedRoute:
         if same_for_all and response.stored.status == 200 and head.minor and not selects(head):
             ready = response.ready(exchange, entry, self._plan, self._encoding, now)
             if ready is not None:
-                exchange.attempt.give_up()  # this ends the wait for the store
+                exchange.stop_waiting()
                 exchange.note_cache(result)
                 exchange.reply_at_once(ready)
                 return
-        send_stored(exchange, EntrySource(exchange, entry), response.stored, result, hit_lines(response.stored, now))
+        send_stored(EntryStream(exchange, entry), response.stored, result, hit_lines(response.stored, now))
 
     def covers_error(self, stale: Entry | None, now: float) -> bool:
         """Whether clients may get `stale` in place of an error."""
@@ -93,11 +93,10 @@ class CachedRoute:
 
     def passes(self, exchange: "Exchange", head: ResponseHead) -> None:
         """Called when a backend answers a request that has bypassed the cache."""
-        request, route = exchange.head, exchange.route
-        assert route is not None
+        request, destination = exchange.head, exchange.destination
         if exchange.cached is self.results.passed:
             reason = cache_status.MISS
-            if request.method == b"GET" and exchange.destination is not route.fallback:
+            if request.method == b"GET" and destination is not None and not destination.is_fallback:
                 self._learn(exchange, head)
         elif request.method == b"GET" or request.method == b"HEAD":
             reason = cache_status.BYPASS

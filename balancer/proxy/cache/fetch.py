@@ -1,5 +1,5 @@
-"""The request that fills or validates an entry. It is an exchange of its own, so it does not depend on the client that
-began it. The retries, copies, queue, timeouts and metrics of the pool apply.
+"""The request that fills or validates an entry. It has an attempt of its own, so it does not depend on the client that
+began it. The retries, hedges, queue, timeouts and metrics of the pool apply.
 
 The head of the response decides what follows:
 
@@ -7,41 +7,40 @@ The head of the response decides what follows:
   there. If a stale entry could replace a body that breaks off, the first client gets its head only with the whole body.
 - The response is a 304 for the stale entry. The entry gets a new head.
 - The response is an error, and clients may get the stale entry instead. The error is dropped.
-- Otherwise the client that began the fetch takes over the attempt, and gets the response as on any other route.
+- Otherwise the client that began the fetch adopts the attempt, and gets the response as on any other route.
 
-Invariant: a response that may not be stored reaches only the client whose request caused it.
+Invariants: a response that may not be stored reaches only the client whose request caused it. A fetch keeps copies of
+the client's details, because the client may leave, and its objects may then serve another client.
 """
 
-from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from balancer.cache.rules import cache_status
 from balancer.cache.rules.stored import Stored
 from balancer.cache.rules.storing import ERRORS
-from balancer.cache.rules.validation import fill_lines, fill_request, renewed
+from balancer.cache.rules.validation import fill_lines, renewed
 from balancer.cache.store.entry import Entry
 from balancer.cache.store.fill import Fill
 from balancer.clock import monotonic
-from balancer.errors import BAD_RESPONSE, CLIENT_GONE, COMPLETED, Outcome, ProtocolError
-from balancer.protocols.http1.forwarding import RequestEdit, remaining_lines
-from balancer.protocols.http1.message import UNTIL_CLOSE, ResponseHead
+from balancer.errors import BAD_RESPONSE, CLIENT_GONE, COMPLETED, LOOP, Outcome, ProtocolError
+from balancer.protocols.http1.forwarding import remaining_lines
+from balancer.protocols.http1.message import PLAIN, UNTIL_CLOSE, ResponseHead
 from balancer.proxy.cache import passing
-from balancer.proxy.cache.absent_client import AbsentClient
 from balancer.proxy.cache.answers import send_stored
 from balancer.proxy.cache.cached_response import ONLY_FOR_CACHE, packed, response_of
-from balancer.proxy.cache.entry_source import EntrySource
-from balancer.proxy.exchange.body import ResponseBody
+from balancer.proxy.cache.entry_stream import EntryStream
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.exchange.streams import SMALL_BYTES
-from balancer.proxy.upstream import retrying
-from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
-from balancer.routing.edits import RouteEdits, lines_of, without_lines
+from balancer.proxy.upstream.long_responses import SMALL_BYTES
+from balancer.proxy.upstream.request import BackendRequest, backend_request
+from balancer.proxy.upstream.requester import Requester
+from balancer.routing.edits import lines_of, without_lines
 
 if TYPE_CHECKING:
     from balancer.proxy.cache.cached_route import CachedRoute
     from balancer.proxy.cache.lookup import Lookup
-    from balancer.proxy.exchange.client_side import ClientSide
     from balancer.proxy.upstream.pool_plan import Destination
+    from balancer.routing.values import RequestValues
+    from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 FETCHES_MAX: Final = 1000
 """Above this number of fetches in a worker, a fetch ends when its client leaves, and no background fetch starts.
@@ -56,80 +55,131 @@ HELD_MAX: Final = 1024 * 1024
 _LENGTH: Final = lines_of(("content-length",))
 
 
-class Fetch(Exchange):
+class Fetch(Requester):
     """One GET request for the key of the request `original`. Call `start` or `free` once.
 
     - `_stale` is the entry that the response replaces, or None.
     - `_fill` is None if the response is not stored.
     - `_unsent` has the new entry and the head for the first client, until that client gets them.
-    - The client that began the fetch waits in `_lookup`, and then reads from `_source`. Both are None if there is no
+    - The client that began the fetch waits in `_lookup`, and then reads from `_reader`. Both are None if there is no
       such client.
+
+    A fetch never uses a backend connection on which a client has logged in.
     """
 
-    __slots__ = ("_cache", "_client", "_edit", "_fill", "_home", "_key", "_lookup", "_source", "_stale", "_unsent")
-
-    has_client = False
+    __slots__ = (
+        "_cache",
+        "_client_ends",
+        "_edit",
+        "_fill",
+        "_has_length",
+        "_home",
+        "_key",
+        "_lookup",
+        "_loops",
+        "_proxy_fields",
+        "_reader",
+        "_route",
+        "_script",
+        "_server",
+        "_socket_ends",
+        "_stale",
+        "_unsent",
+        "_values",
+    )
 
     def __init__(
         self, original: Exchange, cache: "CachedRoute", destination: "Destination", key: bytes, stale: Entry | None
     ) -> None:
-        client = AbsentClient(original.downstream, original.head)
-        super().__init__(cast("ClientSide", client), original.server)
-        self.head, self.route, self.user = original.head.with_method(b"GET"), original.route, original.user
-        self.request_id = original.values().request_id
-        self._client = client
+        super().__init__(original.context)
+        assert original.route is not None
+        self.head = head = original.head.with_method(b"GET")
+        self._values = original.values().detached(head)
+        self.request_id = self._values.request_id
+        self._server = original.server
+        self._route = original.route
+        self._script = original.script
+        self._edit = original.edits.edit_request
+        self._proxy_fields = original.proxy_fields()
+        self._loops = head.rare is not PLAIN and original.downstream.forwarder.loops(head)
+        self._client_ends = original.client_ends()
+        self._socket_ends = original.socket_ends()
         self._cache = cache
         self._home = destination
         self._key = key
-        self._edit = original.edits.edit_request
-        self._stale: Entry | None = None
+        self._stale = stale
+        self._has_length = True  # of the response
         self._fill: Fill | None = None
         self._lookup: Lookup | None = None
-        self._source: EntrySource | None = None
+        self._reader: EntryStream | None = None
         self._unsent: tuple[Entry, Stored] | None = None
-        self._validate(stale)
 
-    def _validate(self, stale: Entry | None) -> None:
-        self._stale = stale
-        stored = None if stale is None else response_of(stale).stored
-        self.edits = RouteEdits(partial(_edited, self._edit, stored), None, None)
+    # The request.
 
     def start(self, fill: Fill | None, lookup: "Lookup | None") -> None:
         """Send the request. `lookup` has the client that waits for the response."""
         self._fill, self._lookup = fill, lookup
         if lookup is not None and lookup.exchange is not None:
-            self._client.stand_for(lookup.exchange.downstream)
             self.journal = lookup.exchange.journal
         self.started = now = monotonic()
-        self.server.fetches.add(self)
-        assert self.route is not None
+        self.destination = self._home
+        self._server.fetches.add(self)
+        if self._loops:
+            self._finish(LOOP)
+            return
         try:
-            self.forward(self.route, self._home, now)
+            request = self.request_for(self._home)
         except ProtocolError as error:
-            self.reply(error.outcome)
+            self._finish(error.outcome)
+            return
+        if self._route.timeout is not None:
+            self.limit_time(self._route.timeout)
+        self.attempt.start(self._home, request, now)
+
+    def request_for(self, destination: "Destination") -> BackendRequest:
+        head, rewrite = self.head, self._route.rewrite
+        target = head.target if rewrite is None else rewrite(head)
+        request = backend_request(head, target, destination.pool.host, self._proxy_fields, self._edited)
+        request.set_script(self._script)
+        return request
+
+    def _edited(self, lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
+        """Apply the header changes of the route, and replace the client's conditions with those for `_stale`."""
+        if self._edit is not None:
+            lines, ours = self._edit(lines, ours)
+        return fill_lines(lines, None if self._stale is None else response_of(self._stale).stored), ours
+
+    def values(self) -> "RequestValues":
+        return self._values
+
+    def client_ends(self) -> "ConnectionEnds | None":
+        return self._client_ends
+
+    def socket_ends(self) -> tuple[str, str]:
+        return self._socket_ends
 
     # The head of the response.
 
-    def respond(self, upstream: Upstream, head: ResponseHead, data: bytes, end: int) -> None:
-        status, now = head.status, monotonic()
-        if status < 200:
-            super().respond(upstream, head, data, end)
-            return
-        if status >= 400 and retrying.replace_response(self.attempt, upstream, head, data[end:], now):
+    def on_interim(self, head: ResponseHead) -> None:
+        if self._lookup is not None and self._lookup.exchange is not None:
+            self._lookup.exchange.on_interim(head)
+
+    def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        if head.status >= 400 and self.attempt.replace_response(head, content, last, trailers):
             return
         if self.attempt.hedge is not None:
-            self.attempt.hedge.answered(now)
-        self._decide(upstream, head, data, end, now)
+            self.attempt.hedge.answered(monotonic())
+        self._decide(head, content, last, trailers)
 
-    def _decide(self, upstream: Upstream, head: ResponseHead, data: bytes, end: int, now: float) -> None:
-        status = head.status
+    def _decide(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        status, now = head.status, monotonic()
         at_home, stale = self.destination is self._home, self._stale  # a fallback pool serves different content
         if (status in ERRORS or not at_home) and self._cache.covers_error(stale, now):
-            self._drop(upstream, head, len(data) - end, now)
+            self.attempt.drop_response(status, now)
             self.status = status
-            self._finish(now)
+            self._finish(COMPLETED)
         elif status == 304 and stale is not None and response_of(stale).stored.has_validator:
-            self._drop(upstream, head, len(data) - end, now)
+            self.attempt.drop_response(status, now)
             own = renewed(response_of(stale).stored, head) if at_home and not head.names_file else None
             if own is None:
                 self._ask_again(stale, now)
@@ -137,44 +187,35 @@ class Fetch(Exchange):
                 self._renew(stale, own, now)
         else:
             stored = self._storable(head, now) if at_home and head.length != UNTIL_CLOSE else None
-            if stored is None or not self._store(upstream, head, stored, data, end):
+            if stored is None or not self._store(head, stored, content, last):
                 if at_home and not passing.is_passing_error(status):
                     self._store_nothing(status, too_large=stored is not None)
-                self._hand_over(upstream, head, data, end)
+                self._hand_over(head, content, last, trailers)
 
     def _storable(self, head: ResponseHead, now: float) -> Stored | None:
-        asked, date = self.attempt.asked, self.server.date.refresh()
+        asked, date = self.attempt.asked, self._server.date.refresh()
         others = b"" if self._fill is None else self._fill.vary_of_others
         return self._cache.rules.storable(self._key, self.head, head, asked=asked, now=now, date=date, others=others)
-
-    def _drop(self, upstream: Upstream, head: ResponseHead, behind: int, now: float) -> None:
-        retrying.drop_response(self.attempt, upstream, head, behind, now)
-        self.attempt.wake_queue(now)
 
     def _store_nothing(self, status: int, *, too_large: bool) -> None:
         """Remove the stale entry, and do not let the next requests for the key wait."""
         if self._stale is not None:
-            self.server.cache.drop(self._stale)
+            self._server.cache.drop(self._stale)
         if self._fill is not None:
             self._fill.pass_by(passing.ANNOUNCED)
-            passing.begin(self.server.cache, self._key, status, too_large=too_large)
+            passing.begin(self._server.cache, self._key, status, too_large=too_large)
 
     def _ask_again(self, stale: Entry, now: float) -> None:
         """Ask for the whole response, because the 304 does not confirm the entry."""
         attempt, destination = self.attempt, self.destination
         assert destination is not None
         if destination is self._home:
-            self.server.cache.drop(stale)
-        self._validate(None)
+            self._server.cache.drop(stale)
+        self._stale = None
         self.open_journal().decide(attempt.number, "sent again: the 304 does not fit the stored response")
-        if not attempt.payload:  # the request head was too large to keep for a second attempt
-            assert self.route is not None
-            self.stop_timers()
-            self.forward(self.route, destination, now)
-            return
-        unavailable = attempt.first(destination, fill_request(attempt.payload, None), now, fallback=True)
+        unavailable = attempt.first(destination, self.request_for(destination), now, True)
         if unavailable is not None:
-            self.reply(unavailable)
+            self._finish(unavailable)
 
     def _renew(self, stale: Entry, head: ResponseHead, now: float) -> None:
         """Use the body of `stale` with the new `head`."""
@@ -182,82 +223,77 @@ class Fetch(Exchange):
         if stored is None or stored.vary != response_of(stale).stored.vary:
             self._store_nothing(head.status, too_large=False)
         elif self._fill is not None:
-            passing.end(self.server.cache, self._key)
+            passing.end(self._server.cache, self._key)
             self._fill.renew(stale, packed(stored, now))
         exchange = self._take_client()
-        self._finish(now)
+        self._finish(COMPLETED)
         if exchange is not None:
             status = cache_status.forwarded(cache_status.STALE, status=304)
-            result = self._cache.results.revalidated
-            send_stored(exchange, EntrySource(exchange, stale), self._own(head), result, status)
+            send_stored(EntryStream(exchange, stale), self._own(head), self._cache.results.revalidated, status)
 
-    def _store(self, upstream: Upstream, head: ResponseHead, stored: Stored, data: bytes, end: int) -> bool:
+    def _store(self, head: ResponseHead, stored: Stored, content: bytes, last: bool) -> bool:
         """Begin to store the response. Return False if the store refuses it. The attempt is then still running."""
-        fill, body, now = self._fill, ResponseBody(head), monotonic()
-        try:
-            content, behind = body.feed(data, end)
-        except ProtocolError as error:
-            self.fail(BAD_RESPONSE, error.detail, head.status)
+        fill, stream, now = self._fill, self.attempt.stream, monotonic()
+        if stream is not None and stream.failure:
+            self.attempt.fail(BAD_RESPONSE, stream.failure, head.status)
             return True
-        length = len(content) if behind >= 0 else max(head.length, -1)
+        length = len(content) if last else max(head.length, -1)
         selected = self._cache.rules.keys.variant(self.head, stored.vary)
         entry = None if fill is None else fill.begin(packed(stored, now), stored.vary, selected, length)
         if entry is None:
             return False
-        self.status, self.response_body = head.status, body
-        self.persists = head.keep_alive
-        self.attempt.accepted(now)
-        upstream.answer_begins(IN_BODY)
-        if behind < 0:
-            self.watch_for_stream(head)
-        passing.end(self.server.cache, self._key)
+        self._accept(head, last, now)
+        passing.end(self._server.cache, self._key)
         self._unsent = entry, self._own(head)
-        self._add(content, ended=behind >= 0, clean=behind == len(data))
+        self._add(content, ended=last)
         return True
+
+    def _accept(self, head: ResponseHead, last: bool, now: float) -> None:
+        self.status, self._has_length = head.status, head.length >= 0
+        self.attempt.accept(now)
+        if not last:
+            self.watch_body(head)
 
     def _own(self, head: ResponseHead) -> Stored:
         """Return the head for the client that began the fetch. This head includes the fields that are not stored."""
         lines = without_lines(remaining_lines(head.raw, head.line_end, head.cuts), _LENGTH)
         if not head.has_date:
-            lines += b"\r\nDate: " + self.server.date.refresh()
+            lines += b"\r\nDate: " + self._server.date.refresh()
         return Stored(head.status_line, lines, b"", 0.0, 0.0)
 
     def _reason(self) -> bytes:
         return cache_status.MISS if self._stale is None else cache_status.STALE
 
-    def _hand_over(self, upstream: Upstream, head: ResponseHead, data: bytes, end: int) -> None:
+    def _hand_over(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
         """Give the attempt and its response to the client that began the fetch."""
-        if head.status == 200 and head.length != len(data) - end:
+        if head.status == 200 and not (last and head.length >= 0):
             self._let_range_pass()
-        now, exchange = monotonic(), self._take_client()
+        exchange = self._take_client()
         if exchange is None:
-            self._drop(upstream, head, len(data) - end, now)
-        self._finish(now)
+            self.attempt.drop_response(head.status, monotonic())
+        self._finish(COMPLETED)
         if exchange is None:
             return
-        exchange.attempt.give_up()
-        exchange.continue_with(self)
-        if self.route is not None and self.route.timeout is not None:
-            exchange.limit_time(self.route.timeout)
-        if exchange.head.method == b"HEAD":  # the fetch sent a GET, so drop the response body
+        exchange.stop_waiting()
+        exchange.adopt(self)
+        if self._route.timeout is not None:
+            exchange.limit_time(self._route.timeout)
+        if exchange.head.method == b"HEAD":  # the fetch sent a GET
             head.omit_body()
-            end = len(data)
+            content, last, trailers = b"", True, b""
         head.hide_lines(ONLY_FOR_CACHE)
         head.add_lines(cache_status.forwarded(self._reason()))
-        exchange.respond(upstream, head, data, end)
+        exchange.on_head(head, content, last, trailers)
 
     # The body of the response.
 
-    def response_data(self, data: bytes, start: int) -> None:
-        assert self.response_body is not None
-        try:
-            content, end = self.response_body.feed(data, start)
-        except ProtocolError as error:
-            self.fail(error.outcome, error.detail)
-            return
-        self._add(content, ended=end >= 0, clean=end == len(data))
+    def on_data(self, content: bytes) -> None:
+        self._add(content, ended=False)
 
-    def _add(self, content: bytes, *, ended: bool, clean: bool) -> None:
+    def on_end(self, content: bytes, trailers: bytes) -> None:
+        self._add(content, ended=True)
+
+    def _add(self, content: bytes, *, ended: bool) -> None:
         """Store `content`. If the store has no room, only the client that began the fetch gets the rest of the body."""
         if content and self._fill is not None and not self._fill.write(content):
             self._store_nothing(self.status, too_large=True)
@@ -266,31 +302,23 @@ class Fetch(Exchange):
         if unsent is not None and not ended:
             self._let_range_pass()
         begins = unsent is not None and (ended or not self._holds_back(unsent[0]))
-        source = self._begin_reading() if begins else None
-        if self._fill is None and self._source is not None:
-            self._source.add(content)
+        reader = self._begin_reading() if begins else None
+        if self._fill is None and self._reader is not None:
+            self._reader.add(content)
         if ended:
-            self.complete(clean, monotonic())
-        elif self._fill is not None and not self._seems_endless():
-            assert self.attempt.upstream is not None
-            self.attempt.upstream.watch_until(deadline_after(self.attempt.timeouts.body_idle))
-        elif self._source is not None:
+            self._complete()
+        elif self._fill is None and self._reader is not None:
             self.attempt.client_is_slow()
-        else:
-            self.cancel(CLIENT_GONE)
-        self._send_head(source, unsent)
+        elif self._fill is None or self._seems_endless():
+            self._cancel()
+        self._send_head(reader, unsent)
 
     def bytes_passed_on(self) -> int:
         # Without a fill, the client sets the pace, as with any large body.
         return SMALL_BYTES + 1 if self._fill is None else self._fill.size
 
     def _seems_endless(self) -> bool:
-        if (
-            self._source is not None
-            or self._lookup is not None
-            or self.response_body is None
-            or not self.response_body.chunked
-        ):
+        if self._reader is not None or self._lookup is not None or self._has_length:
             return False
         return monotonic() - self.attempt.asked - self.attempt.first_byte_s > ENDLESS_AFTER * self._cache.rules.wait
 
@@ -316,25 +344,24 @@ class Fetch(Exchange):
         unsent = self._unsent
         self._send_head(self._begin_reading(), unsent)
 
-    def _begin_reading(self) -> EntrySource | None:
+    def _begin_reading(self) -> EntryStream | None:
         """Let the client read the new entry, if there is one. Call `_send_head` afterwards."""
         unsent, self._unsent = self._unsent, None
         exchange = None if unsent is None else self._take_client()
         if unsent is None or exchange is None:
             return None
-        source = self._source = EntrySource(exchange, unsent[0])
-        source.fetch_began(self)
-        return source
+        reader = self._reader = EntryStream(exchange, unsent[0])
+        reader.fetch_began(self)
+        return reader
 
-    def _send_head(self, source: EntrySource | None, unsent: tuple[Entry, Stored] | None) -> None:
-        if source is not None and source.exchange is not None and unsent is not None:
+    def _send_head(self, reader: EntryStream | None, unsent: tuple[Entry, Stored] | None) -> None:
+        if reader is not None and not reader.closed and unsent is not None:
             status = cache_status.forwarded(self._reason(), stored=True)
-            send_stored(source.exchange, source, unsent[1], self._cache.results.miss, status)
+            send_stored(reader, unsent[1], self._cache.results.miss, status)
 
     def _take_client(self) -> Exchange | None:
         """Return the exchange that waits for the head, if there is one. The caller must answer it."""
         lookup, self._lookup = self._lookup, None
-        self._client.stand_for(None)
         if lookup is None or lookup.exchange is None:
             return None
         lookup.fetch_answered()
@@ -344,11 +371,10 @@ class Fetch(Exchange):
     def leave(self, exchange: Exchange) -> None:
         """Called when the client needs nothing more from this fetch."""
         exchange.show_attempts_of(self)
-        self._lookup = self._source = None
-        self._client.stand_for(None)
-        if self._fill is None or len(self.server.fetches) > FETCHES_MAX:
-            self.server.loop.call_soon(self._cancel_if_running)
-        elif not self.status and self._stale is None and not self.server.cache.is_awaited(self._fill):
+        self._lookup = self._reader = None
+        if self._fill is None or len(self._server.fetches) > FETCHES_MAX:
+            self._server.loop.call_soon(self._cancel_if_running)
+        elif not self.status and self._stale is None and not self._server.cache.is_awaited(self._fill):
             self._leave_queue()
 
     def _leave_queue(self) -> None:
@@ -357,48 +383,41 @@ class Fetch(Exchange):
         """
         queue = None if self.destination is None else self.destination.pool.queue
         if self.attempt.queue is not None:
-            self.server.loop.call_soon(self._cancel_if_running)
+            self._server.loop.call_soon(self._cancel_if_running)
         elif queue is not None:
             queue.turn_wasted(self.attempt, monotonic())
 
-    def _cancel_if_running(self) -> None:
-        if self in self.server.fetches:
-            self.cancel(CLIENT_GONE)
-
     # The end.
 
-    def complete(self, clean: bool, now: float, whole: bool = False) -> None:
-        self.attempt.complete(self.status, now, clean and self.persists, whole)
+    def _cancel_if_running(self) -> None:
+        if self in self._server.fetches:
+            self._cancel()
+
+    def _cancel(self) -> None:
+        self.attempt.cancel(CLIENT_GONE, monotonic())
+        self._finish(CLIENT_GONE)
+
+    def _complete(self) -> None:
+        self.attempt.complete(monotonic())
         if self.journal is not None:  # the client may get another status, such as 304
             self.journal.end_attempt(self.attempt, COMPLETED, self.status)
         if self._fill is not None:
             self._fill.finish()
-        self._finish(now)
+        self._finish(COMPLETED)
 
-    def reply(self, outcome: Outcome) -> None:
-        """Called when no backend has answered."""
-        self.outcome = outcome
-        self._finish(monotonic())
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        self._finish(outcome)
 
-    def _finish(self, now: float) -> None:
+    def _finish(self, outcome: Outcome) -> None:
         self.attempt.forget()
         self.stop_timers()
-        self.server.fetches.discard(self)
-        self.server.loop.call_soon(self.free)
+        self._server.fetches.discard(self)
+        self._server.loop.call_soon(self.free)
         if self._fill is not None:
-            self._fill.give_up(failed=self.outcome is not CLIENT_GONE)  # this does nothing if the fill has ended
-        lookup, source, self._source = self._lookup, self._source, None
+            self._fill.give_up(failed=outcome is not CLIENT_GONE)  # this does nothing if the fill has ended
+        lookup, reader, self._reader = self._lookup, self._reader, None
         if self._take_client() is not None and lookup is not None:
-            lookup.failed(self.outcome if self.outcome is not COMPLETED else None, self.status)
-        elif source is not None and source.exchange is not None:
-            source.exchange.show_attempts_of(self)
-            source.fetch_ended(self.outcome)
-
-
-def _edited(edit: RequestEdit | None, stale: Stored | None, lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-    """Apply the header changes of the route, and replace the client's conditional headers with validators
-    of `stale`.
-    """
-    if edit is not None:
-        lines, ours = edit(lines, ours)
-    return fill_lines(lines, stale), ours
+            lookup.failed(outcome if outcome is not COMPLETED else None, self.status)
+        elif reader is not None and not reader.closed:
+            reader.exchange.show_attempts_of(self)
+            reader.fetch_ended(outcome)

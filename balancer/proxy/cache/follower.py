@@ -13,14 +13,12 @@ from balancer.cache.rules.storing import fields_of
 from balancer.cache.store.entry import Entry
 from balancer.cache.store.messages import ARRIVING, BROKEN
 from balancer.clock import monotonic
-from balancer.errors import CLIENT_GONE
+from balancer.errors import COMPLETED, Outcome
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.cache.cached_response import response_of
-from balancer.proxy.cache.entry_source import EntrySource
+from balancer.proxy.cache.entry_stream import EntryStream
 from balancer.proxy.cache.fetch import Fetch
-from balancer.proxy.exchange.body import ResponseBody
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
 
 if TYPE_CHECKING:
     from balancer.proxy.cache.cached_route import CachedRoute
@@ -29,7 +27,7 @@ if TYPE_CHECKING:
 _OF_VERSION: Final = (b"etag", b"last-modified", b"content-encoding", b"content-type")
 
 
-class Follower(EntrySource):
+class Follower(EntryStream):
     """The whole body of an entry with a known length. From `deadline` on, the client does not wait for bytes without
     sending its own request.
     """
@@ -47,24 +45,24 @@ class Follower(EntrySource):
         self._is_late = False
         self._timer = exchange.server.deadlines.at(deadline, self._stop_waiting)
 
-    def release(self, exchange: Exchange) -> None:
+    def free(self) -> None:
         self._timer.cancel()
         catch_up, self._catch_up = self._catch_up, None
         if catch_up is not None:
-            catch_up.leave(exchange)
-        super().release(exchange)
+            catch_up.leave(self.exchange)
+        super().free()
 
     def _stop_waiting(self) -> None:
         self._is_late = True
-        self.go_on()
+        self.produce()
 
-    def _has_no_data(self, exchange: Exchange, state: int) -> None:
+    def _has_no_data(self, state: int) -> None:
         if not self._has_asked and (state == BROKEN or (state == ARRIVING and self._is_late)):
             self._has_asked = True
-            catch_up = self._catch_up = CatchUp(exchange, self._cache, self._destination, self, self._entry)
+            catch_up = self._catch_up = CatchUp(self.exchange, self._cache, self._destination, self, self._entry)
             catch_up.start(None, None)
         elif self._catch_up is None:
-            super()._has_no_data(exchange, state)
+            super()._has_no_data(state)
 
     # Called by the `CatchUp`.
 
@@ -75,7 +73,7 @@ class Follower(EntrySource):
 
     def catch_up_ended(self) -> None:
         self._catch_up = None
-        self.go_on()
+        self.produce()
 
 
 class CatchUp(Fetch):
@@ -91,41 +89,35 @@ class CatchUp(Fetch):
         self._entry = entry
         self._compared = 0
 
-    def _decide(self, upstream: Upstream, head: ResponseHead, data: bytes, end: int, now: float) -> None:
-        if not self._is_same_version(head):
-            self._drop(upstream, head, len(data) - end, now)
-            self._finish(now)
-            return
-        self.status, self.response_body, self.persists = head.status, ResponseBody(head), head.keep_alive
-        self.attempt.accepted(now)
-        upstream.answer_begins(IN_BODY)
-        self.watch_for_stream(head)
-        self.response_data(data, end)
+    def _decide(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        if self._is_same_version(head):
+            self._accept(head, last, monotonic())
+            self._add(content, ended=last)
+        else:
+            self.attempt.drop_response(head.status, monotonic())
+            self._finish(COMPLETED)
 
     def _is_same_version(self, head: ResponseHead) -> bool:
         stored, fields = response_of(self._entry).stored, fields_of(head.raw[head.line_end : -4])
         is_alike = self.destination is self._home and head.status == stored.status and head.length == self._entry.length
         return is_alike and all(fields.get(name, [b""])[0] == stored.field(name) for name in _OF_VERSION)
 
-    def _add(self, content: bytes, *, ended: bool, clean: bool) -> None:
-        if self._source is None:
+    def _add(self, content: bytes, *, ended: bool) -> None:
+        if self._reader is None:
             known = self._entry.read(self._compared, self._compared + len(content))
-            if known is None or not content.startswith(known) or self._follower.exchange is None:
-                self.cancel(CLIENT_GONE)
+            if known is None or not content.startswith(known) or self._follower.closed:
+                self._cancel()
                 return
             self._compared += len(known)
             content = content[len(known) :]
             if content:
-                self._source = self._follower
+                self._reader = self._follower
                 self._follower.overtaken(self)
-        if self._source is not None:
-            super()._add(content, ended=ended, clean=clean)
+        if self._reader is not None:
+            super()._add(content, ended=ended)
         elif ended:
-            self.complete(clean, monotonic())
-        else:
-            assert self.attempt.upstream is not None
-            self.attempt.upstream.watch_until(deadline_after(self.attempt.timeouts.body_idle))
+            self._complete()
 
-    def _finish(self, now: float) -> None:
-        super()._finish(now)
+    def _finish(self, outcome: Outcome) -> None:
+        super()._finish(outcome)
         self._follower.catch_up_ended()

@@ -1,7 +1,5 @@
 """A request for which the worker has no fresh entry. It waits for the store, and perhaps for a fetch.
 
-The exchange treats a waiting lookup like a backend connection, and discards the lookup if the client leaves.
-
 Invariant: the request gets one answer: an entry, the response to its own fetch, or the response of the pool. After
 `wait` seconds, it waits only for its own request to a backend.
 """
@@ -19,11 +17,10 @@ from balancer.errors import EXCHANGE_TIMEOUT, Outcome, ProtocolError
 from balancer.proxy.cache import passing
 from balancer.proxy.cache.answers import send_stored
 from balancer.proxy.cache.cached_response import age_line, response_of
-from balancer.proxy.cache.entry_source import EntrySource
+from balancer.proxy.cache.entry_stream import EntryStream
 from balancer.proxy.cache.fetch import Fetch
 from balancer.proxy.cache.follower import Follower
 from balancer.proxy.cache.refresh import refresh
-from balancer.proxy.upstream.local_source import LocalSource
 from balancer.telemetry.request_record import CACHE
 
 if TYPE_CHECKING:
@@ -46,9 +43,10 @@ so a `Follower` could not continue them with its own response.
 """
 
 
-class Lookup(LocalSource):
-    """A `Waiter` of the store.
+class Lookup:
+    """A `Waiter` of the store, and the `Wait` of its exchange.
 
+    - `exchange` is None after `cancel`.
     - `fetch` is set while the request waits for the head of its own fetch.
     - `_stale` is the entry that was too old for the request.
     - `is_late` means that `wait` has passed.
@@ -56,10 +54,21 @@ class Lookup(LocalSource):
       Otherwise the client would get a truncated body if the fetch failed, or if the body became too large to store.
     """
 
-    __slots__ = ("_arriving", "_cache", "_deadline", "_destination", "_key", "_stale", "_timers", "fetch", "is_late")
+    __slots__ = (
+        "_arriving",
+        "_cache",
+        "_deadline",
+        "_destination",
+        "_key",
+        "_stale",
+        "_timers",
+        "exchange",
+        "fetch",
+        "is_late",
+    )
 
     def __init__(self, exchange: "Exchange", cache: "CachedRoute", destination: "Destination", key: bytes) -> None:
-        super().__init__(exchange)
+        self.exchange: Exchange | None = exchange
         self.fetch: Fetch | None = None
         self.is_late = False
         self._deadline = monotonic() + cache.rules.wait
@@ -74,7 +83,7 @@ class Lookup(LocalSource):
         """`entry` is the stale entry that this worker knows, or None."""
         exchange, now = self._exchange(), monotonic()
         exchange.note_cache(self._cache.results.miss)
-        exchange.attempt.read_from(self, now)
+        exchange.wait_for(self)
         exchange.open_journal().begin_wait(CACHE, now)
         timeout = None if exchange.route is None else exchange.route.timeout
         if timeout is not None:
@@ -111,7 +120,9 @@ class Lookup(LocalSource):
         if not store.ask(key, url_of(key), self, rejected=self._stale, patience=patience):
             self.alone(False)
 
-    def release(self, exchange: "Exchange") -> None:
+    def cancel(self) -> None:
+        exchange = self._exchange()
+        self.exchange = None
         exchange.server.cache.cancel(self)
         exchange.open_journal().end_wait(monotonic())
         for timer in self._timers:
@@ -180,7 +191,7 @@ class Lookup(LocalSource):
     def ask_pool(self) -> None:
         """Pass the request on, as on a route without a cache."""
         exchange = self._exchange()
-        exchange.attempt.give_up()
+        exchange.stop_waiting()
         exchange.note_cache(self._cache.results.passed)
         try:
             exchange.hand_over(self._destination)
@@ -202,13 +213,13 @@ class Lookup(LocalSource):
         """
         exchange, stale, now = self._exchange(), self._stale, monotonic()
         if outcome is not None and not self._cache.covers_error(stale, now):
-            exchange.attempt.give_up()
+            exchange.stop_waiting()
             exchange.reply(outcome)
             return
         assert stale is not None
         stored = response_of(stale).stored
         lines = age_line(stored, now) + cache_status.after_error(stored, now, status)
-        send_stored(exchange, EntrySource(exchange, stale), stored, self._cache.results.stale, lines)
+        send_stored(EntryStream(exchange, stale), stored, self._cache.results.stale, lines)
 
     def _treat_as_failed(self) -> None:
         if self._cache.covers_error(self._stale, monotonic()):
@@ -237,9 +248,9 @@ class Lookup(LocalSource):
         exchange, stored = self._exchange(), response_of(entry).stored
         reason = cache_status.MISS if self._stale is None else cache_status.STALE
         lines = age_line(stored, monotonic()) + cache_status.forwarded(reason, collapsed=True)
-        source: EntrySource
+        stream: EntryStream
         if entry.state == ARRIVING:
-            source = Follower(exchange, entry, self._cache, self._destination, self._deadline)
+            stream = Follower(exchange, entry, self._cache, self._destination, self._deadline)
         else:
-            source = EntrySource(exchange, entry)
-        send_stored(exchange, source, stored, self._cache.results.collapsed, lines)
+            stream = EntryStream(exchange, entry)
+        send_stored(stream, stored, self._cache.results.collapsed, lines)

@@ -11,8 +11,8 @@ from balancer.protocols.http1.client_fields import Forwarder
 from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.report import count_termination
-from balancer.proxy.upstream.login_connections import LoginConnections
-from balancer.proxy.upstream.upstream import HIGH_WATER
+from balancer.proxy.upstream.connections.login_connections import LoginConnections
+from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.socket_state import RESET, readable, unsent
 from balancer.transport.tls.client_certificate import ClientCertificate
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from balancer.errors import Outcome
-    from balancer.proxy.exchange.exchange import Exchange
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.base_exchange import BaseExchange
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.proxy.worker_context import WorkerContext
 
 # How often the progress of a slow client is checked within `timeouts.send`. So the timeout fires at most one check
@@ -224,7 +224,7 @@ class ClientConnection:
         """End the connection and everything on it at once."""
 
     @abstractmethod
-    def under_way(self) -> "Iterable[Exchange]":
+    def under_way(self) -> "Iterable[BaseExchange]":
         """Return the exchanges on this connection, with tunnels. The caller may end them one by one."""
 
     @abstractmethod

@@ -12,7 +12,7 @@ from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 
 if TYPE_CHECKING:
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
 
 
 class Counted(Protocol):

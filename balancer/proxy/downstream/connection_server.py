@@ -17,7 +17,8 @@ from balancer.proxy.downstream.idle_connections import IdleConnections
 from balancer.proxy.downstream.request_turns import RequestTurns
 from balancer.proxy.downstream.unread_responses import UnreadResponses
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.plans.snapshot import ListenerPlan, Snapshot
+from balancer.proxy.exchange.listener_plan import ListenerPlan
+from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.worker_context import WorkerContext
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog

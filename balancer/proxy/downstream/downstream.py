@@ -1,7 +1,7 @@
-"""One HTTP/1.1 connection of a client. This module finds the requests, gives each one to the exchange, and closes the
-connection as RFC 9112 section 9.6 recommends.
+"""One HTTP/1.1 connection of a client. It finds the requests, gives each one to an exchange, writes the responses, and
+closes the connection as RFC 9112 section 9.6 recommends.
 
-Hot path. Invariant: `state` determines what the next bytes mean.
+Hot path. Invariants: no other code writes to the client's transport, and `state` determines what the next bytes mean.
 
     AWAITING_HEAD -> BUSY (request complete) | IN_BODY -> BUSY -> AWAITING_HEAD ...
     BUSY -> IN_TUNNEL; any state -> LINGERING (the answer is sent, further input is dropped) -> closed
@@ -23,21 +23,27 @@ from balancer.errors import (
     Outcome,
     ProtocolError,
 )
+from balancer.protocols.http1.body import RequestBody
 from balancer.protocols.http1.forwarding import Edit, response_head
+from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.partial import LINE_SLACK, PartialRequest
 from balancer.protocols.http1.plain_heads import head_end
 from balancer.protocols.http1.request import parse_request_head
-from balancer.proxy.downstream.response_writer import ResponseWriter
-from balancer.proxy.exchange.body import RequestBody
+from balancer.proxy.downstream.client_connection import ClientConnection
+from balancer.proxy.downstream.handshake_failures import PROXY_HEADER
+from balancer.proxy.downstream.refused_requests import refuse
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
-from balancer.proxy.upstream.upstream import FULL_READ
+from balancer.proxy.upstream.connections.upstream import FULL_READ
+from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from balancer.transport.sockets.socket_state import hung_up, unsent
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
+    from balancer.proxy.files.file_responses import ReadyFile
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 AWAITING_HEAD: Final = 0
@@ -57,26 +63,53 @@ EMPTY_LINES: Final = 4  # allowed before a request line (RFC 9112 section 2.2)
 LINGER_SECONDS: Final = 5.0  # seconds without a byte from the client
 LINGER_UPLOAD: Final = 30.0  # seconds in total
 LAST_CHANCE: Final = 2.0  # seconds to wait for one more request, if the last response had no `Connection: close`
+CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+# The beginnings of PROXY headers of versions 1 and 2. The signature of version 2 begins with empty lines. We strip them
+# here, because the parser has already skipped empty lines before a request.
+_PROXY_HEADERS: Final = (b"PROXY ", SIGNATURE.lstrip(b"\r\n"))
 
 
-class Downstream(ResponseWriter):
+class Downstream(ClientConnection):
+    """The `ClientSide` of one exchange after the other.
+
+    - `closes` means that the connection closes after the current response.
+    - `must_close` asks for a close after the current response. If the head of that response is already sent, the
+      connection closes after the next response.
+    - `bytes_out` is the number of bytes written for the current or last exchange.
+    - `head_out` is the number of these bytes that belong to the head of the final response.
+    """
+
     __slots__ = (
         "_ahead",
         "_body",
+        "_chunked",
         "_empty_lines",
         "_linger_until",
         "_partial",
         "bytes_in",
+        "bytes_out",
+        "closes",
+        "exchange",
         "head_from",
+        "head_out",
+        "must_close",
         "server",
         "state",
     )
+
+    may_log_in = True
+    behind = False  # the client gets only one response at a time
 
     def __init__(
         self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
     ) -> None:
         super().__init__(server, listener, reported)
         self.server = server
+        self.exchange: Exchange | None = None
+        self.must_close = listener.outdated  # the listener was removed, or changed between TLS and plain text
+        self.closes = False
+        self.bytes_out = self.head_out = 0
+        self._chunked = False  # whether the current response is sent in chunks
         self.state = AWAITING_HEAD
         self.bytes_in = self._empty_lines = 0
         self._body: RequestBody | None = None
@@ -198,7 +231,7 @@ class Downstream(ResponseWriter):
             self._client_gone()
             self.transport.abort()
             return
-        if self.exchange is not None and not self.exchange.attempt.will_resume():
+        if self.exchange is not None and not self.exchange.will_resume():
             # Resume reading here, because no other code does. Otherwise the receive window could stay full, and the
             # client's FIN could not arrive.
             self.resume_reading()
@@ -349,7 +382,7 @@ class Downstream(ResponseWriter):
             if not self._paused:
                 self._watch_until(monotonic() + self.listener.timeouts.body_idle)
                 if len(data) >= FULL_READ and body.chunked:
-                    self.transport.pause_reading()  # see Upstream._let_others
+                    self.transport.pause_reading()  # see Upstream._yield_to_others
                     self.server.loop.call_soon(self._read_on)
             return
         self.state = BUSY
@@ -368,6 +401,95 @@ class Downstream(ResponseWriter):
         assert self.exchange is not None
         log_refusal(self.server.refusals, self, self.exchange.head, outcome, detail)
         self.exchange.fail(outcome, detail)
+
+    # Responses.
+
+    def send_continue(self) -> None:
+        self._write(CONTINUE)
+
+    def send_interim(self, head: ResponseHead) -> None:
+        """Send a 1xx response of a backend. Clients of HTTP/1.0 do not know such responses, and do not get them."""
+        assert self.exchange is not None
+        if self.exchange.head.minor:
+            self._write(response_head(head, 1, False, b"", None))
+
+    def send_head(
+        self, head: ResponseHead, edit: Edit | None, content: bytes, last: bool, trailers: bytes = b""
+    ) -> None:
+        """Send a response's head, changed by `edit`, and the first part of its content.
+
+        If the length of the body is unknown, an HTTP/1.1 client gets chunks. An HTTP/1.0 client gets the plain body,
+        which ends when the connection closes.
+        """
+        exchange = self.exchange
+        assert exchange is not None
+        minor = exchange.head.minor
+        length = head.length
+        if exchange.uploading or self.must_close or self.server.closing or (length < 0 and not minor):
+            self.closes = True
+        out = response_head(head, minor, self.closes, b"" if head.has_date else self.server.date.refresh(), edit)
+        if exchange.route.chosen_log is not None:  # type: ignore[union-attr]  # only exchanges with a route get here
+            self.head_out = len(out)
+        if last and length >= 0:
+            out += content
+        else:
+            self._chunked = length < 0 and minor == 1
+            out += self._framed(content, last, trailers)
+        self._count_out(len(out))
+        self.transport.write(out)
+
+    def send_body(self, content: bytes) -> None:
+        """Send more content of the response. In a tunnel, send any bytes."""
+        self._write(encode_chunk([content]) if self._chunked else content)
+
+    def end_body(self, content: bytes, trailers: bytes) -> None:
+        out = self._framed(content, True, trailers)
+        if out:
+            self._write(out)
+
+    def _framed(self, content: bytes, last: bool, trailers: bytes) -> bytes:
+        """Return `content` with the framing for this client. Trailer fields go only to a client that sent `TE:
+        trailers`.
+        """
+        if not self._chunked:
+            return content
+        assert self.exchange is not None
+        out = encode_chunk([content])
+        if last:
+            out += last_chunk(trailers) if trailers and self.exchange.head.rare.te_trailers else LAST_CHUNK
+        return out
+
+    def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
+        exchange = self.exchange
+        assert exchange is not None
+        if exchange.uploading or self.must_close or self.server.closing:
+            self.closes = True
+        head = exchange.head.method == b"HEAD"
+        out = reply.text(self.server.date.refresh(), close=self.closes, head=head)
+        if (exchange.route or self.listener).chosen_log is not None:
+            self.head_out = out.find(b"\r\n\r\n") + 4
+        self._write(out)
+        if reply.rest and not head:
+            self._write(reply.rest)
+
+    def require_http1(self) -> None:
+        """Reset the connection. This should never be called: see `may_log_in`."""
+        self._abort(whole=False)
+
+    def _write_refusal(self, outcome: Outcome, detail: str, begun: bytes | bytearray, seconds: float) -> None:
+        """Refuse a client or an invalid request. `begun` is the part of a request that has arrived."""
+        if begun.startswith(_PROXY_HEADERS):
+            detail = PROXY_HEADER
+        self.transport.write(refuse(self, outcome, detail, begun, seconds, close=True))
+
+    def _write(self, out: bytes) -> None:
+        self._count_out(len(out))
+        if not self.closed:
+            self.transport.write(out)
+
+    def _count_out(self, size: int) -> None:
+        self.bytes_out += size
+        self.listener.bytes_out[0] += size
 
     # Called by the exchange and the server.
 
@@ -411,7 +533,7 @@ class Downstream(ResponseWriter):
         exchange, spare = self.exchange, self.server.spare_exchanges
         complete = not unread and self._stalled_size < 0 and len(spare) < SPARE_EXCHANGES
         complete = complete and not self.listener.outdated  # otherwise the old generation would stay in memory
-        if complete and exchange is not None and exchange.response_body is None and len(exchange.head.raw) <= KEPT_HEAD:
+        if complete and exchange is not None and not exchange.in_parts and len(exchange.head.raw) <= KEPT_HEAD:
             # Give the exchange object back for use by other connections, because this connection may stay idle for a
             # long time.
             self.exchange = self._body = self.forwarder.view_of = None
@@ -540,7 +662,7 @@ class Downstream(ResponseWriter):
         self._partial = None
         if self.closed:
             return
-        self.write_refusal(outcome, detail, begun, monotonic() - self.head_from)
+        self._write_refusal(outcome, detail, begun, monotonic() - self.head_from)
         if self.refused and not self.server.may_linger():
             self.close()
         else:

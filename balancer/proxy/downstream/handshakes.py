@@ -17,8 +17,8 @@ from balancer.protocols.http1.answers import answer
 from balancer.proxy.downstream.handshake_failures import HandshakeFailures, explained, protocol_of
 from balancer.proxy.downstream.peeked_name import peeked_name
 from balancer.proxy.downstream.proxy_headers import ProxyHeaders, peer_of
+from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.exchange.local_replies import edited
-from balancer.proxy.plans.snapshot import ListenerPlan
 from balancer.telemetry import metrics
 from balancer.transport.scheduling.client_time import UNLIMITED, answering_within, received_within
 from balancer.transport.sockets.last_answer import send_last

@@ -51,14 +51,15 @@ from balancer.proxy.downstream.refused_requests import record_malformed, refuse
 from balancer.proxy.downstream.request_turns import AT_ONCE, Event, put_off
 from balancer.proxy.downstream.unread_responses import Reader
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.upstream.small_reads import SMALL
-from balancer.proxy.upstream.upstream import FULL_READ, HIGH_WATER
+from balancer.proxy.upstream.connections.small_reads import SMALL
+from balancer.proxy.upstream.connections.upstream import FULL_READ
+from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry import metrics
 from balancer.transport.sockets.socket_state import limit_unsent
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 # Matches a request whose client did not send the length of the body.
@@ -124,7 +125,7 @@ class Http2Connection(EndingConnection):
         else:
             self._flush()
 
-    def take_over(self, other: ClientConnection, data: bytes, refusal: Outcome | None) -> None:
+    def adopt(self, other: ClientConnection, data: bytes, refusal: Outcome | None) -> None:
         """Take over a connection that was accepted as HTTP/1.1, but whose first bytes (`data`) turned out to be HTTP/2.
         `refusal` is the reason if the connection was refused.
         """
@@ -179,7 +180,7 @@ class Http2Connection(EndingConnection):
             self.transport.pause_reading()
             self.server.loop.call_soon(self._read_rest)
         elif len(data) >= FULL_READ and not self.transport.is_closing():
-            self.transport.pause_reading()  # see Upstream._let_others
+            self.transport.pause_reading()  # see Upstream._yield_to_others
             self.server.loop.call_soon(self._read_on)
 
     def _read_rest(self) -> None:

@@ -34,7 +34,7 @@ from balancer.proxy.downstream.refused_requests import record_fault
 from balancer.transport.sockets.socket_state import unsent
 
 if TYPE_CHECKING:
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.proxy.worker_context import WorkerContext
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 

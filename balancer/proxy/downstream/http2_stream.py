@@ -23,17 +23,17 @@ from balancer.protocols.http2.session import CANCEL, HTTP_1_1_REQUIRED, INTERNAL
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
-from balancer.proxy.upstream.login_connections import LoginConnections
-from balancer.proxy.upstream.small_reads import SMALL
-from balancer.proxy.upstream.upstream import HIGH_WATER
+from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, LoginConnections
+from balancer.proxy.upstream.connections.small_reads import SMALL
+from balancer.proxy.upstream.stream import HIGH_WATER
 
 if TYPE_CHECKING:
     from balancer.protocols.http1.client_fields import Forwarder
     from balancer.protocols.http1.client_view import ClientView
     from balancer.proxy.downstream.connection_server import ConnectionServer
     from balancer.proxy.downstream.http2_connection import Http2Connection
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.proxy.files.file_responses import ReadyFile
-    from balancer.proxy.plans.snapshot import ListenerPlan
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -41,8 +41,6 @@ LOW_WATER: Final = HIGH_WATER // 2
 # When this many bytes wait for the client, we pause further responses, which could not be sent yet anyway.
 ENOUGH: Final = 256 * 1024
 HOLD: Final = 0.25  # seconds; after them a held request begins, because its client may wait for the response first
-_KEEPS_NONE: Final = LoginConnections("")
-_KEEPS_NONE.close()
 
 
 class Http2Stream:
@@ -301,7 +299,7 @@ class Http2Stream:
         backend connection is closed after one exchange.
         """
         if self.trusted:
-            return _KEEPS_NONE
+            return KEEPS_NONE
         self.logins = logins = self._connection.begin_login(head)
         return logins
 
@@ -435,7 +433,7 @@ class Http2Stream:
         connection = self._connection
         # Do not reuse the exchange of a slow client. The next request with this exchange object would wait until the
         # slow client has caught up.
-        if self._stalled_size < 0 and self.exchange.response_body is None and not self.listener.outdated:
+        if self._stalled_size < 0 and not self.exchange.in_parts and not self.listener.outdated:
             self.reusable = True
             del self._connection  # a stream object without a request must not keep the connection in memory
         self._end()

@@ -15,7 +15,7 @@ from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
 
 log = get_logger()
 

@@ -16,7 +16,7 @@ from balancer.proxy.downstream.handshakes import Handshakes
 from balancer.proxy.downstream.protocol_choice import PriorKnowledge, ProtocolChoice
 from balancer.proxy.downstream.tcp_connection import TcpConnection
 from balancer.proxy.downstream.tcp_exchange import head_for
-from balancer.proxy.plans.snapshot import ListenerPlan
+from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets import listening as sockets

@@ -11,7 +11,7 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.downstream.tcp_exchange import head_for
 
 if TYPE_CHECKING:
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
 
 
 def check_name(listener: "ListenerPlan", head: RequestHead, peer: str) -> None:

@@ -15,7 +15,7 @@ from balancer.proxy.downstream.http2_connection import Http2Connection
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
-    from balancer.proxy.plans.snapshot import ListenerPlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 
@@ -59,7 +59,7 @@ class PriorKnowledge(Downstream):
             self._first = first
             return
         if first.startswith(PREFACE):
-            Http2Connection(self.server, self.listener, self.reported).take_over(self, first, self._refusal)
+            Http2Connection(self.server, self.listener, self.reported).adopt(self, first, self._refusal)
             self.closed = True  # this object does not serve the connection any more
             return
         self._first = None

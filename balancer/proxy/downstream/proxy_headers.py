@@ -9,7 +9,7 @@ import socket
 
 from balancer.errors import PROXY_HEADER_INVALID, PROXY_HEADER_TIMEOUT, Outcome
 from balancer.proxy.downstream.handshake_failures import HandshakeFailures
-from balancer.proxy.plans.snapshot import ListenerPlan
+from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
 from balancer.proxy.downstream.client_connection import ClientConnection
-from balancer.proxy.plans.snapshot import BackendKey, ListenerPlan, Snapshot
+from balancer.proxy.exchange.listener_plan import ListenerPlan
+from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.upstream.pool_plan import PoolPlan
 
 if TYPE_CHECKING:

@@ -22,14 +22,15 @@ from balancer.errors import (
 )
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.tcp_exchange import TcpExchange
-from balancer.proxy.upstream.tcp_upstream import keep_alive
+from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.socket_state import hung_up, unsent
 from balancer.transport.tls.client_hello import ClientHelloReader
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
-    from balancer.proxy.plans.snapshot import ListenerPlan, RoutePlan
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
+    from balancer.proxy.exchange.route_plan import RoutePlan
 
 AHEAD_BYTES: Final = 64 * 1024  # after this number of bytes, reading from the client pauses until there is a backend
 END_POLL: Final = 1.0  # seconds between two checks whether the client has closed, while reading is paused
@@ -58,6 +59,7 @@ class TcpConnection(ClientConnection):
     )
 
     exchange: TcpExchange
+    head_out = 0
 
     def __init__(
         self,
@@ -202,7 +204,7 @@ class TcpConnection(ClientConnection):
         if fd >= 0 and hung_up(fd, half_close=True):
             self._gone(broken=True)
             self.transport.abort()
-        elif self.exchange.tunnel is not None and not self.exchange.attempt.will_resume():
+        elif self.exchange.tunnel is not None and not self.exchange.will_resume():
             self.resume_reading()
 
     # The way to a pool.

@@ -12,30 +12,19 @@ if TYPE_CHECKING:
     from balancer.protocols.http1.client_view import ClientView
     from balancer.protocols.http1.forwarding import Edit
     from balancer.protocols.http1.message import RequestHead, ResponseHead
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.files.file_responses import ReadyFile
-    from balancer.proxy.plans.snapshot import ListenerPlan
-    from balancer.proxy.upstream.login_connections import LoginConnections
+    from balancer.proxy.upstream.connections.login_connections import LoginConnections
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 
-class ClientSide(Protocol):
-    """The interface through which an exchange uses its client's connection. The exchange changes none of the
-    attributes.
-
-    Invariant: only the client side decides how messages to the client are framed, and whether the connection stays
-    open.
-    """
-
-    # The client.
+class Client(Protocol):
+    """A client with any protocol, also plain TCP."""
 
     @property
     def listener(self) -> "ListenerPlan":
         """The listener that accepted the connection."""
-
-    @property
-    def closed(self) -> bool:
-        """Whether the client is gone, so that nothing can be sent any more."""
 
     @property
     def peer(self) -> str:
@@ -46,18 +35,8 @@ class ClientSide(Protocol):
         """Whether the peer is a trusted proxy. Each request can then come from another client."""
 
     @property
-    def needs_view(self) -> bool:
-        """Whether the route depends on more than the request's head and the peer. True if the peer is a trusted proxy,
-        or if a route condition tests values of the request.
-        """
-
-    @property
     def forwarder(self) -> "Forwarder":
         """Writes the header fields that describe the client to backends."""
-
-    @property
-    def may_log_in(self) -> bool:
-        """Whether the client can log in for its whole connection, as with NTLM. If not, call `require_http1`."""
 
     @property
     def logins(self) -> "LoginConnections | None":
@@ -83,21 +62,71 @@ class ClientSide(Protocol):
     def client_bytes(self, head: "RequestHead") -> bytes:
         """Return the client's address for the access log, if `head` came through a trusted proxy."""
 
-    def may_connect(self, client: str) -> bool:
-        """Count this connection from a trusted proxy towards the limit of `client`. Return False if it exceeds the
-        limit.
-        """
-
     def begin_login(self, head: "RequestHead") -> "LoginConnections":
         """Return the backend connections that belong to this client connection. Call this when `head` contains a login,
         or when a backend connection begins with a PROXY header.
         """
 
-    # The request.
-
     @property
     def bytes_in(self) -> int:
         """Bytes that the client sent for this exchange, framing included."""
+
+    @property
+    def bytes_out(self) -> int:
+        """Bytes that were written to the client for this exchange, framing included."""
+
+    @property
+    def head_out(self) -> int:
+        """How many of the `bytes_out` belong to the head of the final response. Only valid after a final response."""
+
+    def pause_reading(self) -> None:
+        """Stop reading from the client until `resume_reading`."""
+
+    def resume_reading(self) -> None:
+        """Read from the client again."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether the client is gone, so that nothing can be sent any more."""
+
+    def send_body(self, content: bytes) -> None:
+        """Send more content of the response. In a tunnel, send any bytes."""
+
+    def end_sending(self) -> bool:
+        """Signal to the client that the backend has stopped sending. Return False if only a close can signal this."""
+
+    def close(self) -> None:
+        """Close the connection when everything is sent."""
+
+    def abort(self) -> None:
+        """End a response that cannot be completed, in a way that the client notices."""
+
+
+class ClientSide(Client, Protocol):
+    """A client of HTTP. The exchange changes none of the attributes.
+
+    Invariant: only the client side decides how messages to the client are framed, and whether the connection stays
+    open.
+    """
+
+    # The client.
+
+    @property
+    def needs_view(self) -> bool:
+        """Whether the route depends on more than the request's head and the peer. True if the peer is a trusted proxy,
+        or if a route condition tests values of the request.
+        """
+
+    @property
+    def may_log_in(self) -> bool:
+        """Whether the client can log in for its whole connection, as with NTLM. If not, call `require_http1`."""
+
+    def may_connect(self, client: str) -> bool:
+        """Count this connection from a trusted proxy towards the limit of `client`. Return False if it exceeds the
+        limit.
+        """
+
+    # The request.
 
     @property
     def trailers(self) -> bytes:
@@ -113,25 +142,11 @@ class ClientSide(Protocol):
     def silence(self, now: float) -> float:
         """Return the seconds since the client last sent a part of an incomplete body, or 0 while reading is paused."""
 
-    def pause_reading(self) -> None:
-        """Stop reading from the client until `resume_reading`."""
-
-    def resume_reading(self) -> None:
-        """Read from the client again."""
-
     # The response.
 
     @property
     def behind(self) -> bool:
         """Whether this response would have to wait, because the client has not read other responses yet."""
-
-    @property
-    def bytes_out(self) -> int:
-        """Bytes that were written to the client for this exchange, framing included."""
-
-    @property
-    def head_out(self) -> int:
-        """How many of the `bytes_out` belong to the head of the final response. Only valid after a final response."""
 
     def send_continue(self) -> None:
         """Send a 100 response of our own."""
@@ -146,9 +161,6 @@ class ClientSide(Protocol):
         follows.
         """
 
-    def send_body(self, content: bytes) -> None:
-        """Send more content of the response. In a tunnel, send any bytes."""
-
     def end_body(self, content: bytes, trailers: bytes) -> None:
         """Send the last content of the response and its trailer fields, each ended by CRLF."""
 
@@ -157,9 +169,6 @@ class ClientSide(Protocol):
 
     def exchange_ended(self, unread: bool, now: float) -> None:
         """Called when the response is complete. `unread` means that a part of the request was not read."""
-
-    def abort(self) -> None:
-        """End a response that cannot be completed, in a way that the client notices."""
 
     def require_http1(self) -> None:
         """Ask the client to repeat the request over HTTP/1.1. The client has received nothing yet."""
@@ -170,9 +179,3 @@ class ClientSide(Protocol):
         """Send the backend's 101 response, followed by `early`, the data that came after that response. Return what the
         client has already sent. Later bytes of the client go to the exchange's tunnel.
         """
-
-    def end_sending(self) -> bool:
-        """Signal to the client that the backend has stopped sending. Return False if only a close can signal this."""
-
-    def close(self) -> None:
-        """Close the connection when everything is sent."""

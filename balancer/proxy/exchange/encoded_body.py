@@ -12,8 +12,7 @@ from balancer.clock import monotonic
 from balancer.errors import COMPLETED, ENCODING_FAILED
 from balancer.protocols.compression.codings import Encoder
 from balancer.protocols.http1.message import CHUNKED
-from balancer.proxy.exchange.report import report
-from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
+from balancer.proxy.upstream.stream import ResponseReceiver
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.encoded_response import EncodedResponse
@@ -24,31 +23,19 @@ if TYPE_CHECKING:
 PIECE_BYTES: Final = 64 * 1024
 
 
-def send_encoded(
-    exchange: "Exchange", upstream: Upstream, response: "EncodedResponse", content: bytes, *, ended: bool, clean: bool
-) -> None:
-    """Send a response that begins with `content`. `ended` means that this is the whole content. `clean` means that the
-    backend sent nothing after the response.
-    """
+def send_whole(exchange: "Exchange", response: "EncodedResponse", content: bytes, trailers: bytes) -> None:
+    """Send a response that has arrived at once."""
     coding = response.coding
-    if ended and (coding is None or exchange.server.encoding_turns.take(len(content))):
+    if coding is None or exchange.server.encoding_turns.take(len(content)):
         out = content if coding is None else coding.encode(content)
-        trailers = response.trailers
+        trailers = response.trailers(trailers)
         exchange.downstream.send_head(response.head(CHUNKED if trailers else len(out)), None, out, True, trailers)
-        exchange.complete(clean, monotonic(), True)
-        return
-    encoded = EncodedBody(exchange, upstream, response)
-    if ended:
-        encoded.release_backend(clean=clean, whole=True)
+        exchange.complete(monotonic(), True)
     else:
-        assert response.body is not None
-        exchange.encode_with(encoded, response.body)
-        exchange.attempt.accepted(monotonic())
-        upstream.answer_begins(IN_BODY)
-    encoded.begin(content, ended=ended)
+        EncodedBody(exchange, response).end(content, trailers, whole=True)
 
 
-class EncodedBody:
+class EncodedBody(ResponseReceiver):
     """Sends a body that arrives in parts, or that is too long to be compressed at once."""
 
     __slots__ = (
@@ -61,13 +48,13 @@ class EncodedBody:
         "_piece",
         "_response",
         "_size",
-        "_upstream",
+        "_trailers",
         "_waiting",
     )
 
-    def __init__(self, exchange: "Exchange", upstream: Upstream, response: "EncodedResponse") -> None:
+    def __init__(self, exchange: "Exchange", response: "EncodedResponse") -> None:
         self._exchange = exchange
-        self._upstream = upstream
+        self._trailers = b""
         self._response = response
         # A body with a known length is no live stream, so small parts may be collected before they are sent.
         self._least = 0 if response.coding is None or response.length < 0 else PIECE_BYTES
@@ -79,22 +66,26 @@ class EncodedBody:
         self._waiting: list[bytes] = []  # content for the next piece
         self._size = 0  # bytes in `_waiting`
 
-    def begin(self, content: bytes, *, ended: bool) -> None:
+    def begin(self, content: bytes) -> None:
         """Send the first part of the body. A short body is held back until it is complete, so that the head can contain
         its length.
         """
         is_short = 0 <= self._response.length <= self._least
-        if not ended and not is_short and (self._least or not content):
+        if not is_short and (self._least or not content):
             self._send(b"")
-        self._add(content, ended=ended)
+        self._add(content, ended=False)
 
-    def add(self, content: bytes, *, ended: bool, clean: bool) -> None:
-        """Called when more content has arrived. `ended` means that the content is complete, and `clean` that the
-        backend sent nothing after the response.
-        """
-        if ended:
-            self.release_backend(clean=clean)
-        self._add(content, ended=ended)
+    def on_data(self, content: bytes) -> None:
+        self._add(content, ended=False)
+
+    def on_end(self, content: bytes, trailers: bytes) -> None:
+        self.end(content, trailers, whole=False)
+
+    def end(self, content: bytes, trailers: bytes, *, whole: bool) -> None:
+        """Free the backend, although the client may still wait. `whole` is as in `Attempt.complete`."""
+        self._trailers = self._response.trailers(trailers)
+        self._exchange.attempt.complete(monotonic(), whole)
+        self._add(content, ended=True)
 
     def _add(self, content: bytes, *, ended: bool) -> None:
         self._ended = ended
@@ -103,20 +94,7 @@ class EncodedBody:
         if self._piece is None:
             self._go_on()
         elif not ended:
-            self._upstream.pause_reading()  # reading may have resumed because the client caught up
-
-    def release_backend(self, *, clean: bool, whole: bool = False) -> None:
-        """Release the backend's connection, because the backend has sent its whole response. The client may still wait.
-
-        `clean` means that the backend sent nothing after the response. `whole` means that the response arrived in one
-        read.
-        """
-        exchange, attempt = self._exchange, self._exchange.attempt
-        now = monotonic()
-        unread = exchange.uploading
-        if unread and attempt.client_is_away(now):
-            attempt.excuse()
-        attempt.complete(exchange.status, now, clean and exchange.persists and not unread, whole)
+            self._exchange.attempt.pause()  # reading may have resumed because the client caught up
 
     # Compression, piece by piece.
 
@@ -124,11 +102,8 @@ class EncodedBody:
         """Compress the next piece, or wait until there is enough content for it."""
         if self._ended or self._size > self._least:
             self._next_piece()
-            return
-        upstream = self._upstream
-        if not self._exchange.attempt.slow_since:  # otherwise, reading is resumed when the client has caught up
-            upstream.resume_reading()
-        upstream.watch_until(deadline_after(self._exchange.attempt.timeouts.body_idle))
+        else:
+            self._exchange.attempt.resume()
 
     def _next_piece(self) -> None:
         piece = self._piece = b"".join(self._waiting)
@@ -140,7 +115,7 @@ class EncodedBody:
             self.encoded(self.encode())
             return
         if not self._ended:
-            self._upstream.pause_reading()
+            self._exchange.attempt.pause()
         turns.later(self, len(piece))
 
     @property
@@ -165,7 +140,7 @@ class EncodedBody:
         self._piece = None
         self._send(out)
         if self._last:
-            self._finish()
+            self._exchange.report_response(monotonic())
         else:
             self._go_on()
 
@@ -173,21 +148,14 @@ class EncodedBody:
         """Called when `encode` has raised an exception, for example because there is no memory."""
         self._exchange.fail(ENCODING_FAILED)
 
-    def _finish(self) -> None:
-        exchange = self._exchange
-        now = monotonic()
-        exchange.stop_timers()
-        report(exchange, now - exchange.started)
-        exchange.downstream.exchange_ended(exchange.uploading, now)
-
     def _send(self, out: bytes) -> None:
         response, downstream = self._response, self._exchange.downstream
         if not self._head_sent:
             self._head_sent = True
-            trailers = response.trailers if self._last else b""
+            trailers = self._trailers if self._last else b""
             head = response.head(len(out) if self._last and not trailers else CHUNKED)
             downstream.send_head(head, None, out, self._last, trailers)
         elif self._last:
-            downstream.end_body(out, response.trailers)
+            downstream.end_body(out, self._trailers)
         elif out:
             downstream.send_body(out)

@@ -1,6 +1,6 @@
 """Decides which responses of a route are compressed, and for which clients.
 
-`ResponseEncoding.take_over` looks at each response of a route with `compress`. The module `encoded_body` sends the
+`ResponseEncoding.intercept` looks at each response of a route with `compress`. The module `encoded_body` sends the
 response in the form that `EncodedResponse` describes.
 """
 
@@ -9,20 +9,17 @@ from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic
 from balancer.config.model import Compression
-from balancer.errors import ProtocolError
 from balancer.protocols.compression.accepted import accepted_by, choose
 from balancer.protocols.compression.codings import EVENTS, UNKNOWN, Coding, coding
 from balancer.protocols.compression.media_types import matcher
 from balancer.protocols.compression.response_fields import ResponseFields, remaining_trailers
 from balancer.protocols.http1.forwarding import Edit, remaining_lines
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
-from balancer.proxy.exchange.body import ResponseBody
-from balancer.proxy.exchange.encoded_body import send_encoded
-from balancer.proxy.upstream.local_source import LocalSource
+from balancer.proxy.exchange.encoded_body import EncodedBody, send_whole
+from balancer.proxy.upstream.local_stream import LocalStream
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
-    from balancer.proxy.upstream.upstream import Upstream
 
 # The size of the caches for Accept-Encoding values and content types. Browsers send only a few different values, and
 # backends use only a few types.
@@ -34,32 +31,24 @@ class EncodedResponse:
     """A response in the form for the client.
 
     - `coding` is None if the client accepts no compression, or if there is no body.
-    - `body` decodes the backend's framing. It is None if the whole body has arrived.
     - `length` is the length of the body as the backend sends it, or UNKNOWN or EVENTS.
     """
 
-    __slots__ = ("_head", "_lines", "_trailers_wanted", "body", "coding", "length")
+    __slots__ = ("_head", "_lines", "_trailers_wanted", "coding", "length")
 
     def __init__(self, head: ResponseHead, lines: bytes, request: RequestHead, coding: Coding | None) -> None:
         """`head` is the backend's head, and `lines` are the field lines for the client."""
         self._head = head
         self._lines = lines
         self._trailers_wanted = request.rare.te_trailers and request.minor > 0
-        self.body: ResponseBody | None = None
         self.coding = coding
         self.length = max(head.length, UNKNOWN)
 
-    def begin_body(self, data: bytes, start: int) -> tuple[bytes, int]:
-        """Decode the first part of the body, like `ResponseBody.feed`."""
-        self.body = ResponseBody(self._head)
-        return self.body.feed(data, start)
-
-    @property
-    def trailers(self) -> bytes:
-        """The trailer fields for the client, each ended by CRLF. They are complete when the body has ended."""
-        if self.body is None or not self._trailers_wanted:
+    def trailers(self, of_backend: bytes) -> bytes:
+        """Return the trailer fields for the client, each ended by CRLF."""
+        if not of_backend or not self._trailers_wanted:
             return b""
-        return self.body.trailers if self.coding is None else remaining_trailers(self.body.trailers)
+        return of_backend if self.coding is None else remaining_trailers(of_backend)
 
     def head(self, size: int = CHUNKED) -> ResponseHead:
         """Return the head for the client. `size` is the size of the encoded body, if it is complete and has no
@@ -96,32 +85,28 @@ class ResponseEncoding:
         self._is_listed = lru_cache(REMEMBERED)(matcher(settings.types))
         self._min_size = settings.min_size
 
-    def take_over(self, exchange: "Exchange", upstream: "Upstream", head: ResponseHead, data: bytes, end: int) -> bool:
-        """If the response can be compressed, send it in the form for the client, and return True. `data[end:]` is the
-        data after the head.
+    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+        """If the response can be compressed, send it in the form for the client, and return True.
 
         The response changes even for clients that accept no compression, because its Vary field must list
         Accept-Encoding.
         """
-        length = head.length
         response = self.response_for(exchange.head, head, exchange.edits.edit_response)
         if response is None:
             return False
-        if exchange.cached is not None and _send_kept(exchange, upstream, response):
+        if exchange.cached is not None and _send_kept(exchange, response):
             return True
-        if length == len(data) - end:
-            send_encoded(exchange, upstream, response, data[end:], ended=True, clean=True)
+        if last:
+            if head.length < 0 and len(content) < self._min_size:
+                return False
+            send_whole(exchange, response, content, trailers)
             return True
-        try:
-            content, behind = response.begin_body(data, end)
-        except ProtocolError:
-            return False  # the exchange will find the same error and report it
-        ended = behind >= 0
-        if ended and length < 0 and len(content) < self._min_size:
+        stream = exchange.attempt.stream
+        if stream is not None and stream.failure:  # the client gets only the head
             return False
-        if not ended:
-            exchange.watch_for_stream(head)
-        send_encoded(exchange, upstream, response, content, ended=ended, clean=behind == len(data))
+        encoded = EncodedBody(exchange, response)
+        exchange.accept_body(head, encoded, monotonic())
+        encoded.begin(content)
         return True
 
     def preferred_by(self, request: RequestHead) -> bytes:
@@ -161,13 +146,14 @@ class ResponseEncoding:
         return response
 
 
-def _send_kept(exchange: "Exchange", upstream: "Upstream", response: EncodedResponse) -> bool:
+def _send_kept(exchange: "Exchange", response: EncodedResponse) -> bool:
     """Send the compressed body that the cache has kept. Return False if there is none."""
-    if response.coding is None or not isinstance(upstream, LocalSource):
+    stream = exchange.attempt.stream
+    if response.coding is None or not isinstance(stream, LocalStream):
         return False
-    body = upstream.compressed(response.coding)
+    body = stream.compressed(response.coding)
     if body is None:
         return False
     exchange.downstream.send_head(response.head(len(body)), None, body, True)
-    exchange.complete(True, monotonic(), True)
+    exchange.complete(monotonic(), True)
     return True

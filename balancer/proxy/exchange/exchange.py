@@ -1,22 +1,21 @@
-"""One request and its response, from the end of the request's head to the end of the response. Read this module first.
+"""One HTTP request and its response, from the end of the request's head to the end of the response. Read this first.
 
 The code follows the life of an exchange:
 
 1. `begin` shows the phases of a request: route, early answers, gates, action. The usual action is `forward`.
-2. `Attempt.first` chooses a backend, uses or opens a connection, and sends the request.
+2. `Attempt.start` chooses a backend, gets a stream to it, and sends the request.
 3. `request_data` sends the rest of the request's body.
-4. `respond` sends the head of the response to the client.
-5. `response_data` sends the body of the response.
-6. `complete` releases the connection, counts and logs. An exchange ends with `fail` instead if the backend or the
-   balancer failed, or with `cancel` if the client is gone.
+4. `on_head` sends the head of the response to the client, unless `_intercept` replaces the response.
+5. `on_data` and `on_end` send its body.
+6. `complete` counts and logs. An exchange ends with `on_error` instead if the backend or the balancer failed, or with
+   `cancel` if the client is gone.
 
-The requests of a client connection are served one after the other (RFC 9112 section 9.3.2). Between two requests, the
-connection has no exchange.
+An exchange knows neither the protocol of its client (`ClientSide`) nor that of its backend (`BackendStream`).
 """
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING
 
+from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.errors import (
     BAD_REQUEST,
@@ -24,130 +23,75 @@ from balancer.errors import (
     CLIENT_CONNECTIONS,
     COMPLETED,
     CONNECTION_LOGIN,
-    EXCHANGE_TIMEOUT,
-    RESET_BY_BACKEND,
-    TUNNEL_CLOSED,
-    UPSTREAM_TRUNCATED,
+    DESTINATION_ELSEWHERE,
+    LOOP,
     Outcome,
     ProtocolError,
 )
-from balancer.protocols.http1.forwarding import request_head
-from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
+from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
-from balancer.proxy.exchange import local_replies, lost_sides, rare_requests, special_responses, streams
-from balancer.proxy.exchange.body import ResponseBody
-from balancer.proxy.exchange.gate_passage import pass_gates
-from balancer.proxy.exchange.interim import InterimResponses
+from balancer.proxy.exchange import local_replies, named_files, webdav
+from balancer.proxy.exchange.base_exchange import BaseExchange
+from balancer.proxy.exchange.expectation import Expectation
+from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
-from balancer.proxy.exchange.report import count_request, report
+from balancer.proxy.exchange.report import report
 from balancer.proxy.exchange.tunnel import Tunnel
-from balancer.proxy.upstream import retrying
-from balancer.proxy.upstream.attempt import Attempt
-from balancer.proxy.upstream.buffering_attempt import BufferingAttempt
-from balancer.proxy.upstream.journal import Journal
-from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
-from balancer.routing.values import RequestValues
+from balancer.proxy.upstream.connections.login_connections import asks_for_login
+from balancer.proxy.upstream.request import BackendRequest, ScriptFile, backend_request
+from balancer.proxy.upstream.requester import Requester
+from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
 
 if TYPE_CHECKING:
     from balancer.protocols.http1.client_view import ClientView
     from balancer.proxy.cache.results import Result
     from balancer.proxy.exchange.client_side import ClientSide
-    from balancer.proxy.exchange.encoded_body import EncodedBody
-    from balancer.proxy.exchange.local_replies import LocalReply
+    from balancer.proxy.exchange.route_plan import RoutePlan
     from balancer.proxy.files.file_responses import ReadyFile
-    from balancer.proxy.plans.snapshot import RoutePlan
     from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
     from balancer.routing.edits import RouteEdits
-    from balancer.transport.scheduling.timers import Deadline
 
 
-class Exchange:
+class Exchange(BaseExchange):
     """One request and its response. The object is then reused, possibly for another client.
 
-    - `route` is None if no route matches the request. `destination` is None if the request goes to no pool.
     - `edits` are the header changes for this request. If they are the same for all requests, `edits` is the route
       object itself, which has the same attributes.
-    - `uploading` means that a part of the request's body is still missing.
-    - `status` is the status that was sent to the client, or 0 if none was sent yet.
-    - `persists` means that the backend's connection can be used again after the response.
-    - `encoded` is set while the client gets the response in another form than the backend sends it, usually compressed.
-    - `journal` has notes for `balancer why` and for traces. It is None for an ordinary request.
-    - `cached` is what the cache of the route did with the request. It is None if no cache has seen the request.
-    - `head_s` is the time until the head of the response, if the exchange was counted as a stream. Otherwise it is -1.
-    - `timer` ends the exchange after the `timeout` of the route.
-    - `user` is the name of the logged-in user, and can be empty. It is None if no gate has accepted a login.
+    - `script` is the PHP script that the folder of the route has found.
+    - `in_parts` means that the response did not arrive at once.
     """
 
     __slots__ = (
         "_body_limit",
-        "_changes",
-        "_ours",
-        "_stream_timer",
-        "attempt",
-        "cached",
-        "chunked_bytes",
-        "destination",
-        "downstream",
+        "_chunked_bytes",
+        "_early",
+        "_expectation",
+        "_proxy_fields",
+        "_relay",
+        "_trailers",
         "edits",
-        "encoded",
-        "head",
-        "head_s",
-        "interims",
-        "journal",
-        "outcome",
-        "persists",
-        "request_id",
-        "response_body",
-        "route",
-        "server",
-        "started",
-        "status",
-        "timer",
-        "tunnel",
-        "uploading",
-        "user",
+        "in_parts",
+        "script",
     )
-    __deletable__ = ("attempt", "downstream")  # for mypyc
 
-    has_client: ClassVar[bool] = True  # False for the balancer's own requests, which count only for their backends
-
-    _body_limit: int | None  # `max_body`, for a request with a body
-    _ours: bytes  # the header fields that we add; they are needed again if the request goes to another pool
+    downstream: "ClientSide"
     edits: "RouteEdits | RoutePlan"
-    head: RequestHead
-    persists: bool
 
     def __init__(self, downstream: "ClientSide", server: "WorkerContext") -> None:
-        self.downstream = downstream
-        self.server = server
-        self.attempt = Attempt(self, server)
-        self.route: RoutePlan | None = None
-        self.destination: Destination | None = None
-        self.timer: Deadline | None = None
-        self._stream_timer: Deadline | None = None
-        self.head_s = -1.0
-        self.tunnel: Tunnel | None = None
-        self.interims: InterimResponses | None = None
-        self.response_body: ResponseBody | None = None
-        self.encoded: EncodedBody | None = None
-        self.journal: Journal | None = None
-        self.cached: Result | None = None
-        self.user: bytes | None = None
-        self._changes: Sequence[Callable[[RouteEdits], RouteEdits]] = ()  # header changes that gates have requested
-        self.outcome = COMPLETED
-        self.request_id = b""
-        self.started = 0.0
-        self.status = 0
-        self.uploading = False
-        self.chunked_bytes = 0  # the content of a chunked request body so far
+        super().__init__(downstream, server)
+        self.script: ScriptFile | None = None
+        self.in_parts = False
+        self._proxy_fields = b""
+        self._body_limit: int | None = None  # `max_body`
+        self._chunked_bytes = 0
+        self._early = self._trailers = b""  # the part of the body that arrived while no attempt could take it
+        self._expectation: Expectation | None = None
+        self._relay: ResponseReceiver | None = None  # gets the body instead of the client: an encoder or a tunnel
 
     def free(self) -> None:
-        """Release the parts that refer to the exchange. The exchange cannot be used afterwards. Without this call, the
-        exchange and these parts would stay in memory until a garbage collection, which is rare in a worker.
-        """
-        self.interims = self.encoded = None
-        del self.attempt
+        self._expectation = self._relay = None
+        super().free()
 
     # Step 1: from the request head to an action.
 
@@ -159,8 +103,8 @@ class Exchange:
         self.started = now = monotonic()
         self.status = 0
         self.head_s = -1.0
-        self.response_body = self.destination = self.user = self.cached = None
-        self.uploading = False
+        self.destination = self.user = self.cached = self.script = None
+        self.uploading = self.in_parts = False
         self._changes = ()
         self.outcome = COMPLETED
         self.request_id = head.request_id
@@ -190,20 +134,18 @@ class Exchange:
         if route.special:
             if head.rare is not PLAIN:
                 downstream.forwarder.notice_proxy(head)
-            if head.length and route.stores_bodies:
-                self.attempt = BufferingAttempt(self, self.server)
             # The gates of the route. If one of them needs time, `act` is called later.
-            if route.gates and not pass_gates(self, route):
+            if route.gates and not self.pass_gates(route):
                 return
             # The action of the route. If the route is `special` only because of a rate limit, forward as usual.
             if route.client_limit is None:
                 self.act()
                 return
 
-        # Try to get a response from the pool. When it arrives, `respond` continues.
+        # Try to get a response from the pool. When it arrives, `on_head` continues.
         destination = route.destination
         assert destination is not None
-        self.forward(route, destination, now)
+        self.forward(destination, now)
 
     def _find_route(self, view: "ClientView") -> "RoutePlan | None":
         """Return the route. Call this if the choice needs more than the request's head and the peer."""
@@ -213,10 +155,7 @@ class Exchange:
         table = downstream.listener.tables[view.scheme]
         return table.find(self.values() if table.needs_values else self.head, view.address)
 
-    def act(self, begun: bytes | None = None) -> None:
-        """Begin the action of the route. If the request has waited at a gate, `begun` is the part of the body that
-        arrived meanwhile. Otherwise `begun` is None.
-        """
+    def act(self, waited: bool = False) -> None:
         head, route = self.head, self.route
         assert route is not None
         if route.varying is not None:
@@ -226,134 +165,100 @@ class Exchange:
         if route.answer is not None or head.rare.max_forwards == 0:
             self.reply_at_once(local_replies.by_route(self, route))
         elif route.handler is not None:
-            if begun is None:
-                self.keep_body()
+            if not waited:
+                self.before_waiting()
             route.handler.begin(self)
         else:
-            now = self.started if begun is None else monotonic()
-            self.forward(route, route.destination or route.split(head.method), now, begun)
+            self.forward(route.destination or route.split(head.method), monotonic() if waited else self.started, waited)
 
-    def values(self) -> RequestValues:
-        """Return the request values that templates in the configuration can use."""
+    def before_waiting(self) -> None:
+        super().before_waiting()
+        if self.head.length:
+            self._early = self._received()
+
+    def forward(self, destination: "Destination", now: float, waited: bool = False) -> None:
+        """Send the request to a pool. `waited` means that `before_waiting` was called. Raises ProtocolError."""
         head, route = self.head, self.route
-        self.request_id = self.request_id or self.server.next_request_id()
-        downstream = self.downstream
-        return RequestValues(
-            head,
-            downstream.view(head),
-            self.request_id,
-            downstream,
-            tables=downstream.listener.lookup_tables,
-            capture=None if route is None else route.capture,
-            user=self.user,
-        )
-
-    def open_journal(self) -> Journal:
-        """Return the journal, and create it if necessary. Call this when there is something to note."""
-        if self.journal is None:
-            self.journal = Journal(self.started)
-        return self.journal
-
-    def answer(self, source: Upstream, head: ResponseHead, data: bytes) -> None:
-        """Send a response that does not come from a backend. `data` begins its body, and `source` sends the rest."""
-        self.attempt.read_from(source, monotonic())
-        self.respond(source, head, data, 0)
-
-    def forward(self, route: "RoutePlan", destination: "Destination", now: float, begun: bytes | None = None) -> None:
-        """Write the request's head for the backends of `destination`, and start the first attempt. Raises
-        ProtocolError.
-
-        `begun` is the part of the body that was received before, in the form for the backend.
-        """
-        head = self.head
-        rare = head.rare
-        downstream = self.downstream
+        assert route is not None
         self.destination = destination
-        if rare is not PLAIN and rare_requests.take_over(self, route):
+        if head.rare is not PLAIN and self._answers_itself(route):
             return
-        ours = downstream.forwarder.block(head)
-        if not head.request_id:
-            made = self.request_id = self.request_id or self.server.next_request_id()
-            ours += b"\r\nX-Request-Id: " + made
-        self._ours = ours
-        target = head.target if route.rewrite is None else route.rewrite(head)
-        payload = request_head(head, target, destination.pool.host, ours, self.edits.edit_request)
+        self._proxy_fields = self.proxy_fields()
+        request = self.request_for(destination)
         if head.length:
-            if begun is None:
-                begun, last = downstream.received()
-                # Only chunked bodies go through `_framed`. Using it for all bodies would cost 1.3 % more instructions
-                # per upload.
-                if head.length == CHUNKED:
-                    begun = self._framed(begun, last)
-                elif last:
-                    self.uploading = False
-            else:
-                downstream.resume_reading()
-            payload += begun
+            content = self._early if waited else self._received()
+            request.add_body(content, not self.uploading, self._trailers)
+            self._early = b""
+            if waited:
+                self.downstream.resume_reading()
         # The code below must not raise an exception, or the attempt that starts now would never be ended.
         if route.timeout is not None:
             self.limit_time(route.timeout)
-        if rare.continues:
-            self.interims = InterimResponses(self)
-            self.interims.expect_continue(now)
-        unavailable = self.attempt.first(destination, payload, now)
-        if unavailable is not None and not retrying.fall_back(self.attempt, unavailable, now):
-            self.reply(unavailable)
+        if head.rare.continues:
+            self._expectation = Expectation(self.server.deadlines, self._send_continue, now)
+        self.attempt.start(destination, request, now)
 
-    def redirect(self, destination: "Destination") -> bytes:
-        """Send the request to another pool from now on. Return our own fields for the head."""
-        self.destination = destination
-        return self._ours
+    def _answers_itself(self, route: "RoutePlan") -> bool:
+        """Answer a request that no backend may get because of a rare header field. Return whether it was answered."""
+        head, downstream = self.head, self.downstream
+        if head.rare.max_forwards == 0:
+            self.reply_at_once(local_replies.by_route(self, route))
+            return True
+        loops = downstream.forwarder.loops(head)
+        if loops or (head.rare.destination and webdav.copies_elsewhere(self, route)):
+            self.attempt.clear()
+            self.reply(LOOP if loops else DESTINATION_ELSEWHERE)
+            return True
+        if head.rare.login and not downstream.may_log_in:
+            self.attempt.clear()
+            self._require_http1()
+            return True
+        return False
 
-    def continue_with(self, other: "Exchange") -> None:
-        """Take over the running attempt of `other`, an exchange for the same request. Ours must have ended."""
-        ended, self.attempt, self.journal = self.attempt, other.attempt, other.journal
-        self.attempt.move_to(self)
-        if ended.slow_since:
-            self.attempt.client_is_slow()
+    def proxy_fields(self) -> bytes:
+        """Return the field lines that we add for backends."""
+        head = self.head
+        fields = self.downstream.forwarder.block(head)
+        if head.request_id:
+            return fields
+        made = self.request_id = self.request_id or self.server.next_request_id()
+        return fields + (b"\r\nX-Request-Id: " + made)
 
-    def show_attempts_of(self, other: "Exchange") -> None:
-        """Use the attempts of `other` when the access log and `balancer why` describe this exchange."""
-        self.destination, self.journal = other.destination, other.journal
-        self.attempt.show(other.attempt, monotonic())
+    def request_for(self, destination: "Destination") -> BackendRequest:
+        head, route = self.head, self.route
+        assert route is not None
+        target = head.target if route.rewrite is None else route.rewrite(head)
+        request = backend_request(head, target, destination.pool.host, self._proxy_fields, self.edits.edit_request)
+        if self.script is not None:
+            request.set_script(self.script)
+        return request
+
+    def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:
+        webdav.translate_urls(self, request, backend)
+
+    # For the handlers of routes: files and the cache.
+
+    def answer(self, stream: BackendStream) -> None:
+        """Send a response that does not come from a backend."""
+        self._early = b""
+        self.attempt.read_from(stream, monotonic())
+
+    def hand_over(self, destination: "Destination") -> None:
+        """Send the request to a pool after all. Raises ProtocolError."""
+        self.forward(destination, monotonic(), True)
+
+    def run_script(self, script: ScriptFile) -> None:
+        self.script = script
 
     def note_cache(self, result: "Result") -> None:
         self.cached = result
 
-    def hand_over(self, destination: "Destination") -> None:
-        """Send a request to a pool after a handler of the route has examined it. Raises ProtocolError."""
-        assert self.route is not None
-        self.forward(self.route, destination, monotonic(), begun=self.attempt.payload)
+    def show_attempts_of(self, other: Requester) -> None:
+        """Use the attempts of `other` when the access log and `balancer why` describe this exchange."""
+        self.destination, self.journal = other.destination, other.journal
+        self.attempt.show(other.attempt, monotonic())
 
-    # While no attempt is under way.
-
-    def keep_body(self) -> None:
-        """Keep the part of the body that has arrived until an attempt begins."""
-        self.attempt.clear(self._received() if self.head.length else b"")
-
-    def limit_time(self, seconds: float) -> None:
-        """End the exchange `seconds` after its beginning."""
-        self.timer = self.server.deadlines.at(self.started + seconds, self.fail, EXCHANGE_TIMEOUT)
-
-    def stop_timers(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-        if self._stream_timer is not None:
-            self._stream_timer.cancel()
-            self._stream_timer = None
-        if self.interims is not None:
-            self.interims.stop()
-            self.interims = None
-
-    # Header changes, and the user.
-
-    def log_in(self, user: bytes) -> None:
-        self.user = user
-
-    def change_fields(self, change: "Callable[[RouteEdits], RouteEdits]") -> None:
-        """Register `change`, which adds header changes. It runs after the request has passed all gates."""
-        self._changes = (*self._changes, change)
+    # Header changes.
 
     def fill_edits(self, edits: "RouteEdits | None" = None) -> None:
         """Combine `edits` with the changes from gates. Without `edits`, only fill in the request's values."""
@@ -369,8 +274,19 @@ class Exchange:
         """Use these header changes. They already contain the changes that gates have requested."""
         self.edits = edits
 
+    # Our own responses.
+
+    def refusal(self, outcome: Outcome, fields: bytes = b"") -> LocalReply:
+        return local_replies.refusal(self, outcome, fields)
+
+    def foreign_refusal(self, outcome: Outcome, status: int, lines: bytes, body: bytes) -> LocalReply:
+        return local_replies.passed_on(self, outcome, status, lines, body)
+
+    def turn_away(self, refusal: LocalReply) -> None:
+        self.reply_at_once(refusal)
+
     def refuse(self, error: ProtocolError) -> None:
-        """Answer a request for which `begin` raised `error`, log the error, and close the connection."""
+        """Log the error, answer, and close the connection."""
         outcome = error.outcome
         log_refusal(self.server.refusals, self.downstream, self.head, outcome, error.detail)
         if outcome is BAD_REQUEST:  # the path cannot be normalised, so no route was found
@@ -379,8 +295,6 @@ class Exchange:
         self.uploading = True
         self.attempt.clear()
         self.reply(outcome)
-
-    # Our own responses.
 
     def reply(self, outcome: Outcome) -> None:
         """Answer with the status of `outcome`. The rest of the request is not read."""
@@ -398,7 +312,7 @@ class Exchange:
         self.reply_at_once(local_replies.with_status(self, status, fields))
 
     def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
-        """Answer with `reply`. No attempt is under way."""
+        """Answer with `reply`. No attempt is running."""
         unread = self.uploading
         self.downstream.send_reply(reply)
         self.outcome = reply.outcome
@@ -407,11 +321,7 @@ class Exchange:
         self._finish(now)
         self.downstream.exchange_ended(unread, now)
 
-    def refusal(self, outcome: Outcome, fields: bytes = b"") -> "LocalReply":
-        """Return our own response for `outcome`. `fields` are additional header fields, each ended by CRLF."""
-        return local_replies.refusal(self, outcome, fields)
-
-    def require_http1(self) -> None:
+    def _require_http1(self) -> None:
         """Let the client repeat the request over HTTP/1.1, where a login can apply to its whole connection."""
         self.outcome = CONNECTION_LOGIN
         self._finish(monotonic())
@@ -423,228 +333,186 @@ class Exchange:
         """Expect a request body of at most `limit` bytes. None means no limit. Raises ProtocolError."""
         self.uploading = True
         self._body_limit = limit
-        self.chunked_bytes = 0
+        self._chunked_bytes = 0
+        self._trailers = b""
         if limit is not None and self.head.length > limit:
             raise ProtocolError(BODY_TOO_LARGE, "Content-Length is over max_body")
 
     def _received(self) -> bytes:
-        """Return the part of the body that arrived with the head, in the form for the backend. Raises ProtocolError."""
-        return self._framed(*self.downstream.received())
+        """Return the part of the body that arrived with the head. Raises ProtocolError."""
+        content, last = self.downstream.received()
+        self._note_content(content, last)
+        return content
 
     def request_data(self, content: bytes, last: bool) -> None:
-        """Send more of the body. `last` means that the body ends with `content`. Raises ProtocolError."""
-        out = self._framed(content, last)
-        if out:
-            self.attempt.send_more(out, last=last)
+        """Called with more of the body. `last` means that the body ends with `content`. Raises ProtocolError."""
+        self._note_content(content, last)
+        if self._wait is not None:
+            self._early += content  # reading is paused, so this is at most one more read
+        elif content or last:
+            self.attempt.send_body(content, last, self._trailers)
 
-    def _framed(self, content: bytes, last: bool) -> bytes:
-        """Return `content` with the framing that the request's head announces to the backend. Raises ProtocolError."""
-        head = self.head
-        if head.length == CHUNKED:
-            self.chunked_bytes += len(content)
-            if self._body_limit is not None and self.chunked_bytes > self._body_limit:
+    def _note_content(self, content: bytes, last: bool) -> None:
+        if self.head.length == CHUNKED:
+            self._chunked_bytes += len(content)
+            if self._body_limit is not None and self._chunked_bytes > self._body_limit:
                 raise ProtocolError(BODY_TOO_LARGE, "chunked content is over max_body")
-            content = encode_chunk([content])
-            if last:
-                trailers = self.downstream.trailers
-                content += last_chunk(trailers, head.nominated) if trailers else LAST_CHUNK
+            if last and (trailers := self.downstream.trailers):
+                self._trailers = forwardable_trailers(trailers, self.head.nominated)
         if last:
             self.uploading = False
-        return content
+
+    def upload_silence(self, now: float) -> float:
+        return self.downstream.silence(now)
+
+    def invite_body(self) -> None:
+        if self._expectation is not None:
+            self._expectation.meet()
+
+    def _send_continue(self) -> None:
+        if self.status == 0:
+            self.downstream.send_continue()
 
     # Step 4: the response's head.
 
-    def respond(self, upstream: Upstream, head: ResponseHead, data: bytes, end: int) -> None:
-        """Called when a response head has arrived. `data[end:]` is the data after it."""
-        status = head.status
-        if status < 200:
-            self.interims = self.interims or InterimResponses(self)
-            self.interims.arrived(upstream, head, data, end)
-            return
-        now = monotonic()
-        request = self.head
-        special = status >= 300 or request.rare.login or head.names_file or self.cached is not None
-        if special and special_responses.take_over(self, upstream, head, data, end):
+    def is_behind(self) -> bool:
+        return self.downstream.behind
+
+    def on_interim(self, head: ResponseHead) -> None:
+        # Only status 100 is an answer to `Expect`; 103 is not.
+        if head.status != 100 or self._expectation is None or self._expectation.met_by_backend():
+            self.downstream.send_interim(head)
+
+    def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        now, status, route = monotonic(), head.status, self.route
+        assert route is not None
+        special = status >= 300 or self.head.rare.login or head.names_file or self.cached is not None
+        if special and self._intercept(head, content, last, trailers):
             return
         self.status = status
-        self.persists = head.keep_alive and (not request.length or upstream.took_all(self))
-        encoding = None if self.route is None else self.route.encoding
-        if encoding is not None and encoding.take_over(self, upstream, head, data, end):
+        if route.filter is not None and route.filter.intercept(self, head, content, last, trailers):
             return
-        length = head.length
-        if length >= 0 and len(data) - end == length:
-            # The whole response arrived in one read. The general code below would take 38 % more Python time.
-            self.downstream.send_head(head, self.edits.edit_response, data[end:] if length else b"", True)
-            self.complete(True, now, True)
+        if last:
+            self.downstream.send_head(head, self.edits.edit_response, content, True, trailers)
+            self.complete(now, True)
             return
-        self.attempt.accepted(now)
-        upstream.answer_begins(IN_BODY)
-        self.response_body = body = ResponseBody(head)
-        self._first_body(upstream, body, head, data, end)
+        self.accept_body(head, None, now)
+        self.downstream.send_head(head, self.edits.edit_response, content, False)
 
-    def _first_body(self, upstream: Upstream, body: ResponseBody, head: ResponseHead, data: bytes, end: int) -> None:
-        edit = self.edits.edit_response
-        try:
-            content, behind = body.feed(data, end)
-        except ProtocolError as error:
-            self.downstream.send_head(head, edit, b"", False)
-            self.fail(error.outcome, error.detail)
-            return
-        if behind < 0:
-            self.watch_for_stream(head)
-            self.downstream.send_head(head, edit, content, False)
-            upstream.watch_until(deadline_after(self.attempt.timeouts.body_idle))
-        else:
-            self.downstream.send_head(head, edit, content, True, body.trailers)
-            self.complete(behind == len(data), monotonic())
+    def accept_body(self, head: ResponseHead, relay: ResponseReceiver | None, now: float) -> None:
+        """Accept a response whose body follows. If there is a `relay`, it gets the body instead of the client."""
+        self.in_parts = True
+        self._relay = relay
+        self.attempt.accept(now)
+        self.watch_body(head)
 
-    def encode_with(self, encoded: "EncodedBody", body: ResponseBody) -> None:
-        """Send the response in another form from now on. `encoded` gets the rest of the `body`."""
-        self.encoded = encoded
-        self.response_body = body
+    def _intercept(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+        """Look at a redirect, an error, the answer to a login, or a response that names a file or passes a cache.
+        Return True if something else replaces it: a retry, an error page, or the file.
+        """
+        request, route, attempt, status = self.head, self.route, self.attempt, head.status
+        assert route is not None
+        passed_on = self.cached is None or self.cached.passed_on
+        if self.cached is not None and passed_on and route.on_uncached is not None and attempt.running:
+            route.on_uncached(self, head)
+        if status < 400 and (status >= 300 or request.rare.login or head.names_file):
+            # If a redirect points to the address of a backend, the client gets the URL that it used.
+            if route.redirects is not None and route.redirects.for_response(request, head) is None:
+                self.fill_edits(route.redirects.for_request(self.values()))
+            self.server.redirect_loops.watch(self, head)
+        if request.rare.login:
+            self.begin_login().reserve(attempt.stream)
+        if asks_for_login(head):
+            attempt.expect_logins()
+            if not self.downstream.may_log_in:
+                attempt.drop_response(status, monotonic())
+                self._require_http1()
+                return True
+        if status >= 400:
+            if passed_on and attempt.replace_response(head, content, last, trailers):
+                return True
+            if self._show_page(route, head):
+                return True
+        return head.names_file and self._send_named_file(route, head)
 
-    def open_tunnel(self, upstream: Upstream, head: ResponseHead, early: bytes) -> None:
-        """Called when the backend switches to WebSocket. `early` is the data that it sent after its response."""
-        now = monotonic()
-        self.status = 101
-        self.attempt.accepted(now)
-        self.count_stream(now)
-        self.stop_timers()  # the exchange is answered, and a tunnel has its own timeout
+    def _show_page(self, route: "RoutePlan", head: ResponseHead) -> bool:
+        pages = route.error_pages
+        if pages is None or not pages.replaces(head.status) or self.attempt.is_maintenance(head.status):
+            return False
+        if self.head.rare.login:  # dropping the response could close the connection to which the login is bound
+            return False
+        self.attempt.drop_response(head.status, monotonic())
+        self.send_reply(local_replies.with_page(self, pages, head))
+        return True
+
+    def _send_named_file(self, route: "RoutePlan", head: ResponseHead) -> bool:
+        """If the route does not allow such files, pass the response on without the internal path. Only a trusted proxy
+        gets the path, because it may send the file itself.
+        """
+        if not named_files.is_meant(self.head, head):
+            head.hide_file()
+        elif route.send_file is not None:
+            self.attempt.drop_response(head.status, monotonic())
+            self.attempt.forget()
+            route.send_file(self, head)
+            return True
+        elif not self.downstream.trusted:
+            named_files.log_not_allowed(route.name, head)
+            head.hide_file()
+        return False
+
+    def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
+        assert head is not None
         assert self.destination is not None
-        self.tunnel = Tunnel(self.downstream, upstream, self.destination.pool.tunnel_idle, self.ended)
-        self.tunnel.open(head, self.edits.edit_response, early)
-
-    def watch_for_stream(self, head: ResponseHead) -> None:
-        """Called when the body does not end with the read that brought `head`."""
-        if not streams.may_be_stream(head):
-            return
-        now = monotonic()
-        if streams.is_live(head):
-            self.count_stream(now)
-        else:
-            self._stream_timer = self.server.deadlines.at(now + streams.STREAM_AFTER, self._examine_body, now)
-
-    def _examine_body(self, answered_at: float, sent_before: int = -1) -> None:
-        """Count the exchange if its unfinished body turns out to be a stream. Otherwise, look again later."""
-        assert self.response_body is not None
-        now, sent = monotonic(), self.bytes_passed_on()
-        if streams.is_stream(self.response_body.head, now - answered_at, sent, sent_before):
-            self.count_stream(answered_at)
-        else:
-            again = now + streams.STREAM_AFTER
-            self._stream_timer = self.server.deadlines.at(again, self._examine_body, answered_at, sent)
-
-    def bytes_passed_on(self) -> int:
-        return self.downstream.bytes_out if self.has_client else 0
-
-    def count_stream(self, answered_at: float) -> None:
-        """Count the request and its attempt now instead of at their end, with the time until the head."""
-        self._stream_timer = None
-        self.head_s = answered_at - self.started
-        self.attempt.count_stream(self.status, answered_at)
-        if self.has_client:
-            count_request(self, self.head_s)
+        self._relay = tunnel = Tunnel(self.downstream, self.attempt, self.destination.pool.tunnel_idle, self.ended)
+        self._open_tunnel(tunnel)
+        tunnel.begin(self.downstream.open_tunnel(head, self.edits.edit_response, content), b"")
 
     # Step 5: the response's body.
 
-    def response_data(self, data: bytes, start: int) -> None:
-        """Called when more of the response's body has arrived."""
-        body = self.response_body
-        upstream = self.attempt.upstream
-        assert body is not None
-        assert upstream is not None
-        try:
-            content, end = body.feed(data, start)
-        except ProtocolError as error:
-            self.fail(error.outcome, error.detail)
-            return
-        if self.encoded is not None:
-            self.encoded.add(content, ended=end >= 0, clean=end == len(data))
-            return
-        if end >= 0:
-            self.downstream.end_body(content, body.trailers)
-            self.complete(end == len(data), monotonic())
-            return
-        if content:
+    def on_data(self, content: bytes) -> None:
+        if self._relay is not None:
+            self._relay.on_data(content)
+        elif content:
             self.downstream.send_body(content)
-        upstream.watch_until(deadline_after(self.attempt.timeouts.body_idle))
 
-    def response_eof(self) -> None:
-        """Called when the backend has closed its side in the middle of a body."""
-        body = self.response_body
-        assert body is not None
-        if body.until_close and self.encoded is not None:
-            self.encoded.add(b"", ended=True, clean=False)
-        elif body.until_close:
-            self.downstream.end_body(b"", b"")
-            self.complete(False, monotonic())
+    def on_end(self, content: bytes, trailers: bytes) -> None:
+        if self._relay is not None:
+            self._relay.on_end(content, trailers)
         else:
-            self.fail(UPSTREAM_TRUNCATED, "the backend closed the connection inside the body")
+            self.downstream.end_body(content, trailers)
+            self.complete(monotonic())
 
-    # Step 6: the three ways to end.
+    # Step 6: the end.
 
-    def complete(self, clean: bool, now: float, whole: bool = False) -> None:
-        """Called when the response was sent. `clean` means that the backend sent nothing after the response, and
-        `whole` that the response arrived in one read.
-        """
-        unread = self.uploading
-        if unread and self.attempt.client_is_away(now):
-            self.attempt.excuse()
-        self.attempt.complete(self.status, now, clean and self.persists and not unread, whole)
-        if self.timer is not None or self.interims is not None or self._stream_timer is not None:
-            self.stop_timers()
+    def complete(self, now: float, whole: bool = False) -> None:
+        """Called when the response was sent. `whole` means that it came with `on_head`."""
+        self.attempt.complete(now, whole)
+        self.report_response(now)
+
+    def report_response(self, now: float) -> None:
+        """Count and log a response that was sent completely. Its attempt has ended."""
+        self.stop_timers()
         report(self, now - self.started)
-        self.downstream.exchange_ended(unread, now)
+        self.downstream.exchange_ended(self.uploading, now)
 
-    def fail(self, outcome: Outcome, detail: str = "", answered: int = 0) -> None:
-        """Called when the backend or the balancer has failed. Retry if that is safe. Otherwise send an error response,
-        or close the client's connection. `answered` is the status of a response that cannot be passed on.
-        """
-        now = monotonic()
-        if retrying.failed(self.attempt, outcome, now, detail=detail, answered=answered):
-            return
-        if self.status == 0:
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        if self.tunnel is not None:
+            self.tunnel.on_error(outcome, detail, status)
+        elif self.status == 0:
             self.reply(outcome)
-            return
-        self.outcome = outcome
-        self._finish(now)
-        self.downstream.abort()
-
-    def upstream_lost(self) -> None:
-        """Called when the connection to the backend is lost while the exchange uses it."""
-        upstream = self.attempt.upstream
-        self.attempt.lost()
-        if self.tunnel is not None:
-            # After a FIN of either side, a reset only means that the backend has not read the last bytes.
-            is_reset = upstream is not None and upstream.error is not None and not self.tunnel.is_ending
-            self.tunnel.end(RESET_BY_BACKEND if is_reset else TUNNEL_CLOSED)
         else:
-            outcome, detail = lost_sides.without_backend(self, None if upstream is None else upstream.error)
-            self.fail(outcome, detail)
+            self.outcome = outcome
+            self._finish(monotonic())
+            self.downstream.abort()
 
-    def cancel(self, outcome: Outcome | None = None) -> None:
-        """End the attempt without an answer, because the client is gone or reads nothing, or the process stops."""
-        if self.tunnel is not None:
-            self.tunnel.end(TUNNEL_CLOSED if outcome is None else outcome)
-            return
-        if outcome is None:
-            outcome = lost_sides.without_client(self)
-        self.attempt.give_up()
-        self.ended(outcome)
-
-    def ended(self, outcome: Outcome) -> None:
-        """Finish a tunnel or a cancelled exchange. The client gets nothing more."""
-        now = monotonic()
-        self.tunnel = None
-        if self.status == 101:
-            self.attempt.end_tunnel(outcome, now)
-        else:
-            self.attempt.end(outcome, self.status, now)
-        self.outcome = outcome
-        self._finish(now)
+    def stop_timers(self) -> None:
+        super().stop_timers()
+        if self._expectation is not None:
+            self._expectation.stop()
+            self._expectation = None
 
     def _finish(self, now: float) -> None:
-        self.attempt.forget()
-        if self.timer is not None or self.interims is not None or self._stream_timer is not None:
-            self.stop_timers()
-        report(self, now - self.started)
+        self._early = b""
+        self._relay = None
+        super()._finish(now)

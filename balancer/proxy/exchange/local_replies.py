@@ -17,17 +17,15 @@ from balancer.errors import (
     POOL_RESTING,
     QUEUE_TIMEOUT,
     Outcome,
-    ProtocolError,
 )
 from balancer.protocols.http1.answers import answer, prefers_json
 from balancer.protocols.http1.forwarding import Edit, remaining_lines
 from balancer.protocols.http1.message import ALLOW, RequestHead, ResponseHead
-from balancer.proxy.exchange.body import ResponseBody
 from balancer.routing.error_pages import ErrorPage, ErrorPages
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
-    from balancer.proxy.plans.snapshot import RoutePlan
+    from balancer.proxy.exchange.route_plan import RoutePlan
 
 TEXT = b"text/plain; charset=utf-8"
 # Caches must not use a configured error page for later requests. Without this field, a cache may store a 404 (RFC 9110
@@ -169,16 +167,6 @@ def _edit(exchange: "Exchange") -> Edit | None:
     """Return the change of header fields for our own errors."""
     exchange.fill_edits()
     return exchange.edits.edit_error
-
-
-def has_ended(head: ResponseHead, data: bytes, end: int) -> bool:
-    """Whether `data[end:]`, the data after the response head, is exactly the whole body."""
-    if head.length >= 0:
-        return len(data) - end == head.length
-    try:
-        return ResponseBody(head).feed(data, end)[1] == len(data)
-    except ProtocolError:
-        return False
 
 
 def by_route(exchange: "Exchange", route: "RoutePlan") -> LocalReply:

@@ -16,15 +16,16 @@ from balancer.telemetry.registry import Registry
 from balancer.telemetry.request_record import SLOW
 
 if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
-    from balancer.proxy.plans.snapshot import ListenerPlan, RoutePlan
+    from balancer.proxy.exchange.base_exchange import BaseExchange
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
+    from balancer.proxy.exchange.route_plan import RoutePlan
     from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
 
 _SLOW: Final[float] = SLOW  # a local copy, because compiled code looks up constants of interpreted modules at each use
 
 
-def count_request(exchange: "Exchange", seconds: float) -> None:
+def count_request(exchange: "BaseExchange", seconds: float) -> None:
     """Count a request by its status, and add `seconds` to the durations of its route."""
     route = exchange.route
     if route is not None:
@@ -39,20 +40,20 @@ def count_request(exchange: "Exchange", seconds: float) -> None:
     _plan_of(exchange).requests[CODES_CELL[exchange.status]] += 1
 
 
-def _plan_of(exchange: "Exchange") -> "Destination | RoutePlan | ListenerPlan":
+def _plan_of(exchange: "BaseExchange") -> "Destination | RoutePlan | ListenerPlan":
     route, destination = exchange.route, exchange.destination
     if route is None:
         return exchange.downstream.listener
     return route if destination is None else destination
 
 
-def report(exchange: "Exchange", seconds: float) -> None:
+def report(exchange: "BaseExchange", seconds: float) -> None:
     """Count an exchange that ended, and log it. Its `status` is 0 if the client got no response."""
     downstream = exchange.downstream
     status = exchange.status
     outcome = exchange.outcome
     attempt = exchange.attempt
-    if exchange.head_s < 0.0:  # a stream is already counted
+    if exchange.head_s < 0.0:  # a long response is already counted
         count_request(exchange, seconds)
     if outcome is not COMPLETED:
         count_termination(exchange.server.registry, downstream.listener.name, outcome)
@@ -94,7 +95,7 @@ def report(exchange: "Exchange", seconds: float) -> None:
     access_log.append(with_protocol(line) if head.minor == 2 else line)
 
 
-def _count_failure(exchange: "Exchange") -> None:
+def _count_failure(exchange: "BaseExchange") -> None:
     registry, destination = exchange.server.registry, exchange.destination
     route = "-" if exchange.route is None else exchange.route.name
     pool = "-" if destination is None else destination.pool.name
@@ -166,7 +167,7 @@ def report_refusal(
 # ---- logs that differ from the usual one
 
 
-def _log_as_chosen(exchange: "Exchange", seconds: float) -> None:
+def _log_as_chosen(exchange: "BaseExchange", seconds: float) -> None:
     """Log an exchange of a listener or route with a `chosen_log`."""
     downstream, attempt, outcome = exchange.downstream, exchange.attempt, exchange.outcome
     chosen = (exchange.route or downstream.listener).chosen_log

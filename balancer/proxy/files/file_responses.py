@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from random import Random
 
     from balancer.protocols.http1.forwarding import Edit
-    from balancer.proxy.plans.snapshot import RoutePlan
 
 READING: Final = (b"GET", b"HEAD")  # the methods with which clients can read files
 _SELECTS: Final = re.compile(rb"\n(?:if-|range:)", re.IGNORECASE)  # conditions and ranges
@@ -75,12 +74,12 @@ class ReadyForms:
 
     __slots__ = ("_found", "_replies")
 
-    def __init__(self, found: Found, route: "RoutePlan") -> None:
+    def __init__(self, found: Found, edit: "Edit | None", *, varies: bool, is_filtered: bool) -> None:
         self._found = found
         self._replies = {
-            file.coding: ReadyFile(found, file, route.edit_response)
+            file.coding: ReadyFile(found, file, edit)
             for file in found.all_files()
-            if file.content is not None and route.varying is None and (file.coding or route.encoding is None)
+            if file.content is not None and not varies and (file.coding or not is_filtered)
         }
 
     def reply(self, head: RequestHead) -> ReadyFile | None:

@@ -14,8 +14,8 @@ from balancer.protocols.http1.target import normalise_path, split_query
 from balancer.proxy.files.disk.file_cache import Entries, Entry
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.file_responses import READING, ReadyForms, Refusal, respond
-from balancer.proxy.files.file_scripts import with_script
-from balancer.proxy.files.file_source import send_file
+from balancer.proxy.files.file_stream import FileStream
+from balancer.proxy.upstream.request import ScriptFile
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -34,9 +34,15 @@ FALLBACK: Final = b""  # the key of the fallback file in the cache; all other ke
 class Folder:
     """The folder of one route. `php` runs its PHP scripts. Requests that match no file go to `otherwise`."""
 
-    __slots__ = ("_entries", "_fallback", "_limit", "_lookup", "_otherwise", "_php")
+    __slots__ = ("_entries", "_fallback", "_limit", "_lookup", "_otherwise", "_php", "_through_cache")
 
-    def __init__(self, action: FilesAction, php: "Destination | None", otherwise: "Destination | None") -> None:
+    def __init__(
+        self,
+        action: FilesAction,
+        php: "Destination | None",
+        otherwise: "Destination | None",
+        through_cache: "Callable[[Exchange, Destination], None] | None" = None,
+    ) -> None:
         self._lookup = Lookup(
             action.root,
             action.index,
@@ -45,6 +51,7 @@ class Folder:
             by_owner=action.links == "owner",
         )
         self._php = php
+        self._through_cache = through_cache
         self._otherwise = otherwise
         fallback = action.fallback_file
         self._fallback = None if fallback is None else unquote_to_bytes(normalise_path(fallback.encode("utf-8")))
@@ -68,7 +75,7 @@ class Folder:
         if entry is not None:
             self._answer(exchange, entry)
         else:
-            exchange.attempt.prepare(self._load(exchange, path, self._search(exchange, path)))
+            exchange.prepare(self._load(exchange, path, self._search(exchange, path)))
 
     def _search(self, exchange: "Exchange", path: bytes) -> Callable[[], Look]:
         """Return the function that finds the file for `path`."""
@@ -116,7 +123,7 @@ class Folder:
         elif self._fallback is not None and isinstance(result, Nothing) and not last:
             self._fall_back(exchange, self._fallback)
         elif self._otherwise is not None:
-            _pass_on(exchange, self._otherwise)
+            self._pass_on(exchange, self._otherwise)
         else:
             self._refuse(exchange, result)
 
@@ -125,7 +132,7 @@ class Folder:
         if entry is not None:
             self._answer(exchange, entry, last=True)
         else:
-            exchange.attempt.prepare(self._load(exchange, FALLBACK, partial(self._lookup.find, path)))
+            exchange.prepare(self._load(exchange, FALLBACK, partial(self._lookup.find, path)))
 
     def _refuse(self, exchange: "Exchange", result: Found | Nothing) -> None:
         """Answer a request that neither a file nor a pool can serve. nginx answers with the same status."""
@@ -144,14 +151,16 @@ class Folder:
 
     def _run(self, exchange: "Exchange", script: Script) -> None:
         assert self._php is not None
-        exchange.replace_edits(with_script(exchange.edits, self._lookup.root, script))
-        _pass_on(exchange, self._php)
+        exchange.run_script(ScriptFile(self._lookup.root, script.path, script.path_info))
+        self._pass_on(exchange, self._php)
 
     def _send(self, exchange: "Exchange", entry: Entry, found: Found) -> None:
         head = exchange.head
         if entry.ready is None:
-            assert exchange.route is not None
-            entry.keep(ReadyForms(found, exchange.route))
+            route = exchange.route
+            assert route is not None
+            varies, is_filtered = route.varying is not None, route.filter is not None
+            entry.keep(ReadyForms(found, route.edit_response, varies=varies, is_filtered=is_filtered))
         # `begin` did not find this entry, because the target has a query or escapes.
         reply = entry.ready.reply(head) if exchange.edits is exchange.route else None
         if reply is not None:
@@ -161,13 +170,10 @@ class Folder:
         if isinstance(response, Refusal):
             exchange.reply_with(response.status, response.fields)
         else:
-            send_file(exchange, response)
+            exchange.answer(FileStream(exchange.server.wheel, exchange.server.files.threads, response))
 
-
-def _pass_on(exchange: "Exchange", destination: "Destination") -> None:
-    """Send a request to a pool, through the cache if the route has one."""
-    assert exchange.route is not None
-    if exchange.route.cache is None:
-        exchange.hand_over(destination)
-    else:
-        exchange.route.cache.serve(exchange, destination)
+    def _pass_on(self, exchange: "Exchange", destination: "Destination") -> None:
+        if self._through_cache is None:
+            exchange.hand_over(destination)
+        else:
+            self._through_cache(exchange, destination)

@@ -23,7 +23,7 @@ from balancer.proxy.files.disk.file_cache import Entries, Entry
 from balancer.proxy.files.disk.file_lookup import Found, Lookup
 from balancer.proxy.files.disk.stored_file import StoredFile
 from balancer.proxy.files.file_responses import Refusal, respond
-from balancer.proxy.files.file_source import send_file
+from balancer.proxy.files.file_stream import FileStream
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -97,7 +97,7 @@ class InternalFiles:
         if entry is not None and (len(places) == 1 or isinstance(entry.result, Found)):
             wanted.answer(entry)
         else:
-            exchange.attempt.prepare(wanted.load(places))
+            exchange.prepare(wanted.load(places))
 
     def _place_of(self, name: bytes, *, by_place: bool) -> _Place | None:
         for prefix, lookup, entries in self._folders:
@@ -160,7 +160,8 @@ class _Wanted:
         if isinstance(response, Refusal):
             self._reply(response.status, response.fields)
         else:
-            send_file(exchange, response._replace(file=file))  # the original counts the users of the descriptor
+            response = response._replace(file=file)  # the original counts the users of the descriptor
+            exchange.answer(FileStream(exchange.server.wheel, exchange.server.files.threads, response))
 
     def refuse(self, detail: str, status: int = 404) -> None:
         """Log why the file is not sent, and answer with an error."""

@@ -1,9 +1,9 @@
 """Gates: the checks that a request must pass before the action of its route begins.
 
-- `route_gates` lists the gates of a route in their order, and `gate` says what a gate is.
+- `route_gates` lists the gates of a route in their order, and `gate` has what they share.
 - `network_gate`, `password_gate`, `forward_auth_gate` and `rate_limit_gate` are the gates.
 - `password_checks` and `password_hashes` check passwords in a thread.
 - `rate_limits` has the counts and the metrics of limits. `balancer/routing/rate_limits/` has the rule of limits.
 
-`balancer/proxy/exchange/gate_passage.py` sends requests through their gates.
+`BaseExchange.pass_gates` sends requests through their gates.
 """

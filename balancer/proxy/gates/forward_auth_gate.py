@@ -13,20 +13,19 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
 from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome
-from balancer.protocols.http1.forwarding import remaining_lines, request_head
+from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import PLAIN, RequestHead
-from balancer.proxy.exchange.local_replies import passed_on
-from balancer.proxy.exchange.own_request import OwnRequest, OwnResponse
+from balancer.proxy.upstream.own_request import OwnRequest, OwnResponse
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination
+from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.edits import HeaderEditor, RouteEdits, as_private, lines_of, one_after_the_other, without_lines
 from balancer.routing.sign_in import LOCATION, SignInUrl
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
-    from balancer.proxy.gates.gate import GateSources, Login
     from balancer.proxy.upstream.pool_plan import PoolPlan
     from balancer.routing.values import RequestValues
 
@@ -49,14 +48,6 @@ _ABOUT_BODY: Final = lines_of(
 )
 _WRITTEN_AGAIN: Final = lines_of(("content-length", "date"))
 _BY_STATUS: Final = {503: AUTH_UNAVAILABLE, 504: AUTH_TIMEOUT}
-
-
-def forward_auth_gate(listener: model.Listener, route: model.Route, sources: "GateSources") -> "Login | None":
-    """Return the gate of a route, or None if the route needs none."""
-    settings = route.forward_auth or listener.forward_auth
-    if settings is None or settings.pool is None:
-        return None
-    return ForwardAuthGate(settings, sources.pools[settings.pool])
 
 
 class ForwardAuthGate:
@@ -88,7 +79,7 @@ class ForwardAuthGate:
         self._sign_in = _sign_in_of(settings.sign_in)
         self._timeout = settings.timeout
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None]":
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None]":
         """Ask the service. Raises ProtocolError if the path of the request cannot be normalised."""
         head = exchange.head
         forwarder = exchange.downstream.forwarder
@@ -96,17 +87,17 @@ class ForwardAuthGate:
             return exchange.refusal(LOOP)
         values = exchange.values()
         question = head.as_get(self._path)
-        payload = self._payload(question, values, forwarder.block(head))
-        return self._verdict(exchange, OwnRequest(exchange.server, question, values), payload)
+        request = self._request(question, values, forwarder.block(head))
+        return self._verdict(exchange, OwnRequest(exchange, question, self._destination), request)
 
-    def skip(self, exchange: "Exchange") -> None:
+    def skip(self, exchange: "BaseExchange") -> None:
         """Called when the client needs no login. Remove the fields that only the service may set, because a client
         could otherwise pretend to be any user.
         """
         if self._copied:
             exchange.change_fields(partial(self._extend, b"", b""))
 
-    def _payload(self, question: RequestHead, values: "RequestValues", ours: bytes) -> bytes:
+    def _request(self, question: RequestHead, values: "RequestValues", ours: bytes) -> BackendRequest:
         """Return the request to the service. `ours` are our header fields for backends."""
         head, host = values.head, self._destination.pool.host
         if host is None and head.rare.host_from_target:
@@ -118,11 +109,13 @@ class ForwardAuthGate:
             lines = without_lines(without_lines(lines, _DESCRIBING), _ABOUT_BODY)
             return editor.apply_to_request(lines + described, without_lines(ours, _DESCRIBING))
 
-        return request_head(question, self._path, host, ours, edit)
+        return backend_request(question, self._path, host, ours, edit)
 
-    async def _verdict(self, exchange: "Exchange", request: OwnRequest, payload: bytes) -> "LocalReply | None":
+    async def _verdict(
+        self, exchange: "BaseExchange", asking: OwnRequest, request: BackendRequest
+    ) -> "LocalReply | None":
         """Ask the service. Return None if the client's request may pass, and otherwise the response for the client."""
-        answer = await request.send(self._destination, payload, self._timeout)
+        answer = await asking.send(request, self._timeout)
         if isinstance(answer, Outcome):
             return exchange.refusal(_BY_STATUS.get(answer.status, AUTH_FAILED))
         head = answer.head
@@ -130,7 +123,7 @@ class ForwardAuthGate:
         fields = _by_name(lines)
         cookies = b"".join([b"\r\nSet-Cookie: " + value for value in fields.get(b"set-cookie", ())])
         if not 200 <= head.status < 300:
-            return self._refuse(exchange, request.values(), answer, lines, cookies)
+            return self._refuse(exchange, asking.values(), answer, lines, cookies)
         exchange.log_in(next(iter(fields.get(self._user, ())), b""))
         if self._copied or cookies:
             copied = [
@@ -140,7 +133,7 @@ class ForwardAuthGate:
         return None
 
     def _refuse(
-        self, exchange: "Exchange", values: "RequestValues", answer: OwnResponse, lines: bytes, cookies: bytes
+        self, exchange: "BaseExchange", values: "RequestValues", answer: OwnResponse, lines: bytes, cookies: bytes
     ) -> "LocalReply":
         """Return the response to a request that may not pass. `lines` are the field lines of the answer."""
         status = answer.head.status
@@ -148,11 +141,11 @@ class ForwardAuthGate:
         if status == 401 and self._sign_in is not None:
             to = self._sign_in.fill(values) if isinstance(self._sign_in, SignInUrl) else _location(lines)
         if to:
-            return passed_on(exchange, AUTH_REFUSED, 302, b"\r\nLocation: " + to + cookies, b"")
+            return exchange.foreign_refusal(AUTH_REFUSED, 302, b"\r\nLocation: " + to + cookies, b"")
         if answer.body is None:
             return exchange.refusal(AUTH_FAILED)
         outcome = AUTH_REFUSED if status < 500 else AUTH_FAILED
-        return passed_on(exchange, outcome, status, without_lines(lines, _WRITTEN_AGAIN), answer.body)
+        return exchange.foreign_refusal(outcome, status, without_lines(lines, _WRITTEN_AGAIN), answer.body)
 
     def _extend(self, copied: bytes, cookies: bytes, edits: RouteEdits) -> RouteEdits:
         """Extend `edits`: add the `copied` fields to the request, and add `cookies` to the response. The route's own

@@ -1,4 +1,4 @@
-"""A gate: it decides whether a request may go on to the action of its route. `route_gates.py` has the list of gates."""
+"""What gates share. `Gate` is in `exchange/route_plan.py`, and `route_gates.py` has the list of gates."""
 
 from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Protocol
@@ -6,32 +6,23 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 
-class Gate(Protocol):
-    """One gate. `checks_login` is True if the gate checks a login.
-
-    CORS preflight requests skip such gates, because browsers send them without a login.
-    """
+class Login(Protocol):
+    """A `Gate` that some clients need not pass. It cannot inherit from `Gate`, which is compiled."""
 
     checks_login: bool
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
-        """Return None if the request may pass, the response if it may not, or an awaitable if the result comes later.
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None": ...
 
-        The awaitable must not raise exceptions. It is cancelled if the client is gone.
-        """
-
-
-class Login(Gate, Protocol):
-    def skip(self, exchange: "Exchange") -> None:
+    def skip(self, exchange: "BaseExchange") -> None:
         """Called instead of `check` if the client needs no login for this request."""
 
 
-def client_of(exchange: "Exchange") -> str:
+def client_of(exchange: "BaseExchange") -> str:
     """Return the address of the client, as trusted proxies report it."""
     downstream = exchange.downstream
     return downstream.view(exchange.head).address if downstream.trusted else downstream.peer

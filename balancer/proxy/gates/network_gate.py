@@ -10,9 +10,9 @@ from balancer.routing.networks import AccessList, access_list
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
-    from balancer.proxy.gates.gate import Gate, Login
+    from balancer.proxy.gates.gate import Login
 
 
 def clients_of(listener: model.Listener, route: model.Route) -> AccessList | None:
@@ -27,24 +27,9 @@ def part_with_networks(listener: model.Listener, route: model.Route) -> model.Li
     return route if route.allow or route.deny else listener
 
 
-def network_gate(listener: model.Listener, route: model.Route) -> "Gate | None":
-    """Return the gate of a route, or None if the route needs none."""
-    clients = clients_of(listener, route)
-    return None if clients is None else NetworkGate(clients)
-
-
 def one_is_enough(listener: model.Listener, route: model.Route) -> bool:
     """Whether a client needs either an allowed network or a login for this route, instead of both."""
     return (route.satisfy or listener.satisfy) == "any"
-
-
-def login_gate(listener: model.Listener, route: model.Route, gate: "Login") -> "Gate":
-    """Return a gate that asks for a login only from clients outside the allowed networks. `gate` checks the login.
-
-    As in nginx, a network is allowed only if `allow` lists it. If there is no `allow`, all clients must log in.
-    """
-    clients = clients_of(listener, route) if part_with_networks(listener, route).allow else None
-    return gate if clients is None else LoginGate(clients, gate)
 
 
 class NetworkGate:
@@ -56,7 +41,7 @@ class NetworkGate:
         self.checks_login = False
         self._clients = clients
 
-    def check(self, exchange: "Exchange") -> "LocalReply | None":
+    def check(self, exchange: "BaseExchange") -> "LocalReply | None":
         return None if self._clients.admits(client_of(exchange)) else exchange.refusal(CLIENT_DENIED)
 
 
@@ -70,7 +55,7 @@ class LoginGate:
         self._clients = clients
         self._gate = gate
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
         if self._clients.admits(client_of(exchange)):
             exchange.log_in(b"")  # the user is empty, because any name that the client sent was not verified
             self._gate.skip(exchange)

@@ -1,10 +1,10 @@
 """The gates that apply rate limits to requests. Hot path of routes with a limit."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from balancer.config import model
-from balancer.config.model.value_names import is_known, named
+from balancer.config.model.value_names import is_known
 from balancer.errors import RATE_LIMITED
 from balancer.proxy.gates.gate import client_of
 from balancer.proxy.gates.rate_limits import WAITING_MAX, Meter, PerClient
@@ -13,18 +13,8 @@ from balancer.routing.rate_limits.shared_counts import SECOND, take
 from balancer.routing.values import RequestValues, Text, getter, unescaped
 
 if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
-
-
-def rate_limit_gate(listener: model.Listener, route: model.Route) -> "Sequence[ClientLimit | TextLimit]":
-    """Return the gates of a route. The gates with `after_login` need the user, so they must come after all logins."""
-    limits = () if route.unlimited else dict.fromkeys((*listener.rate_limits, *route.rate_limits))
-    return [
-        ClientLimit(limit) if limit.by == "{client}" else TextLimit(limit)
-        for limit in limits
-        if not limit.of_connections
-    ]
 
 
 class ClientLimit(PerClient):
@@ -35,9 +25,8 @@ class ClientLimit(PerClient):
     __slots__ = ()
 
     checks_login = False
-    after_login = False
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
         client = client_of(exchange)
         meter = self.meter or self.begin(exchange.server.rate_limits)
         return _judge(exchange, meter, meter.tags.get(client) or meter.tag_of_address(client))
@@ -46,7 +35,7 @@ class ClientLimit(PerClient):
 class TextLimit:
     """A rate limit with one count per value of the template `by`, which is filled in from each request."""
 
-    __slots__ = ("_limit", "_meter", "_text", "after_login")
+    __slots__ = ("_limit", "_meter", "_text")
 
     checks_login = False
 
@@ -54,9 +43,8 @@ class TextLimit:
         self._limit = limit
         self._text = Text(limit.by, unescaped, known=is_known, getter_of=key_getter)
         self._meter: Meter | None = None
-        self.after_login = "user" in named(limit.by)
 
-    def check(self, exchange: "Exchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
         meter = self._meter
         if meter is None:
             meter = self._meter = exchange.server.rate_limits.meter(self._limit)
@@ -69,7 +57,7 @@ def key_getter(name: str) -> Callable[[RequestValues], bytes]:
     return getter(name)
 
 
-def _judge(exchange: "Exchange", meter: Meter, tag: bytes) -> "LocalReply | Awaitable[LocalReply | None] | None":
+def _judge(exchange: "BaseExchange", meter: Meter, tag: bytes) -> "LocalReply | Awaitable[LocalReply | None] | None":
     """Count a request of the client `tag`, and return the verdict of the gate. With the tag b"", nothing is counted."""
     delay = take(meter.cells, meter.plan, tag, exchange.started) if tag else 0
     if tag and delay <= meter.patience and meter.shared_use is not None:

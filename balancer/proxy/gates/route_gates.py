@@ -10,8 +10,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from balancer.config import model
 from balancer.config.model.value_names import named
+from balancer.proxy.exchange.route_plan import Gate
 from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
-from balancer.proxy.gates.gate import Gate, GateSources, Login
+from balancer.proxy.gates.gate import GateSources, Login
 from balancer.proxy.gates.network_gate import LoginGate, NetworkGate, clients_of, one_is_enough, part_with_networks
 from balancer.proxy.gates.password_gate import PasswordGate, users_of
 from balancer.proxy.gates.rate_limit_gate import ClientLimit, TextLimit

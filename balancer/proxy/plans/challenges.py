@@ -14,9 +14,8 @@ from balancer.routing.values import RequestValues
 from balancer.transport.tls.key_pairs import load_pair
 
 if TYPE_CHECKING:
-    from balancer.proxy.plans.preflights import PreflightTable
-    from balancer.proxy.plans.snapshot import RoutePlan
-    from balancer.routing.table import RoutingTable
+    from balancer.proxy.exchange.listener_plan import AnyTable
+    from balancer.proxy.exchange.route_plan import RoutePlan
 
 PREFIX: Final = b"/.well-known/acme-challenge/"
 ALPN: Final = "acme-tls/1"
@@ -52,7 +51,7 @@ class ChallengeTable:
 
     def __init__(
         self,
-        table: "RoutingTable[RoutePlan] | PreflightTable",
+        table: "AnyTable",
         texts: Mapping[bytes, str],
         answer: "Callable[[str], RoutePlan]",
     ) -> None:

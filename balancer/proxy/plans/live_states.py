@@ -1,5 +1,5 @@
 """Keeps what a reload must not reset: the supervisor's standings, the retry budgets, the queues, and the pauses after
-Retry-After ("rests").
+Retry-After.
 
 Standings are stored by slot, and everything else by pool name. When a new generation of the configuration is committed,
 its plans get this state.
@@ -19,8 +19,8 @@ from balancer.config import model
 from balancer.health.retry_budget import RetryBudget
 from balancer.health.standing import Standing
 from balancer.proxy.plans.snapshot import Snapshot
+from balancer.proxy.upstream.backoffs import Backoffs
 from balancer.proxy.upstream.pool_plan import PoolPlan
-from balancer.proxy.upstream.rests import Rests
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.transport.scheduling.timers import Deadlines
 
@@ -43,7 +43,7 @@ class LiveStates:
         Retry-After pauses are local to this worker.
         """
         self._tables = tables or private_tables(len(tokens.own))
-        self._rests = Rests(self._tables, deadlines)
+        self._backoffs = Backoffs(self._tables, deadlines)
         self._tokens = tokens
         self._deadlines = deadlines
         self._standings: dict[int, Standing] = {}
@@ -53,7 +53,7 @@ class LiveStates:
         self._plans: dict[str, PoolPlan] = {}
         self._backends: dict[int, BackendState] = {}
 
-    def take_over(self, snapshot: Snapshot) -> None:
+    def rebind(self, snapshot: Snapshot) -> None:
         """Attach the state to `snapshot`, which is about to serve. O(backends)."""
         names = {plan.state: name for name, plan in snapshot.pools.items()}
         renamed = {name: names[plan.state] for name, plan in self._plans.items() if plan.state in names}
@@ -64,18 +64,18 @@ class LiveStates:
         self._standings = {slot: each for slot, each in self._standings.items() if slot in self._backends}
         for pool in snapshot.config.pools:
             plan = snapshot.pools[pool.name]
-            plan.attach(self._budget(pool, plan, snapshot.config.workers), self._queue(pool, plan), self._rests)
+            plan.attach(self._budget(pool, plan, snapshot.config.workers), self._queue(pool, plan), self._backoffs)
         self._budgets = {name: each for name, each in self._budgets.items() if name in self._plans}
         self._queues = {name: each for name, each in self._queues.items() if name in self._plans or len(each)}
         self._apply(self._standings.values(), all_pools=True)
-        self._rests.take_over(self._plans)
+        self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
 
     def look_again(self) -> None:
         """Apply new Retry-After pauses, and start the queued requests that are next. Called when another worker wakes
         this worker. O(queues).
         """
-        self._rests.look()
+        self._backoffs.look()
         now = monotonic()
         for queue in self._queues.values():
             if len(queue):
@@ -126,7 +126,7 @@ class LiveStates:
     def apply_standings(self, changes: Iterable[Standing], down: Iterable[str]) -> None:
         """Apply the supervisor's decisions about backends. `down` names all pools that are down.
 
-        A standing may arrive before the configuration that adds its backend. Such a standing is stored, and `take_over`
+        A standing may arrive before the configuration that adds its backend. Such a standing is stored, and `rebind`
         applies it later.
         """
         changes = list(changes)
@@ -174,6 +174,6 @@ class LiveStates:
         """Add the tokens of this second to the retry budgets, and apply Retry-After pauses whose wake-up signal was
         lost. O(pools).
         """
-        self._rests.look()
+        self._backoffs.look()
         for _, budget in self._budgets.values():
             budget.tick(now)

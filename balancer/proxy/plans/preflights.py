@@ -13,7 +13,7 @@ from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
 
 if TYPE_CHECKING:
-    from balancer.proxy.plans.snapshot import RoutePlan
+    from balancer.proxy.exchange.route_plan import RoutePlan
 
 
 class PreflightTable:

@@ -25,13 +25,18 @@ from balancer.config.model.errors import page_files
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
 from balancer.protocols.http2.session import MISSING
+from balancer.proxy.exchange.listener_plan import ListenerPlan
+from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.gates.gate import GateSources
+from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, slow_parts
 from balancer.proxy.plans.challenges import Challenges, uses_challenges
-from balancer.proxy.plans.snapshot import BackendKey, ListenerPlan, RoutePlan, Snapshot
+from balancer.proxy.plans.route_edits import edits_of
+from balancer.proxy.plans.routes import RoutePlanner, pools_of, shared_settings
+from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.upstream.affinity import affinity_of
 from balancer.proxy.upstream.backend_counters import BackendCounters
-from balancer.proxy.upstream.connections import BackendConnections, Tls
+from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.error_pages import Templates
 from balancer.routing.lookup_tables import LookupTables
@@ -253,7 +258,7 @@ class SnapshotBuilder:
         routes = {route.name: route for route in self._config.routes}
         old = self._old
         routes_before = {} if old is None else {route.name: route for route in old.config.routes}
-        shared_before = {} if old is None else {one.name: RoutePlan.of_listener(one) for one in old.config.listeners}
+        shared_before = {} if old is None else {one.name: shared_settings(one) for one in old.config.listeners}
         # Connections mark requests with the name of this balancer. So if the name changes, no plan of a listener is
         # reused.
         same_name = old is not None and _own_name(old.config) == _own_name(self._config)
@@ -273,7 +278,7 @@ class SnapshotBuilder:
             alike = alike and known is not None and known.tls is tls and known.column == column
             alike = alike and self._pages_stayed(listener)
             strict = listener.ambiguous_path == "reject" and listener.tcp is None
-            shared = RoutePlan.of_listener(listener)
+            shared = shared_settings(listener)
             table: RoutingTable[RoutePlan] = RoutingTable(strict=strict)
             plain = table if listener.redirect_to_https is None else RoutingTable(strict=strict)
             own, own_before = routes, routes_before
@@ -303,20 +308,20 @@ class SnapshotBuilder:
                 continue
             if listener.redirect_to_https is not None:
                 last = to_https_route(listener.redirect_to_https)
-                plain.add(last.match, RoutePlan(last, listener, self._pools, self._registry, self._templates))
+                plain.add(last.match, self._planner(listener).plan(last))
             tables = {b"http": plain, b"https": table}
             plans = [self._routes[listener.name, name] for name in listener.routes]
             self._listeners[listener.name] = ListenerPlan(
                 listener,
                 column,
-                tables,
+                self._planner(listener).tables(tables, plans, self._challenges),
                 tls,
                 self._registry,
                 templates=self._templates,
-                routes=plans,
+                edits=edits_of(listener),
+                connection_limits=tuple(PerClient(limit) for limit in listener.rate_limits if limit.of_connections),
                 lookup_tables=lookup_tables,
                 passthrough=self._passthrough(listener, passed),
-                challenges=self._challenges,
             )
 
     def _route(self, listener: model.Listener, route: model.Route) -> RoutePlan:
@@ -324,7 +329,10 @@ class SnapshotBuilder:
         rules = None
         if (name := cached_pool(route)) is not None:
             rules = CacheRules(listener, route, next(pool for pool in self._config.pools if pool.name == name))
-        return RoutePlan(route, listener, self._pools, self._registry, self._templates, gates=gates, cache_rules=rules)
+        return self._planner(listener).plan(route, gates=gates, cache_rules=rules)
+
+    def _planner(self, listener: model.Listener) -> RoutePlanner:
+        return RoutePlanner(listener, self._pools, self._registry, self._templates)
 
     def _passthrough(self, listener: model.Listener, routes: Sequence[model.Route]) -> RoutingTable[RoutePlan] | None:
         """Return the routes for TLS connections that are not decrypted, or None."""
@@ -333,7 +341,7 @@ class SnapshotBuilder:
         table: RoutingTable[RoutePlan] = RoutingTable(strict=False)
         for route in routes:
             gates = gates_of(part, route, sources)
-            table.add(route.match, RoutePlan(route, part, self._pools, self._registry, self._templates, gates=gates))
+            table.add(route.match, self._planner(part).plan(route, gates=gates))
         return table if routes else None
 
     def _lookup_tables(self) -> Generator[Callable[[], object] | None, object, LookupTables | None]:
@@ -378,19 +386,6 @@ def to_https_route(port: int) -> model.Route:
 def _own_name(config: model.Config) -> object:
     """Return the settings that determine the name of this balancer, which marks the requests that it forwards."""
     return config.via, [listener.bind for listener in config.listeners] if config.via in (None, "auto") else None
-
-
-def pools_of(route: model.Route) -> list[str]:
-    """Return the names of all pools to which a route leads."""
-    action = route.action
-    names = [] if route.fallback is None else [route.fallback]
-    if isinstance(action, model.PoolAction):
-        names.append(action.pool)
-    elif isinstance(action, model.SplitAction):
-        names += [action.read, action.write]
-    elif isinstance(action, model.FilesAction):
-        names += [name for name in (action.php, action.otherwise) if name is not None]
-    return names
 
 
 class BackendUpdate:

@@ -7,7 +7,8 @@ an `Affinity`, so other pools have no extra cost.
   the strategy may choose different backends for the same key.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from balancer.balancing.pool import PoolState
 from balancer.config import model
@@ -15,11 +16,8 @@ from balancer.config.model.value_names import is_known
 from balancer.errors import ProtocolError
 from balancer.proxy.upstream.session_cookies import SessionCookies
 from balancer.routing.networks import client_identity
-from balancer.routing.values import Getter, Text, getter, unescaped
+from balancer.routing.values import Getter, RequestValues, Text, getter, unescaped
 from balancer.telemetry.registry import Registry
-
-if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
 
 _CLIENT: Final = "{client}"
 
@@ -38,12 +36,12 @@ class Affinity:
         text = _CLIENT if by_address else pool.hash_by if pool.strategy == "consistent_hash" else ""
         self._text = Text(text, unescaped, known=is_known, getter_of=key_getter) if text else None
 
-    def key(self, exchange: "Exchange") -> bytes | None:
+    def key(self, values: Callable[[], RequestValues]) -> bytes | None:
         """Return the key for the strategy. None means that the strategy needs no key, or that the request has none."""
         if self._text is None:
             return None
         try:
-            return self._text.fill(exchange.values()) or None
+            return self._text.fill(values()) or None
         # The path is invalid. Routing did not notice this, because no route checks the path. Let the backend decide how
         # to answer.
         except ProtocolError:

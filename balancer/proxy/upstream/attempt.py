@@ -1,281 +1,398 @@
-"""The attempts of one exchange, one after the other: pick a backend, connect, send the request, count the result.
+"""The attempts of one request, one after the other. This is the state machine of the backend side. Hot path.
 
-Hot path. Invariant: only `end` lowers the number of a backend's requests in flight, and a second call of `end` does
-nothing. If the backend has a `max_connections`, `PoolState.claim` increases the number when the backend is picked.
-Otherwise `_start` increases it. One `Attempt` object serves all attempts of an exchange, and then the next exchanges on
-the same client connection. `Failover` decides whether another attempt follows.
+    first -> [collect the body] -> pick -> [queue] -> [connect] -> send -> head -> body or tunnel -> end
+                                    ^                                |
+                                    +------ retry, or fall back -----+
 
-While the client reads slowly, we pause reading from the backend, and while the backend reads slowly, we pause reading
-from the client.
+`Failover` decides where each attempt goes, and whether another one follows. The attempt receives the events of its
+`BackendStream`, applies the timeouts, and passes them on to its `Requester`. While either side reads slowly, the other
+is paused. One object serves all attempts of a requester, and then its next request.
+
+Invariants:
+
+- Only `end` lowers the number of a backend's requests in flight, and a second call does nothing. `PoolState.claim`
+  raises it at the pick if the backend has a `max_connections`, and `_start` otherwise.
+- `_failover` is None, or it knows all attempts of the present request. A usual request never needs one.
 """
 
 import asyncio
 import math
+import re
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState
-from balancer.balancing.failover import NONE, takes_any_backend
+from balancer.balancing.failover import NONE, Failover, GiveUp, Next, Request, Retry, WaitFor, takes_any_backend
 from balancer.clock import monotonic
-from balancer.errors import COMPLETED, OVERTAKEN, STALE_CONNECTION, UPSTREAM_RESET, Outcome, ProtocolError
-from balancer.health.retry import IDEMPOTENT
-from balancer.protocols.http1.forwarding import numbered
+from balancer.errors import (
+    ATTEMPT_TIMEOUT,
+    BACKEND_UNHEALTHY,
+    BAD_RESPONSE,
+    BODY_IDLE_TIMEOUT,
+    COMPLETED,
+    CONNECT_TIMEOUT,
+    EXCHANGE_TIMEOUT,
+    OVERTAKEN,
+    POOL_DOWN,
+    POOL_EMPTY,
+    POOL_FULL,
+    POOL_RESTING,
+    ROLE_LOST,
+    ROLE_LOST_IN_CONNECT,
+    ROLE_LOST_IN_RESPONSE,
+    ROLE_LOST_IN_TUNNEL,
+    STALE_CONNECTION,
+    TUNNEL_IDLE,
+    UPLOAD_NOT_STORED,
+    UPSTREAM_RESET,
+    UPSTREAM_TRUNCATED,
+    Outcome,
+    Retryable,
+)
+from balancer.health.retry import IDEMPOTENT, SAFE
+from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.backend_counters import CODES_CELL, BackendCounters
-from balancer.proxy.upstream.backend_heads import for_backend
-from balancer.proxy.upstream.connections import BackendConnections, ConnectError
+from balancer.proxy.upstream.buffered_upload import BufferedUpload, needs_buffer
+from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError
+from balancer.proxy.upstream.connections.upstream import CUT_HEAD
+from balancer.proxy.upstream.context import UpstreamContext
 from balancer.proxy.upstream.judging import judge, note_listed_status
-from balancer.proxy.upstream.picking import Picking
-from balancer.proxy.upstream.pool_plan import LOCAL
-from balancer.proxy.upstream.replay import REPLAY_BYTES, is_too_large
-from balancer.proxy.upstream.retrying import fall_back
-from balancer.proxy.upstream.stale_connections import dropped_request
+from balancer.proxy.upstream.pool_plan import LOCAL, AttemptTimeouts, Destination, PoolPlan
+from balancer.proxy.upstream.queue_keys import client_of, priority_in
+from balancer.proxy.upstream.request import BackendRequest, ScriptClient
 from balancer.proxy.upstream.stopwatch import Stopwatch
-from balancer.proxy.upstream.upstream import IN_BODY, Upstream, deadline_after
+from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver, deadline_after
+from balancer.proxy.upstream.wait_queue import RETRIES, WaitQueue
+from balancer.telemetry import metrics
 from balancer.telemetry.metrics import BOUNDS
+from balancer.telemetry.registry import observe
+from balancer.telemetry.request_record import QUEUE, UPLOAD
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Collection
 
-    from balancer.proxy.exchange.exchange import Exchange
-    from balancer.proxy.exchange.hedge import Hedge
-    from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
-    from balancer.proxy.upstream.wait_queue import WaitQueue
-    from balancer.proxy.worker_context import WorkerContext
+    from balancer.proxy.upstream.hedge import Hedge
+    from balancer.proxy.upstream.requester import Requester
 
 AWAY: Final = 0.5  # a client that sends or reads nothing for this number of seconds counts as away
+REPLAY_BYTES: Final = 64 * 1024  # of a body are kept for a retry; Pingora and Linkerd have the same limit
+INTERIM_MAX: Final = 20  # interim responses that one request may have
+TUNNEL: Final = 101  # the status of all tunnels, also of TCP
+_NUMBER_LINE: Final = re.compile(rb"\r\nX-Balancer-Attempt:[^\r]*", re.IGNORECASE)
+_FORMER_ROLE: Final = "the backend has lost the role that its pool requires"
+_UNHEALTHY: Final = "its health checks fail"
 
 
-class Attempt(Picking):
-    """The current attempt of an exchange, or the last one if no attempt is under way.
+class Attempt(ResponseReceiver):
+    """The running attempt of a request, or the last one.
 
-    - `payload` is what can be sent again: the head, and up to REPLAY_BYTES of the body that has arrived. It is
-      b"" if the request cannot be sent again.
-    - `started` is the time when the backend was picked. `asked` is the time when the whole request was sent. It is
-      math.inf while a part of the body is still missing.
-    - `latency` is the duration of the last attempt that ended. `latency_cell` is its cell in a histogram.
-    - `connect_s` and `first_byte_s` are the seconds until the connection and the response's first byte. A value below 0
-      means that this has not happened.
-    - `slow_since` is the time at which the client began to read too slowly, or 0 if the client is not too slow.
-    - `_client_was_away` means that the client once read nothing of the response for AWAY seconds.
-    - `failed` means that the backend dropped the request on a reused connection, and that the request is sent again.
-    - `keeps_place` means that the last attempt ended because its connection was stale, and that `send_again` follows.
-      The attempt still counts as in flight, so that it keeps its share of `max_connections`.
-    - `hedge` is set while a copy of the request may be sent or is running, or while a response is held back.
-    - `_stopwatch` is set while the strategy waits for the response time.
+    - `request` is what can be sent again, or None. `stream` is None unless a stream is open.
+    - `number` counts the attempts from 1. While it is 0, `backend` is left over from an earlier request.
+    - `started` is the time of the pick. `asked` is the time when the whole request was sent, or math.inf until then.
+    - `connect_s` and `first_byte_s` are the seconds until the connection and the response head, or negative.
+    - `latency` is the duration of the last attempt that ended, and `latency_cell` its cell in a histogram.
+    - `session` is the valid code in the client's cookie. It is only set in pools with session cookies.
+    - `slow_since` is the time at which the client began to read too slowly, or 0.
+    - `hedge` is set while a hedged request may be sent or is running, or while a response is held back.
     """
 
     __slots__ = (
-        "_active",
+        "_answering",
         "_client_was_away",
-        "_held",
+        "_context",
+        "_dropped",
+        "_failover",
+        "_has_length",
+        "_idle_limit",
+        "_interims",
         "_is_counted",
+        "_keeps_place",
         "_loads",
+        "_pool",
+        "_queued_at",
+        "_retry_reason",
+        "_sending",
+        "_skips_health_report",
         "_stopwatch",
         "_task",
+        "_to_wake",
+        "_unsent",
+        "_upload",
         "asked",
+        "backend",
         "connect_s",
-        "excused",
-        "failed",
         "first_byte_s",
         "hedge",
-        "keeps_place",
         "latency",
         "latency_cell",
-        "payload",
+        "number",
+        "queue",
+        "request",
+        "requester",
         "resent",
-        "reused",
-        "server_name",
+        "running",
+        "session",
         "slow_since",
         "started",
-        "target",
+        "stream",
         "timeouts",
         "trial",
-        "upstream",
     )
 
-    timeouts: "AttemptTimeouts"
+    _pool: PoolPlan
 
-    def __init__(self, exchange: "Exchange", server: "WorkerContext") -> None:
-        super().__init__(exchange, server)
-        self._loads = server.loads.own
-        self._active = False
-        self._is_counted = False  # the running attempt carries a stream, which is already in the metrics
-        self._task: asyncio.Task[None] | None = None  # the task that opens a connection
-        self.excused = False  # if true, do not judge the backend by the result of this attempt
-        self.target = b""
-        self.trial = False  # the result of this attempt decides whether its backend is used again
-        self._held: WaitQueue | None = None  # the queue that `wake_queue` must wake, after `end` with `hold`
-        self._stopwatch: Stopwatch | None = None
-        self.hedge: Hedge | None = None
-        self.payload = b""
-        self.upstream: Upstream | None = None
-        self.resent = 0  # attempts that only replaced a stale connection: they do not count as retries
-        self.started = self.asked = 0.0
-        self.reused = self.failed = self.keeps_place = False
-        self.server_name: str | None = None  # the name for TLS, if the backend `follows_host`
-        self.connect_s = self.first_byte_s = -1.0
-        self.latency = 0.0
-        self.latency_cell = 0
-        self.slow_since = 0.0
-        self._client_was_away = False
-
-    # Picking.
-
-    def clear(self, begun: bytes = b"") -> None:
-        """Prepare for a new exchange, but start no attempt yet. `begun` is the request body received so far."""
-        self.payload = begun
+    def __init__(self, requester: "Requester", context: UpstreamContext) -> None:
+        self.requester = requester
+        self._context = context
+        self._loads = context.loads.own
+        self.request: BackendRequest | None = None
+        self.stream: BackendStream | None = None
+        self.backend: BackendState | None = None
+        self.timeouts: AttemptTimeouts = LOCAL
+        self.running = False  # a backend counts this attempt as in flight
+        self.trial = False  # the result decides whether the backend is used again
         self.number = 0
+        self.resent = 0  # attempts that only replaced a stale connection: they do not count as retries
+        self.session = b""
+        self.started = self.asked = self.latency = self.slow_since = 0.0
+        self.connect_s = self.first_byte_s = -1.0
+        self.latency_cell = 0
+        self.hedge: Hedge | None = None
+        self.queue: WaitQueue | None = None  # set while the request waits there
+        self._queued_at = 0.0
+        self._retry_reason = ""  # of a retry that waits in `queue`
+        self._to_wake: WaitQueue | None = None  # see `end`
+        self._failover: Failover | None = None
+        self._task: asyncio.Task[None] | None = None  # collects the body, or opens a connection
+        self._upload: BufferedUpload | None = None
+        self._sending: asyncio.Task[None] | None = None  # sends `_upload`
+        self._unsent = 0  # bytes of the request that the backend had not read when the deadline was set
+        self._stopwatch: Stopwatch | None = None  # set while the strategy waits for the response time
+        self._interims = 0
+        self._idle_limit: float | None = None  # seconds without data, in the body or the tunnel
+        self._has_length = True  # of the response
+        self._answering = False  # `backend.answering` counts this attempt
+        self._is_counted = False  # the response is a long one, which is already in the metrics
+        self._skips_health_report = False
+        self._client_was_away = False  # the client once read nothing of the response for AWAY seconds
+        self._dropped = False  # the backend had got the request on a stale connection, and it is sent again
+        self._keeps_place = False  # between a stale connection and the resend, for `max_connections`
+
+    # Beginning.
+
+    def clear(self) -> None:
+        """Forget the last request."""
+        self.request = None
+        self.number = self._interims = 0
         self._failover = None
         self.connect_s = self.first_byte_s = -1.0
         self._client_was_away = False
 
-    def prepare(self, step: "Awaitable[Callable[[], None]]") -> None:
-        """Wait for `step` before the first attempt, for example until a file was read. Then call the function that
-        `step` returned. Meanwhile, the balancer reads no more of the request. `give_up` cancels the wait.
-        """
-        if self.exchange.uploading:
-            self.exchange.downstream.pause_reading()
-        self._task = self._server.loop.create_task(self._prepare(step))
+    def start(self, destination: Destination, request: BackendRequest, now: float) -> None:
+        """Get a response to a new request from the pool of `destination`, or from its fallback pool."""
+        self.clear()
+        unavailable = self.first(destination, request, now)
+        if unavailable is not None and not self._fall_back(unavailable, now):
+            self.requester.on_error(unavailable, "", 0)
 
-    async def _prepare(self, step: "Awaitable[Callable[[], None]]") -> None:
-        then = await step
-        self._task = None
-        exchange = self.exchange
+    def read_from(self, stream: BackendStream, asked: float) -> None:
+        """Get the response from a local stream, such as a file. No attempt is running."""
+        head = self.requester.head
+        self.timeouts, self.stream, self.asked, self.request = LOCAL, stream, asked, None
+        stream.send_head(BackendRequest(head.method, head.target), self, asked, math.inf)
+
+    def first(
+        self, destination: Destination, request: BackendRequest, now: float, again: bool = False
+    ) -> Outcome | None:
+        """Begin the first attempt in a pool. Return None if it has started or waits, and otherwise why it cannot.
+        `again` means that the request was already sent, or meant for another pool.
+        """
+        upload = self._upload
+        if upload is not None:
+            if destination.pool.is_fastcgi and upload.lacks_length:
+                return POOL_DOWN
+            upload.describe(request)
+        elif destination.pool.stores_bodies and needs_buffer(destination.pool, request):
+            upload = self._upload = BufferedUpload(self._context.loop, request, self.requester)
+            if not upload.is_complete:
+                self.requester.open_journal().begin_wait(UPLOAD, now)
+                self._task = self._context.loop.create_task(self._collect(upload, destination, request, again))
+                return None
+            upload.describe(request)
+        return self._pick(destination, request, now, again)
+
+    async def _collect(
+        self, upload: BufferedUpload, destination: Destination, request: BackendRequest, again: bool
+    ) -> None:
+        self.requester.invite_body()
         try:
-            then()
-        except ProtocolError as error:
-            exchange.refuse(error)
-        except Exception:  # otherwise, nothing would end the request
-            exchange.cancel()
-            exchange.downstream.abort()
-            raise
+            await upload.collect(destination.pool)
+        except OSError as error:
+            self._task = None
+            self.fail(UPLOAD_NOT_STORED, str(error))
+            return
+        self._task = None
+        upload.describe(request)
+        now = monotonic()
+        unavailable = self._pick(destination, request, now, again)
+        if unavailable is not None:
+            self.leave_queue(unavailable, now)
 
-    def read_from(self, source: Upstream, now: float) -> None:
-        """Record that the response comes from a local `source`, such as a file, instead of a backend."""
-        self.timeouts = LOCAL
-        self.upstream = source
-        self.asked = now
-        self.payload = b""
+    # Picking a backend.
 
-    def first(self, destination: "Destination", payload: bytes, now: float, fallback: bool = False) -> Outcome | None:
-        """Pick a backend and send `payload`: the head, and the part of the body that has arrived.
-
-        Returns None if the attempt has started or waits for a backend. Otherwise, returns the reason for the failure.
-        `fallback` means that `destination` is the fallback pool, because the first pool could not serve the exchange.
-        """
-        if not fallback:
-            self.number = 0
-            self._failover = None
-            self.connect_s = self.first_byte_s = -1.0
-            self._client_was_away = False
-        elif self.number:
-            payload = self._numbered(payload)
+    def _pick(self, destination: Destination, request: BackendRequest, now: float, again: bool) -> Outcome | None:
         self._pool = pool = destination.pool
         self.timeouts = destination.timeouts
-        self.payload = payload
+        self.request = request
+        if self.number:
+            self._write_number()
         budget = pool.policy.budget
         if budget is not None:
             budget.requests += 1
         state, queue = pool.state, pool.queue
-        is_usual = not fallback and pool.affinity is None and self.exchange.downstream.logins is None
+        is_usual = not again and pool.affinity is None and self.requester.logins() is None
         if is_usual and takes_any_backend(state) and (queue is None or not queue.is_busy(now)):
-            backend = state.pick(now=now, key=None, exclude=NONE, rng=self._server.rng)
+            backend = state.pick(now=now, key=None, exclude=NONE, rng=self._context.rng)
             if backend is None:
-                return self.wait_or_refuse(state.explain(now), now)
-            self._start(backend, now)
+                return self._wait_or_refuse(state.explain(now), now)
+            self._start(backend, now, False, False)
             return None
-        found = self._choose(now)
+        failover = self._failover_in(pool)
+        found = failover.first(now)
+        if isinstance(found, WaitFor):
+            if self._wait(now, home=found.home):
+                return None
+            found = failover.first(now, waits_for_home=False)
         if not isinstance(found, BackendState):
-            return found
+            return self._wait_or_refuse(found if isinstance(found, Outcome) else POOL_FULL, now)
         self._note_session(found)
         self._start(found, now)
         return None
 
-    def start_from_queue(self, pool: "PoolPlan", now: float) -> bool:
-        """Start the attempt if a backend is free. Otherwise, return False. `pool` is the newest plan of the pool."""
+    def failover(self) -> Failover:
+        destination = self.requester.destination
+        return self._failover or self._failover_in(self._pool if destination is None else destination.pool)
+
+    def _failover_in(self, pool: PoolPlan) -> Failover:
+        """Return `failover()` for a pool that the request enters, or for a newer plan of its pool."""
+        failover, destination = self._failover, self.requester.destination
+        fallback = None if destination is None or destination.fallback is None else destination.fallback.pool.policy
+        if failover is None:
+            failover = self._failover = Failover(pool.policy, self._described(pool), fallback, self._context.rng)
+            if self.number and self.backend is not None:
+                failover.began(self.backend)
+        else:
+            failover.update(pool.policy, self._described(pool), fallback)
+        return failover
+
+    def _described(self, pool: PoolPlan) -> Request:
+        requester, affinity = self.requester, pool.affinity
+        head, destination = requester.head, requester.destination
+        homes: list[BackendState] = []
+        if affinity is not None and affinity.cookies is not None:
+            homes = [home for _, home in affinity.cookies.find(head)]
+        return Request(
+            head.method,
+            head.target,
+            repeatable=requester.is_repeatable(),
+            may_overlap=head.method in SAFE or (destination is not None and destination.repeatable),
+            uploading=requester.uploading,
+            key=None if affinity is None else affinity.key(requester.values),
+            homes=homes,
+            login=self._login_backend(pool),
+        )
+
+    def _login_backend(self, pool: PoolPlan) -> BackendState | None:
+        """An unfinished login continues at its backend, even if that backend gets no new requests."""
+        state, logins = pool.state, self.requester.logins()
+        backend = None if logins is None else logins.backend(state.name)
+        if backend is None or backend not in state.backends:
+            return None
+        return backend if (backend.eligible and backend.weight) or self.requester.head.rare.login else None
+
+    def _note_session(self, backend: BackendState) -> None:
+        affinity = self._pool.affinity
+        if affinity is not None and affinity.cookies is not None:
+            self.session = affinity.cookies.code_for(self.requester.head, backend)
+
+    # Waiting for a backend.
+
+    def _wait_or_refuse(self, why: Outcome, now: float) -> Outcome | None:
+        if why is not POOL_FULL:
+            return why
+        if self._wait(now):
+            return None
+        return POOL_RESTING if self._pool.state.backoff_until else POOL_FULL
+
+    def _wait(self, now: float, reason: str = "", home: BackendState | None = None) -> bool:
+        """Join the pool's queue. Return False if there is none, if it is full, or if the backends back off for longer
+        than a request may wait. `reason` is that of a retry. With `home`, wait only for this backend.
+        """
+        pool, requester = self._pool, self.requester
+        queue = pool.queue
+        backoff_until = pool.state.backoff_until if home is None else home.backoff_until
+        if queue is None or (not reason and backoff_until > now + queue.seconds):  # `Failover` checks this for retries
+            return False
+        text = None if requester.destination is None else requester.destination.priority
+        priority = 0 if text is None else priority_in(text, requester.values())
+        client = None if pool.fair_by is None else client_of(pool.fair_by, requester.values())
+        if not queue.join(self, now, lane=RETRIES if reason else home, priority=priority, client=client):
+            return False
+        self.failover().began_waiting(now, queue.seconds, for_home=home is not None)
+        self.queue = queue
+        self._queued_at = now
+        self._retry_reason = reason
+        requester.open_journal().begin_wait(QUEUE, now)
+        if not backoff_until:  # this metric shows that backends are at their limits
+            self._context.registry.cells(metrics.QUEUED, pool.name)[0] += 1
+        if requester.uploading:
+            requester.pause_upload()
+        return True
+
+    def start_from_queue(self, pool: PoolPlan, now: float) -> bool:
+        """Start the attempt if a backend is free. `pool` is the newest plan of the pool."""
         self._pool = pool
-        destination = self.exchange.destination  # the request keeps the rules with which it began
+        destination = self.requester.destination  # the request keeps the rules with which it began
         backend = self._failover_in(pool if destination is None else destination.pool).from_queue(now)
         if backend is None:
             return False
         self._stop_waiting(now)
-        if self._reason:  # empty for the first attempt in a pool
-            self._server.count_retry(backend.pool, self._reason)
-            self.retry(backend, now)
+        if self._retry_reason:
+            self._context.count_retry(backend.pool, self._retry_reason)
+            self._write_number()
         else:
             self._note_session(backend)
-            self._start_again(backend, now)
+        self._start_again(backend, now)
         return True
 
     def leave_queue(self, reason: Outcome, now: float) -> None:
-        """Called when the exchange got no backend in the queue. Try the fallback pool, or answer with `reason`."""
+        """Called when the request got no backend. Try the fallback pool, or fail with `reason`."""
         self.give_up()
-        if not fall_back(self, reason, now):
-            self.exchange.fail(reason)
+        if not self._fall_back(reason, now):
+            self.fail(reason)
+
+    def _stop_waiting(self, now: float) -> None:
+        self.queue = None
+        seconds = max(now - self._queued_at, 0.0)
+        observe(self._context.registry.cells(metrics.QUEUE_WAIT, self._pool.name), seconds)
+        self.requester.open_journal().left_queue(seconds)
 
     # Sending.
 
-    def retry(self, backend: BackendState, now: float) -> None:
-        """Make the next attempt, at `backend`."""
-        self.payload = self._numbered(self.payload)
-        self._start_again(backend, now)
-
-    def repeat(self, first: "Attempt", backend: BackendState, now: float) -> None:
-        """Send a copy of the request of `first` to `backend`. `first` goes on at the same time."""
-        self._pool, self.timeouts, self.payload = first._pool, first.timeouts, first.payload
-        self.number, self.resent, self.session = first.number, first.resent, first.session
-        self._failover = first.failover().fork()
-        self.retry(backend, now)
-
-    def move_to(self, exchange: "Exchange") -> None:
-        """Move this attempt to `exchange`."""
-        self.exchange = exchange
-        if self.upstream is not None:
-            self.upstream.move_to(exchange)
-
-    def set_hedge(self, hedge: "Hedge | None") -> None:
-        self.hedge = hedge
-
-    def show(self, other: "Attempt", now: float) -> None:
-        """Copy the values for the access log from `other`. Call this only while `self` has no running attempt."""
-        self.number, self.backend, self.session = other.number, other.backend, other.session
-        self.connect_s, self.first_byte_s = other.connect_s, other.first_byte_s
-        self.started, self.latency = other.started, now - other.started
-
-    def _numbered(self, payload: bytes) -> bytes:
-        return numbered(payload, self.number + 1 - self.resent)
-
-    def note_listed_status(self, now: float) -> None:
-        if self.backend is not None:
-            note_listed_status(self._server.reports, self._pool.state, self.backend, self.target, now)
-
-    def release_place(self) -> None:
-        """Called if `send_again` does not follow after all."""
-        if self.keeps_place and self.backend is not None:
-            self._loads[self.backend.slot] -= 1
-        self.keeps_place = self.failed = False
-
-    def send_again(self) -> None:
-        """The old connection was stale, so send the request to the same backend again, on a new connection."""
-        assert self.backend is not None
-        self.resent += 1
-        self.failed = False
-        self._start_again(self.backend, monotonic(), fresh=True)
-
     def _start_again(self, backend: BackendState, now: float, *, fresh: bool = False) -> None:
-        # The last attempt may have paused reading from the client. Opening a connection pauses reading again.
-        self.exchange.downstream.resume_reading()
-        self._start(backend, now, fresh=fresh)
+        self.requester.resume_upload()  # the last attempt may have paused it
+        self._start(backend, now, fresh)
 
-    def _start(self, backend: BackendState, now: float, fresh: bool = False) -> None:
-        exchange = self.exchange
-        pool = self._pool
+    def _start(self, backend: BackendState, now: float, fresh: bool = False, may_have_login: bool = True) -> None:
+        """`fresh` asks for a new connection."""
+        requester, pool, request = self.requester, self._pool, self.request
+        assert request is not None
         self.backend = backend
         self.started = self.asked = now
         self.number += 1
-        self._active = True
-        if self.keeps_place:
-            self.keeps_place = False
+        self.running = True
+        if self._keeps_place:
+            self._keeps_place = False
         else:
             if backend.max_connections is None:
                 self._loads[backend.slot] += 1
@@ -285,295 +402,720 @@ class Attempt(Picking):
             pool.strategy.started(backend, now)
         if pool.watches_times:
             self._watch_time(backend, now)
-        head = exchange.head
-        self.target = head.target
-        if exchange.journal is not None:
-            self.payload = exchange.journal.begin_attempt(self.payload, now)
-        payload = self.payload
-        if pool.backend_host or not head.host_field or head.rare.destination:  # HTTP/1.0 may omit Host
-            payload = for_backend(exchange, payload, backend)
+        if requester.journal is not None:
+            requester.journal.begin_attempt(request, now)
+        request = self._for_backend(request, backend)
         connections: BackendConnections = backend.connections
-        name = None
-        if connections.follows_host:
-            self.server_name = name = connections.name_for(payload)
-        upstream = None
-        if not fresh:
-            if exchange.downstream.logins is not None:
-                upstream = exchange.downstream.logins.take(backend, name)
-            if upstream is None:
-                upstream = connections.take(now, name, head.method not in IDEMPOTENT or exchange.uploading)
-        if upstream is None:
-            self._connect(backend)
-            return
-        self.reused = True
-        self.upstream = upstream
-        if len(payload) > REPLAY_BYTES and is_too_large(payload, self.exchange):
-            self.payload = b""
-        if exchange.uploading:  # the backend need not answer yet, and the client has a timeout of its own
-            self.asked = deadline = math.inf
+        name = connections.name_for(request) if connections.follows_host else None
+        stream: BackendStream | None = None
+        if not fresh and not request.is_tcp:
+            logins = requester.logins() if may_have_login else None
+            if logins is not None:
+                stream = logins.take(backend, name)
+            if stream is None:
+                stream = connections.take(now, name, request.method not in IDEMPOTENT or requester.uploading)
+        if stream is None:
+            if requester.uploading:
+                self.asked = math.inf
+                requester.pause_upload()
+            self._task = self._context.loop.create_task(self._connect(backend, name))
+        elif requester.uploading:  # the backend need not answer yet, and the client has a timeout of its own
+            self.asked = math.inf
+            self._send(stream, connections, request, now, math.inf)
         else:
-            deadline = now + self.timeouts.head
-        upstream.send(exchange, payload, deadline)
-        if exchange.downstream.behind:
-            upstream.read_small_parts()
+            self._send(stream, connections, request, now, now + self.timeouts.head)
 
     def _watch_time(self, backend: BackendState, now: float) -> None:
-        exchange, times = self.exchange, self._pool.times
+        requester, times = self.requester, self._pool.times
+        destination = requester.destination
+        assert destination is not None
         if times is not None:
-            self._stopwatch = Stopwatch(times, backend, "" if exchange.route is None else exchange.route.name)
-            if not exchange.uploading:
+            self._stopwatch = Stopwatch(times, backend, destination.route)
+            if not requester.uploading:
                 self._stopwatch.start(now)
-        plan = None if exchange.destination is None else exchange.destination.hedge
-        # A trial request to an ejected backend is not hedged: if the copy won, the trial would have no result.
-        if plan is not None and self.number == 1 and backend.eligible:
-            self.hedge = plan.watch(exchange, now)
+        # A trial request to an ejected backend is not hedged: if the hedge won, the trial would have no result.
+        if destination.hedge is not None and self.number == 1 and backend.eligible:
+            self.hedge = destination.hedge.watch(requester, now)
 
-    def head_deadline(self, now: float) -> float:
-        """Return the time by which the response's head must arrive. `now` is the time of the last progress. Progress
-        means that we sent the request, that the backend read more of it, or that an interim response arrived.
-        """
+    def _for_backend(self, request: BackendRequest, backend: BackendState) -> BackendRequest:
+        """Return `request`, or a copy with the parts that depend on the backend. Most requests have none."""
+        pool, requester = self._pool, self.requester
+        head = requester.head
+        if pool.backend_host or not head.host_field or head.rare.destination:  # HTTP/1.0 may omit Host
+            request = request.copy()
+            request.name_backend(backend.host_field)
+            if head.rare.destination:
+                requester.translate_urls(request, backend)
+        return request
+
+    async def _connect(self, backend: BackendState, server_name: str | None) -> None:
+        connections: BackendConnections = backend.connections
+        is_private = connections.proxy_protocol != "off"
+        assert self.request is not None
+        request = self.request
+        try:
+            stream = await connections.connect(
+                self.timeouts.connect,
+                self.timeouts.attempt,
+                server_name=server_name,
+                client=self.requester.client_ends() if is_private else None,
+                for_tcp=request.is_tcp,
+            )
+        except ConnectError as error:
+            self._task = None
+            self.fail(error.outcome, str(error))
+            return
+        self._task = None
+        requester, now = self.requester, monotonic()
+        self.connect_s = now - self.started
+        if is_private:
+            requester.begin_login().reserve(stream)
+        deadline = math.inf
+        if not requester.uploading:
+            self.asked = min(self.asked, now)  # infinite if the rest of the body arrived meanwhile
+            deadline = self._head_deadline(now)
+        requester.resume_upload()  # sending may pause it again
+        self._send(stream, connections, self._for_backend(request, backend), now, deadline)
+
+    def _send(
+        self,
+        stream: BackendStream,
+        connections: BackendConnections,
+        request: BackendRequest,
+        now: float,
+        deadline: float,
+    ) -> None:
+        requester, upload = self.requester, self._upload
+        self.stream = stream
+        self._unsent = 0
+        if len(request.body) > REPLAY_BYTES:
+            self.request = None
+        if connections.fastcgi is not None and not request.is_tcp:
+            own_address, peer_port = requester.socket_ends()
+            request.set_client(ScriptClient(requester.values(), own_address, peer_port))
+        stream.send_head(request, self, now, deadline)
+        if self.stream is not stream:
+            return
+        if requester.is_behind():
+            stream.read_small_parts()
+        if upload is not None:
+            if not upload.is_complete:
+                self.request = None  # the part in memory is sent only once
+            self._sending = self._context.loop.create_task(self._send_upload(upload, stream))
+
+    async def _send_upload(self, upload: BufferedUpload, stream: BackendStream) -> None:
+        try:
+            is_sent = await upload.send(stream, self._await_head)
+        except OSError as error:
+            self._sending = None
+            self.fail(UPLOAD_NOT_STORED, str(error))
+            return
+        if is_sent:
+            self._sending = None
+            self._request_sent()
+
+    def send_body(self, content: bytes, last: bool, trailers: bytes) -> None:
+        """Send more of the request's body."""
+        if last and self._stopwatch is not None:
+            self._stopwatch.start(monotonic())
+        if self._upload is not None:
+            self._upload.add(content, last=last)
+            return
+        request, stream = self.request, self.stream
+        if stream is None:
+            if request is not None and (self._task is not None or self.queue is not None):
+                request.add_body(content, last, trailers)  # the upload is paused, so this is at most one more read
+            return
+        if request is not None:
+            request.add_body(content, last, trailers)
+            if len(request.body) > REPLAY_BYTES:
+                self.request = None
+        if stream.closed:
+            return
+        if last:
+            stream.send_end(content, trailers)
+            self._request_sent()
+        else:
+            stream.send_data(content)
+
+    def _request_sent(self) -> None:
+        if self.requester.status == 0:
+            self.asked = monotonic()
+            self._await_head()
+
+    def _await_head(self) -> None:
+        """Start the timeout for the response head. It starts again while the backend is still reading the request."""
+        stream = self.stream
+        if stream is not None and self.requester.status == 0:
+            self._unsent = stream.unsent()
+            stream.watch_until(self._head_deadline(monotonic()))
+
+    def _head_deadline(self, now: float) -> float:
+        """`now` is the time of the last progress: the request was sent or read on, or an interim response arrived."""
         timeouts = self.timeouts
         deadline = now + timeouts.first_byte
         if timeouts.attempt is not None:
             deadline = min(deadline, min(self.asked, now) + timeouts.attempt)
         return deadline
 
-    def send_more(self, data: bytes, *, last: bool) -> None:
-        if last and self._stopwatch is not None:
-            self._stopwatch.start(monotonic())
-        upstream = self.upstream
-        if upstream is None:
-            if self._task is not None or self.queue is not None:
-                self.payload += data  # reading is already paused, so at most one more read arrives here
+    # The events of the stream.
+
+    def on_interim(self, head: ResponseHead) -> None:
+        self._count_head()
+        self._interims += 1
+        if self._interims > INTERIM_MAX:
+            self.fail(BAD_RESPONSE, f"more than {INTERIM_MAX} interim responses")
             return
-        if self.payload:
-            payload = self.payload + data
-            self.payload = b"" if len(payload) > REPLAY_BYTES and is_too_large(payload, self.exchange) else payload
-        if not upstream.closed:
-            upstream.write(data)
-            if last and self.exchange.status == 0:
-                self.asked = now = monotonic()
-                upstream.await_head(self.head_deadline(now))
+        if self.stream is not None and not self.requester.uploading:
+            self.stream.watch_until(self._head_deadline(monotonic()))
+        self.requester.on_interim(head)
 
-    def _connect(self, backend: BackendState) -> None:
-        if self.exchange.uploading:
-            self.asked = math.inf
-            self.exchange.downstream.pause_reading()
-        self.reused = False
-        self._task = self._server.loop.create_task(self._connect_and_send(backend))
+    def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        self._count_head()
+        if not last:
+            self._has_length = head.length >= 0
+            self.limit_idle(self.timeouts.body_idle)
+        self.requester.on_head(head, content, last, trailers)
 
-    async def _connect_and_send(self, backend: BackendState) -> None:
-        try:
-            upstream = await backend.connections.connect(self.exchange, self.timeouts.connect, self.timeouts.attempt)
-        except ConnectError as error:
-            self._task = None
-            self.exchange.fail(error.outcome, str(error))
-            return
-        self._task = None
-        now = monotonic()
-        self.connect_s = now - self.started
-        if upstream.closed:  # the connection closed before this task ran again
-            upstream.connections.released()
-            self.exchange.fail(UPSTREAM_RESET, "the backend closed the connection right after it was opened")
-            return
-        self.upstream = upstream
-        exchange = self.exchange
-        payload = self.payload
-        if self._pool.backend_host or not exchange.head.host_field or exchange.head.rare.destination:
-            payload = for_backend(exchange, payload, backend)
-        if len(payload) > REPLAY_BYTES and is_too_large(payload, self.exchange):
-            self.payload = b""
-        if exchange.uploading:
-            deadline = math.inf
-        else:
-            self.asked = min(self.asked, now)  # `asked` is infinite if the rest of the body arrived while we connected
-            deadline = self.head_deadline(now)
-        exchange.downstream.resume_reading()  # `send` may pause reading again
-        upstream.send(exchange, payload, deadline)
-        if exchange.downstream.behind:
-            upstream.read_small_parts()
+    def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
+        self._count_head()
+        self.requester.on_tunnel(head, content)
 
-    @property
-    def connecting(self) -> bool:
-        return self._task is not None
+    def _count_head(self) -> None:
+        backend = self.backend
+        if self.running and backend is not None:
+            connections: BackendConnections = backend.connections
+            connections.answered += 1
 
-    def will_resume(self) -> bool:
-        """Whether this attempt has paused reading from the client, and will resume reading later."""
-        if self._task is not None or self.queue is not None:
-            return True
-        upstream = self.upstream
-        return upstream is not None and upstream.stalled and not upstream.closed
+    def on_data(self, content: bytes) -> None:
+        self.reset_idle_timer()
+        self.requester.on_data(content)
+
+    def on_end(self, content: bytes, trailers: bytes) -> None:
+        self.requester.on_end(content, trailers)
+
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        if outcome is STALE_CONNECTION and self.stream is not None and self.stream.dropped:
+            self._dropped = self.request is not None and self.requester.is_repeatable()
+            if not self._dropped:
+                outcome, detail = UPSTREAM_RESET, CUT_HEAD
+        elif status == TUNNEL and self._is_own_request():  # it changes nothing, so it may be repeated
+            status = 0
+        self.fail(outcome, detail, status)
+
+    def _is_own_request(self) -> bool:
+        destination = self.requester.destination
+        return destination is None or not destination.route
+
+    def on_timeout(self, now: float) -> None:
+        status = self.requester.status
+        if status:
+            self.fail(TUNNEL_IDLE if status == TUNNEL else BODY_IDLE_TIMEOUT)
+        elif not self._backend_read_on(now):
+            self.fail(self.timeouts.exceeded())
+
+    def _backend_read_on(self, now: float) -> bool:
+        """Whether the backend has read more of the request since the last check. If so, extend the deadline."""
+        stream = self.stream
+        assert stream is not None
+        left = stream.unsent() if self._unsent else 0
+        if left >= self._unsent:
+            return False
+        self._unsent = left
+        stream.watch_until(self._head_deadline(now))
+        return stream.deadline > now
+
+    def limit_idle(self, seconds: float | None) -> None:
+        """Time out after `seconds` without data. None means no limit."""
+        self._idle_limit = seconds
+        self.reset_idle_timer()
+
+    def reset_idle_timer(self) -> None:
+        if self.stream is not None:
+            self.stream.watch_until(deadline_after(self._idle_limit))
 
     # Slow sides.
 
-    def backend_is_slow(self) -> None:
-        self.exchange.downstream.pause_reading()
-        if self.upstream is not None and self.exchange.status == 0:
-            self.upstream.watch_until(self.head_deadline(monotonic()))
+    def pause_upload(self) -> None:
+        self.requester.pause_upload()
+        self._await_head()
 
-    def backend_caught_up(self) -> None:
-        exchange = self.exchange
-        exchange.downstream.resume_reading()
-        if self.upstream is not None and exchange.status == 0 and exchange.uploading:
-            self.upstream.watch_until(math.inf)
+    def resume_upload(self) -> None:
+        requester = self.requester
+        requester.resume_upload()
+        if self.stream is not None and requester.status == 0 and requester.uploading:
+            self.stream.watch_until(math.inf)
+        if self._upload is not None:
+            self._upload.backend_caught_up()
+
+    def will_resume(self) -> bool:
+        """Whether this attempt has paused the upload, and will resume it later."""
+        if self._task is not None or self.queue is not None or self._sending is not None:
+            return True
+        stream = self.stream
+        return stream is not None and stream.congested and not stream.closed
 
     def client_is_slow(self) -> None:
         self.slow_since = monotonic()
-        if self.upstream is not None:
-            self.upstream.pause_reading()
+        self.pause()
 
     def client_caught_up(self) -> None:
-        """Resume reading from the backend, and start its time limits again."""
         if monotonic() - self.slow_since >= AWAY:
             self._client_was_away = True
         self.slow_since = 0.0
-        upstream, tunnel = self.upstream, self.exchange.tunnel
-        if upstream is not None:
-            upstream.resume_reading()
-            if tunnel is not None:
-                tunnel.in_use()
-            elif upstream.state == IN_BODY:
-                upstream.watch_until(deadline_after(self.timeouts.body_idle))
+        self.resume()
 
-    def client_is_away(self, now: float) -> bool:
+    def pause(self) -> None:
+        if self.stream is not None:
+            self.stream.pause()
+
+    def resume(self) -> None:
+        """Read the response again, unless the client is slow. Its time limit starts again."""
+        if self.stream is not None and not self.slow_since:
+            self.stream.resume()
+        if self.requester.status:
+            self.reset_idle_timer()
+
+    def _client_is_away(self, now: float) -> bool:
         """Whether the backend may have given up because the client kept it waiting."""
-        exchange = self.exchange
-        return self._client_was_away or (exchange.uploading and exchange.downstream.silence(now) >= AWAY)
+        requester = self.requester
+        return self._client_was_away or (requester.uploading and requester.upload_silence(now) >= AWAY)
 
-    # Ending.
+    # Responses that the requester accepts.
 
-    def answered(self, now: float) -> None:
-        """Record how long the response head took, or 0 if it arrived before the end of the request."""
-        self.first_byte_s = max(now - self.asked, 0.0)
-
-    def accepted(self, now: float) -> None:
-        """Record that the client gets this response, which began at the time `now`. No retry can follow."""
-        self.answered(now)
-        self.payload = b""
+    def accept(self, now: float) -> None:
+        """The response that began at `now` is passed on, and its body or tunnel follows. No retry can follow."""
+        self._note_head(now)
+        self.request = None
         if self.hedge is not None:
             self.hedge.answered(now)
         if self._stopwatch is not None:
-            self._stopwatch.stop(COMPLETED, self.exchange.status, now)
+            self._stopwatch.stop(COMPLETED, self.requester.status, now)
             self._stopwatch = None
+        if self.running and not self._answering and self.backend is not None:
+            self._answering = True
+            self.backend.answering += 1
 
-    def count_stream(self, status: int, answered_at: float) -> None:
+    def _note_head(self, now: float) -> None:
+        waited = now - self.asked  # negative if the head arrived before the end of the request
+        self.first_byte_s = waited if waited > 0.0 else 0.0
+
+    def count_long(self, status: int, answered_at: float) -> None:
         """Count the running attempt in the metrics of its backend. The backend is still judged at the end."""
-        if self._active and self.backend is not None:
+        if self.running and self.backend is not None:
             self._is_counted = True
             self.backend.counters.count_stream(status, answered_at - self.started, answered_at)
 
-    def responding(self) -> None:
-        """Called when the backend sends the first bytes of a response. So the reused connection was not stale."""
-        self.reused = False
+    def complete(self, now: float, whole: bool = False) -> None:
+        """End the attempt, because the requester has its response. `whole` means that all of it came with `on_head` at
+        `now`, and replaces `accept`. That saves 8 % of the time per request in interpreted code.
+        """
+        requester = self.requester
+        if requester.uploading and self._client_is_away(now):
+            self._skips_health_report = True
+        self._release(now)
+        if self._upload is not None:
+            self._free_upload()
+        if whole:
+            self._note_head(now)
+            self.request = None
+            if self.hedge is not None:
+                self.hedge.answered(now)
+        self.end(COMPLETED, requester.status, now)
+        if self._failover is not None:
+            self.forget()
 
-    def lost(self) -> None:
-        upstream, self.upstream = self.upstream, None
-        if self.reused and upstream is not None:
-            dropped = dropped_request(upstream, len(self.payload) or REPLAY_BYTES, self.started)
-            self.failed = dropped and bool(self.payload) and self.repeatable
-            self.reused = self.failed or not dropped
+    def end_tunnel(self, outcome: Outcome, now: float) -> None:
+        """The client decides how long a tunnel lasts, so the attempt's latency is only the time until it opened."""
+        self._release(now)
+        self.started = now - self.first_byte_s
+        self.end(outcome, TUNNEL, now)
 
-    def excuse(self) -> None:
-        """Do not judge the backend by the end of this attempt."""
-        self.excused = True
+    def set_first_byte(self, seconds: float) -> None:
+        self.first_byte_s = seconds
+
+    def expect_logins(self) -> None:
+        """The backend has asked for a login that applies to a whole connection."""
+        if self.running and self.backend is not None:
+            self.backend.connections.expect_logins()
+
+    # Responses that the requester does not get.
+
+    def replace_response(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+        """Called from `on_head` with an error status. If `retry.when` lists it, or a hedge does better, drop the
+        response, and return True.
+        """
+        requester, hedge, status, now = self.requester, self.hedge, head.status, monotonic()
+        destination = requester.destination
+        if destination is None or requester.is_gone() or self.is_maintenance(status):
+            return False
+        if hedge is not None and hedge.is_passing:
+            return False
+        in_backoff = self.back_off(head, now)
+        if hedge is not None and hedge.takes_error(head, content, last, trailers):
+            return True
+        rule = destination.pool.policy.retry
+        if (
+            status < 500
+            and not in_backoff
+            and rule is not None
+            and status in rule.statuses
+            and self.backend is not None
+        ):
+            note_listed_status(self._context.reports, self._pool.state, self.backend, requester.head.target, now)
+        action = self.failover().after_status(
+            status, now, kept=self.request is not None, trial=self.trial, in_backoff=in_backoff
+        )
+        if isinstance(action, GiveUp):
+            if status >= 500 or action not in (GiveUp.UNLISTED, GiveUp.OFF):  # a usual 404 needs no explanation
+                self._note(action.value)
+            self.forget()
+            return False
+        # Join the queue before the attempt ends, because ending the attempt starts the next waiting request.
+        if isinstance(action, Retry) and action.backend is None:
+            self._retry(action, now)
+        self._drop(status, now)
+        if not isinstance(action, Retry):
+            if not self._fall_back(POOL_DOWN, now):
+                requester.on_error(POOL_DOWN, "", 0)
+        elif action.backend is not None:
+            self._retry(action, now)
+        self._wake_queue(now)
+        return True
+
+    def back_off(self, head: ResponseHead, now: float) -> bool:
+        """Pause the traffic to the backend if its response has a Retry-After that the pool respects."""
+        destination, backend = self.requester.destination, self.backend
+        backoffs = None if destination is None else destination.pool.backoffs
+        if backoffs is None or backend is None or not backoffs.obey(backend, head, self._context.registry, now):
+            return False
+        self._skips_health_report = True  # an ejection would last longer than the pause that the backend has asked for
+        return True
+
+    def is_maintenance(self, status: int) -> bool:
+        """Whether a response is a maintenance page, which does not count as a failure: a 503 from a fallback pool."""
+        destination = self.requester.destination
+        return status == 503 and destination is not None and destination.is_fallback
+
+    def drop_response(self, status: int, now: float) -> None:
+        """End the attempt without passing on the response that began at `now`."""
+        self._drop(status, now)
+        self._wake_queue(now)
+
+    def _drop(self, status: int, now: float) -> None:
+        if self._client_is_away(now):
+            self._skips_health_report = True
+        self._note_head(now)
+        self._release(now)
+        self.end(COMPLETED, status, now, hold=True)
+        self.requester.open_journal().end_attempt(self, COMPLETED, status)
+
+    # Failures and retries.
+
+    def fail(self, outcome: Outcome, detail: str = "", status: int = 0) -> None:
+        """End the attempt, because the backend or the balancer has failed. Retry if that is safe, and otherwise inform
+        the requester. If a response cannot be passed on, the retry rule for its `status` applies.
+        """
+        requester = self.requester
+        if requester.status == TUNNEL or not self._recovers(outcome, detail, status, monotonic()):
+            requester.on_error(outcome, detail, status)
+
+    def _recovers(self, outcome: Outcome, detail: str, status: int, now: float) -> bool:
+        """End the failed attempt. Return whether another attempt or a held response takes its place."""
+        requester, hedge = self.requester, self.hedge
+        if not requester.retries:
+            self._end_failed(outcome, detail, now, hold=False)
+            return False
+        if hedge is not None and hedge.is_racing and outcome.retryable is not Retryable.NEVER:
+            self._end_failed(outcome, detail, now, hold=False)
+            hedge.continue_with_copy()
+            return True
+        if hedge is not None and hedge.has_answer(outcome):
+            self._end_failed(outcome, detail, now, hold=False)
+            return hedge.pass_held(outcome, now)
+        self._end_failed(outcome, detail, now, hold=requester.status == 0)
+        if requester.status:
+            self._note(GiveUp.ANSWERED.value)
+            return False
+        again = self._try_again(outcome, status, now)
+        self._wake_queue(now)
+        return again or (hedge is not None and hedge.pass_held(outcome, now))
+
+    def _end_failed(self, outcome: Outcome, detail: str, now: float, *, hold: bool) -> None:
+        requester = self.requester
+        status = requester.status
+        blame = outcome if status else self._blamed(outcome, now - requester.started, now)
+        self.give_up()
+        if not self._shows_fault(blame, now):
+            self._skips_health_report = True
+        if blame is UPSTREAM_RESET:  # also if no retry follows, because a hedge still runs
+            self.failover().note_drop()
+        self.end(blame, status, now, hold=hold)
+        self._context.log_failure(requester.request_id, self.backend, outcome, detail)
+        requester.open_journal().end_attempt(self, outcome, status, detail)
+
+    def _blamed(self, outcome: Outcome, elapsed: float, now: float) -> Outcome:
+        """Return the outcome by which the backend is judged. `elapsed` is the time since the request began.
+
+        A stale connection counts against the backend only if it had received the request. The timeout of the route does
+        only if the request waited at least half of the time for this backend.
+        """
+        if outcome is STALE_CONNECTION and self._dropped:
+            return UPSTREAM_RESET
+        if outcome is not EXCHANGE_TIMEOUT:
+            return outcome
+        if self._task is not None:
+            return CONNECT_TIMEOUT if now - self.started >= elapsed / 2 else outcome
+        return ATTEMPT_TIMEOUT if self.stream is not None and now - self.asked >= elapsed / 2 else outcome
+
+    def _shows_fault(self, outcome: Outcome, now: float) -> bool:
+        """Two failures are harmless: a timeout in an event stream, where a backend often has nothing to send, and a
+        connection that the backend closed because the client was too slow.
+        """
+        if outcome is BODY_IDLE_TIMEOUT:
+            return self._has_length or self._is_own_request()  # these never ask for event streams
+        return (outcome is not UPSTREAM_RESET and outcome is not UPSTREAM_TRUNCATED) or not self._client_is_away(now)
+
+    def _try_again(self, outcome: Outcome, status: int, now: float) -> bool:
+        requester, backend = self.requester, self.backend
+        if requester.destination is None:
+            return False
+        if outcome is STALE_CONNECTION and backend is not None:
+            backend.connections.stale[0] += 1
+        elif requester.is_gone():
+            self._note(GiveUp.NO_CLIENT.value)
+            return False
+        failover = self.failover()
+        if outcome is STALE_CONNECTION:
+            action = failover.after_stale(now, kept=self._keeps_place, dropped=self._dropped)
+            self._dropped = False
+            if action is not Next.RESEND and self._keeps_place and backend is not None:
+                self._keeps_place = False
+                self._loads[backend.slot] -= 1
+        else:
+            action = failover.after_failure(
+                outcome, now, kept=self.request is not None, asked=self.asked, status=status
+            )
+        if isinstance(action, Retry):
+            self._retry(action, now)
+            return True
+        if action is Next.RESEND and backend is not None:
+            self._note("sent again on a new connection; this does not count as a retry")
+            self.resent += 1
+            self._start_again(backend, monotonic(), fresh=True)
+            self._context.count_retry(backend.pool, outcome.reason)
+            return True
+        if action is Next.FALL_BACK and self._fall_back(POOL_DOWN, now):
+            return True
+        self._note((action if isinstance(action, GiveUp) else GiveUp.NO_BACKEND).value)
+        return False
+
+    def _retry(self, retry: Retry, now: float) -> None:
+        self._note(f"repeated: {retry.why}")
+        if retry.backend is None:
+            self._wait(now, retry.reason)
+        else:
+            self._context.count_retry(retry.backend.pool, retry.reason)
+            self._write_number()
+            self._start_again(retry.backend, now)
+
+    def _fall_back(self, unavailable: Outcome, now: float) -> bool:
+        """If `unavailable` shows that no backend can serve the request, return whether the fallback pool takes it."""
+        requester, old = self.requester, self.request
+        destination = requester.destination
+        if destination is None or destination.fallback is None or old is None:
+            return False
+        if unavailable is not POOL_EMPTY and unavailable is not POOL_DOWN and unavailable is not POOL_RESTING:
+            return False
+        fallback = destination.fallback
+        self._note(f"passed on to the fallback pool {fallback.pool.name}")
+        requester.open_journal().leave_pool(destination.pool.name)
+        requester.redirect(fallback)
+        request = requester.request_for(fallback)
+        request.add_body(old.body, old.ended, old.trailers)
+        requester.resume_upload()  # an earlier attempt may have paused it
+        return self.first(fallback, request, now, True) is None
+
+    def _write_number(self) -> None:
+        """Tell the backend which attempt this is. A field of this name from the client is removed."""
+        assert self.request is not None
+        self.request.replace_lines(_NUMBER_LINE, b"\r\nX-Balancer-Attempt: %d" % (self.number + 1 - self.resent))
+
+    def _note(self, decision: str) -> None:
+        """Record what follows the present attempt. Call this before the next one begins."""
+        self.requester.open_journal().decide(self.number, decision)
+
+    # Decisions of the supervisor.
 
     def is_at(self, slots: "Collection[int]") -> bool:
-        return self._active and self.backend is not None and self.backend.slot in slots
+        return self.running and self.backend is not None and self.backend.slot in slots
+
+    def leave_unhealthy(self) -> None:
+        """Move the request to a working backend, because its own fails its health checks and has not answered yet. If
+        that is impossible or not safe, the request continues to wait.
+        """
+        requester, now = self.requester, monotonic()
+        if requester.status or self._task is not None or requester.is_gone():
+            return
+        if self.hedge is not None and self.hedge.is_racing:  # another backend already has the request
+            return
+        action = self.failover().after_unhealthy(BACKEND_UNHEALTHY, now, kept=self.request is not None)
+        if action is not None:
+            self.give_up()
+            self.end(BACKEND_UNHEALTHY, 0, now, hold=True)
+            self._context.log_failure(requester.request_id, self.backend, BACKEND_UNHEALTHY, _UNHEALTHY)
+            requester.open_journal().end_attempt(self, BACKEND_UNHEALTHY, 0, _UNHEALTHY)
+            self._retry(action, now)
+            self._wake_queue(now)
+
+    def leave_former_role(self) -> None:
+        """End the attempt at once, because its backend has lost the role that the pool requires.
+
+        A former primary can still accept writes that are lost later, so data on its way is dropped. Otherwise this is
+        like a reset by the backend, but does not count against it: its role has changed, not its health.
+        """
+        status = self.requester.status
+        if self.stream is not None:
+            self.stream.abort()
+        if status:
+            self.fail(ROLE_LOST_IN_TUNNEL if status == TUNNEL else ROLE_LOST_IN_RESPONSE, _FORMER_ROLE)
+        else:
+            self.fail(ROLE_LOST if self._task is None else ROLE_LOST_IN_CONNECT, _FORMER_ROLE)
+
+    # Several attempts at the same time.
+
+    def repeat(self, first: "Attempt", backend: BackendState, now: float) -> None:
+        """Send a copy of the request of `first` to `backend`. `first` goes on."""
+        assert first.request is not None
+        self._pool, self.timeouts, self.request = first._pool, first.timeouts, first.request.copy()
+        self.number, self.resent, self.session = first.number, first.resent, first.session
+        self._failover = first.failover().fork()
+        self._write_number()
+        self._start_again(backend, now)
+
+    def count_copy(self, copy: "Attempt") -> None:
+        """Count a finished copy of the request as one of our earlier attempts."""
+        self.failover().merge(copy.failover())
+        self.number = copy.number
+
+    def move_to(self, requester: "Requester") -> None:
+        self.requester = requester
+
+    def set_hedge(self, hedge: "Hedge | None") -> None:
+        self.hedge = hedge
+
+    def show(self, other: "Attempt", now: float) -> None:
+        """Copy the values for the access log from `other`. No attempt is running."""
+        self.number, self.backend, self.session = other.number, other.backend, other.session
+        self.connect_s, self.first_byte_s = other.connect_s, other.first_byte_s
+        self.started, self.latency = other.started, now - other.started
+
+    # The end.
+
+    def cancel(self, outcome: Outcome, now: float) -> None:
+        """End the attempt, because the requester needs nothing more. No other attempt follows."""
+        self.give_up()
+        self.end(outcome, self.requester.status, now)
 
     def give_up(self) -> None:
-        """Close the connection, or stop opening one, or leave the queue."""
-        upstream = self.upstream
-        if upstream is not None:
-            self.upstream = None
-            upstream.discard()
+        """Cancel the stream, or stop waiting for one. A collected body stays, for another attempt."""
+        stream = self.stream
+        if stream is not None:
+            self.stream = None
+            stream.cancel()
+        if self._sending is not None:
+            self._stop_sending()
         if self._task is not None:
             self._task.cancel()
             self._task = None
         queue = self.queue
         if queue is not None:
             self._stop_waiting(monotonic())
-            queue.leave(self.exchange)
+            queue.leave(self)
+
+    def _release(self, now: float) -> None:
+        stream = self.stream
+        if stream is not None:
+            self.stream = None
+            stream.release(now)
+        if self._sending is not None:
+            self._stop_sending()
+
+    def _stop_sending(self) -> None:
+        task, self._sending = self._sending, None
+        if task is not None:
+            task.cancel()
 
     def forget(self) -> None:
-        """Release the data that another attempt would need, because none follows."""
+        """Release what another attempt would need, because none follows."""
+        if self._upload is not None:
+            self._free_upload()
         if self.hedge is not None:
             self.hedge.stop()
-        self.payload = b""
+        self.request = None
         self._failover = None
         self.resent = 0
 
-    def complete(self, status: int, now: float, reuse: bool, whole: bool) -> None:
-        """End the attempt after its whole response was passed on. `reuse` means that the backend's connection can be
-        used again.
-
-        `whole` means that the response arrived in one read at the time `now`, and that `accepted` was not called.
-        Skipping `accepted` saves 8 % of the time per request in interpreted code.
-        """
-        upstream = self.upstream
-        assert upstream is not None
-        self.upstream = None
-        if reuse:
-            upstream.connections.give_back(upstream, now)
-        else:
-            upstream.discard()
-        if whole:
-            waited = now - self.asked
-            self.first_byte_s = waited if waited > 0.0 else 0.0
-            self.payload = b""
-            if self.hedge is not None:
-                self.hedge.answered(now)
-        self.end(COMPLETED, status, now)
-        if self._failover is not None:
-            self.forget()
-
-    def replace(self, status: int, now: float, *, reuse: bool) -> None:
-        """Drop a response that began at the time `now`, because another attempt follows."""
-        self.answered(now)
-        upstream = self.upstream
-        assert upstream is not None
-        self.upstream = None
-        if reuse:
-            upstream.connections.give_back(upstream, now)
-        else:
-            upstream.discard()
-        self.end(COMPLETED, status, now, hold=True)
-        self.exchange.open_journal().end_attempt(self, COMPLETED, status)
-
-    def end_tunnel(self, outcome: Outcome, now: float) -> None:
-        """End the attempt after its tunnel has ended. The client decides how long a tunnel lasts, so the attempt's
-        latency is only the time until the response 101.
-        """
-        upstream = self.upstream
-        if upstream is not None:
-            self.upstream = None
-            upstream.finish_tunnel()
-        self.started = now - self.first_byte_s
-        self.end(outcome, 101, now)
+    def _free_upload(self) -> None:
+        self._stop_sending()
+        upload, self._upload = self._upload, None
+        if upload is not None:
+            upload.close()
 
     def end(self, outcome: Outcome, status: int, now: float, hold: bool = False) -> None:
-        """End the attempt. `status` is the status of the backend's response, or 0 if there was none. A second call does
-        nothing.
+        """Count the attempt, and judge its backend. `status` is that of the response, or 0.
 
-        With `hold`, the queue is not woken yet, because the next attempt of this exchange may need the freed capacity
-        of the backend. Call `wake_queue` afterwards.
+        With `hold`, the queue is not woken before `_wake_queue`, because the next attempt of this request may need the
+        place that becomes free.
         """
         backend = self.backend
-        if not self._active or backend is None:
-            self.excused = False
+        if not self.running or backend is None:
+            self._skips_health_report = False
             return
-        self._active = False
-        if hold and (self.failed or (outcome is STALE_CONNECTION and self.payload and self.repeatable)):
-            self.keeps_place = True
+        self.running = False
+        if self._answering:
+            self._answering = False
+            backend.answering -= 1
+        if hold and self._is_resent(outcome):
+            self._keeps_place = True
         else:
             self._loads[backend.slot] -= 1
-        pool = self._pool
+        pool, head = self._pool, self.requester.head
         self.latency = latency = now - self.started
         if pool.counts_attempts:
             pool.strategy.finished(backend, outcome, latency, self.first_byte_s, now)
         if self._stopwatch is not None:
-            self._stopwatch.stop(OVERTAKEN if self.excused else outcome, status, now)
+            self._stopwatch.stop(OVERTAKEN if self._skips_health_report else outcome, status, now)
             self._stopwatch = None
-        counters: BackendCounters = backend.counters
+        self._count(backend.counters, outcome, status, now)
+        judge(
+            self._context.reports,
+            pool.state,
+            backend,
+            outcome,
+            status,
+            method=head.method,
+            target=head.target,
+            first_byte=self.first_byte_s,
+            excused=self._skips_health_report,
+            trial=self.trial,
+            now=now,
+        )
+        self._skips_health_report = self.trial = False
+        queue = pool.queue
+        if queue is not None and queue.attempt_ended(self, outcome, status, now):
+            if hold:
+                self._to_wake = queue
+            else:
+                queue.wake(now)
+
+    def _is_resent(self, outcome: Outcome) -> bool:
+        if self._dropped:
+            return True
+        return outcome is STALE_CONNECTION and self.request is not None and self.requester.is_repeatable()
+
+    def _count(self, counters: BackendCounters, outcome: Outcome, status: int, now: float) -> None:
+        latency = self.latency
         self.latency_cell = cell = bisect_left(BOUNDS, latency)
         if self._is_counted:
             self._is_counted = False
@@ -587,38 +1129,14 @@ class Attempt(Picking):
             counters.count_overtaken()
         if status < 500 and outcome is COMPLETED:
             counters.succeeded_at = now
-        else:
-            self._count_unusual(counters, outcome, status, now)
-        judge(
-            self._server.reports,
-            pool.state,
-            backend,
-            outcome,
-            status,
-            method=self.exchange.head.method,
-            target=self.target,
-            first_byte=self.first_byte_s,
-            excused=self.excused,
-            trial=self.trial,
-            now=now,
-        )
-        self.excused = self.trial = False
-        queue = pool.queue
-        if queue is not None and queue.attempt_ended(self, outcome, status, now):
-            if hold:
-                self._held = queue
-            else:
-                queue.wake(now)
-
-    def _count_unusual(self, counters: BackendCounters, outcome: Outcome, status: int, now: float) -> None:
-        if outcome is COMPLETED and (self.client_is_away(now) or self.is_maintenance(status)):
-            self.excused = True
+            return
+        if outcome is COMPLETED and (self._client_is_away(now) or self.is_maintenance(status)):
+            self._skips_health_report = True
         head_at = min(self.asked + self.first_byte_s, now)
-        was_stale = self.keeps_place and outcome is STALE_CONNECTION
-        counters.count_unusual(outcome, status, head_at, now, excused=self.excused or was_stale)
+        was_stale = self._keeps_place and outcome is STALE_CONNECTION
+        counters.count_unusual(outcome, status, head_at, now, excused=self._skips_health_report or was_stale)
 
-    def wake_queue(self, now: float) -> None:
-        """Wake the queue after `end` was called with `hold`, so that waiting exchanges can use the freed capacity."""
-        queue, self._held = self._held, None
+    def _wake_queue(self, now: float) -> None:
+        queue, self._to_wake = self._to_wake, None
         if queue is not None:
             queue.wake(now)

@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from balancer.errors import Outcome
-from balancer.protocols.http1.trace_context import with_parent
+from balancer.protocols.http1.trace_context import new_parent
 from balancer.telemetry.request_record import AttemptRecord, Trace, Wait
 
 if TYPE_CHECKING:
     from random import Random
 
     from balancer.proxy.upstream.attempt import Attempt
+    from balancer.proxy.upstream.request import BackendRequest
 
 TEXT_MAX: Final = 256  # a path, host or detail is cut to this length, because clients and backends choose these texts
 
@@ -78,20 +79,17 @@ class Journal:
     def left_queue(self, seconds: float) -> None:
         self.queued += seconds
 
-    def begin_attempt(self, payload: bytes, now: float) -> bytes:
-        """Return the request for the backend. In a traced exchange, the request names the attempt's span as its parent
-        span.
-        """
+    def begin_attempt(self, request: "BackendRequest", now: float) -> None:
+        """In a traced exchange, let `request` name the attempt's span as its parent."""
         self.end_wait(now)
         self._began = now
         trace, rng = self.trace, self._rng
         if trace is None or rng is None:
-            return payload
+            return
         self._span_id = new_id(rng, 64)
-        self._path = path_of(payload.split(b" ", 2)[1])
-        return with_parent(
-            payload, trace.trace_id, self._span_id, keeps_state=bool(trace.parent_id), random=trace.random
-        )
+        self._path = path_of(request.target)
+        old, new = new_parent(trace.trace_id, self._span_id, keeps_state=bool(trace.parent_id), random=trace.random)
+        request.replace_lines(old, new)
 
     def end_attempt(
         self, attempt: "Attempt", outcome: Outcome, status: int, detail: str = "", *, until: float = 0.0

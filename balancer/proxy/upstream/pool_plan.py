@@ -19,12 +19,13 @@ from balancer.health.retry_budget import RetryBudget
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.proxy.upstream.affinity import Affinity
 from balancer.proxy.upstream.queue_keys import key_text
-from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Cells
 
 if TYPE_CHECKING:
-    from balancer.proxy.exchange.hedge import HedgePlan
-    from balancer.proxy.upstream.rests import Rests
+    from balancer.proxy.upstream.backoffs import Backoffs
+    from balancer.proxy.upstream.hedge import HedgePlan
+    from balancer.proxy.upstream.wait_queue import WaitQueue
+    from balancer.routing.values import Text
 
 
 class AttemptTimeouts:
@@ -60,32 +61,32 @@ class PoolPlan:
     - `host` is the Host field for the backend, or None to keep the client's Host. If `backend_host` is true, `host` is
       OF_BACKEND, and each backend gets its own name. The header changes of a route can replace the field in each case.
     - `buffer_max` is the largest request body, in bytes, that is collected before a backend is picked.
-    - `needs_length` means that all bodies with chunks are collected, because the backends need the length of a body.
-    - `stores_bodies` means that bodies are collected because of `buffer_max` or `needs_length`.
+    - With `is_fastcgi`, all chunked bodies are collected, because scripts need the length of a body.
+    - `stores_bodies` means that bodies are collected because of `buffer_max` or `is_fastcgi`.
     - `reports_clients` means that connections to the backends begin with the address of the client (PROXY protocol).
     - `affinity` is None if any backend may serve any request.
     - `times` is None unless the strategy learns from response times. `hedge` is the pool's `hedge` setting.
     - `watches_times` means that the pool has `times` or `hedge`.
     - `fair_by` is None if requests wait in the order of their arrival.
-    - `longest_rest` is `respect_retry_after` in seconds. If that setting is off, `longest_rest` is 0 and `rests` is
-      None.
+    - `backoff_max` is `respect_retry_after` in seconds. If that setting is off, `backoff_max` is 0 and `backoffs`
+      is None.
     """
 
     __slots__ = (
         "affinity",
         "backend_host",
+        "backoff_max",
+        "backoffs",
         "buffer_max",
         "counts_attempts",
         "fair_by",
         "hedge",
         "host",
-        "longest_rest",
+        "is_fastcgi",
         "name",
-        "needs_length",
         "policy",
         "queue",
         "reports_clients",
-        "rests",
         "state",
         "stores_bodies",
         "strategy",
@@ -104,9 +105,9 @@ class PoolPlan:
         self.state = state
         self.policy = PoolPolicy(pool, state)
         self.queue: WaitQueue | None = None  # set by `attach`
-        self.rests: Rests | None = None
+        self.backoffs: Backoffs | None = None
         self.fair_by = None if pool.fair_by is None else key_text(pool.fair_by)
-        self.longest_rest = pool.respect_retry_after or 0.0
+        self.backoff_max = pool.respect_retry_after or 0.0
         self.timeouts = pool.timeouts
         self.strategy = strategy
         self.counts_attempts = strategy.counts_attempts
@@ -117,23 +118,38 @@ class PoolPlan:
         self.backend_host = pool.host == "backend"
         self.host = OF_BACKEND if self.backend_host else None if pool.host == "keep" else pool.host.encode("ascii")
         self.buffer_max = pool.buffer_requests or 0
-        self.needs_length = pool.fastcgi is not None
+        self.is_fastcgi = pool.fastcgi is not None
         self.reports_clients = pool.proxy_protocol != "off"
-        self.stores_bodies = self.buffer_max > 0 or self.needs_length
+        self.stores_bodies = self.buffer_max > 0 or self.is_fastcgi
 
-    def attach(self, budget: RetryBudget | None, queue: WaitQueue | None, rests: "Rests | None" = None) -> None:
-        """Attach the retry budget, the queue and the `Rests`. These objects survive a reload."""
+    def attach(self, budget: RetryBudget | None, queue: "WaitQueue | None", backoffs: "Backoffs | None" = None) -> None:
+        """Attach the retry budget, the queue and the backoffs. These objects survive a reload."""
         self.policy.attach(budget, queue)
         self.queue = queue
-        self.rests = rests if self.longest_rest else None
+        self.backoffs = backoffs if self.backoff_max else None
 
 
 class Destination:
-    """The target pool of a route. `log_head` has the names of the listener, the route and the pool for the default
-    access log. It is None if the route does not use this log. `hedge` is None if hedging is off.
+    """A pool, with the settings that one route has for it. `route` is "" for the balancer's own requests.
+
+    - `log_head` has the names of the listener, the route and the pool for the default access log, or is None.
+    - `fallback` takes the requests that this pool cannot serve. `is_fallback` marks that destination.
+    - `repeatable` means that requests with any method may be repeated.
+    - `priority` is None if all requests have the priority 0.
     """
 
-    __slots__ = ("hedge", "log_head", "pool", "requests", "timeouts")
+    __slots__ = (
+        "fallback",
+        "hedge",
+        "is_fallback",
+        "log_head",
+        "pool",
+        "priority",
+        "repeatable",
+        "requests",
+        "route",
+        "timeouts",
+    )
 
     def __init__(
         self,
@@ -142,10 +158,20 @@ class Destination:
         requests: Cells,
         log_head: bytes | None,
         *,
+        route: str = "",
         hedge: "HedgePlan | None" = None,
+        fallback: "Destination | None" = None,
+        is_fallback: bool = False,
+        repeatable: bool = False,
+        priority: "Text | None" = None,
     ) -> None:
-        self.hedge: Final = hedge
         self.pool: Final = pool
         self.timeouts: Final = timeouts
         self.requests: Final = requests
         self.log_head: Final = log_head
+        self.route: Final = route
+        self.hedge: Final = hedge
+        self.fallback: Final[Destination | None] = fallback
+        self.is_fallback: Final = is_fallback
+        self.repeatable: Final = repeatable
+        self.priority: Final = priority

@@ -7,16 +7,13 @@ Invariant: each request gets valid values, whatever its client has sent.
 import re
 from collections.abc import Collection
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from balancer.config.model.routes import PRIORITY_MAX
 from balancer.config.model.value_names import is_known
 from balancer.errors import ProtocolError
 from balancer.proxy.upstream.affinity import key_getter
 from balancer.routing.values import RequestValues, Text, unescaped
-
-if TYPE_CHECKING:
-    from balancer.proxy.exchange.exchange import Exchange
 
 _NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,9}")
 
@@ -32,14 +29,8 @@ def priority_in(text: Text, values: RequestValues) -> int:
     return max(-PRIORITY_MAX, min(int(number), PRIORITY_MAX)) if _NUMBER.fullmatch(number) else 0
 
 
-def priority_of(exchange: "Exchange") -> int:
-    route = exchange.route
-    return 0 if route is None or route.priority is None else priority_in(route.priority, exchange.values())
-
-
-def client_of(exchange: "Exchange", fair_by: Text | None) -> bytes | None:
-    """Return the key of the request's client, or None if the pool has no `fair_by`."""
-    return None if fair_by is None else _filled(fair_by, exchange.values())
+def client_of(fair_by: Text, values: RequestValues) -> bytes:
+    return _filled(fair_by, values)
 
 
 def _filled(text: Text, values: RequestValues) -> bytes:

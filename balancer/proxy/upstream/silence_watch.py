@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -14,7 +14,7 @@ from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
 
 if TYPE_CHECKING:
-    from balancer.proxy.plans.snapshot import Snapshot
+    from balancer.config import model
     from balancer.proxy.upstream.attempt import Attempt
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
@@ -49,11 +49,12 @@ class SilenceWatch:
         self._next = 0
         self._longest = EVERY  # the longest time between two looks at the same pool
 
-    def take_over(self, snapshot: "Snapshot") -> None:
+    def rebind(self, pools: "Iterable[model.Pool]", plans: "Mapping[str, PoolPlan]") -> None:
+        """Watch the pools of a new generation."""
         before = {pool.plan.state: pool for pool in self._pools}
         self._pools, self._next = [], 0
-        for settings in snapshot.config.pools:
-            plan = snapshot.pools[settings.name]
+        for settings in pools:
+            plan = plans[settings.name]
             pool = before.get(plan.state) or _Pool(plan, PoolWatch(plan.state, settings))
             pool.plan, recent = plan, monotonic() - LOG_EVERY
             pool.logged_at = {key: time for key, time in pool.logged_at.items() if time > recent}
@@ -88,7 +89,7 @@ class SilenceWatch:
         suspects, self._suspects, self._searched_at = self._suspects, {}, now
         by_slot: dict[int, list[Attempt]] = {slot: [] for slot in suspects}
         for attempt in self._attempts(set(suspects)):
-            if attempt.backend is not None and not attempt.exchange.status:
+            if attempt.backend is not None and not attempt.requester.status:
                 by_slot[attempt.backend.slot].append(attempt)
         for slot, (pool, backend) in suspects.items():
             silence, attempts = pool.watch.silent.get(backend), by_slot[slot]

@@ -28,7 +28,6 @@ from balancer.transport.scheduling.timers import Deadlines
 
 if TYPE_CHECKING:
     from balancer.balancing.queue_tables import QueueTables
-    from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.upstream.attempt import Attempt
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
@@ -73,8 +72,8 @@ class WaitQueue:
     def __init__(self, pool: "PoolPlan", deadlines: Deadlines, board: QueueBoard, *, seconds: float, most: int) -> None:
         self._deadlines = deadlines
         self._board = board
-        self._order: QueueOrder[Exchange] = QueueOrder(partial(_due, board.tables, seconds))
-        self._displaced: dict[Exchange, None] = {}  # exchanges pushed out of the full queue; `wake` will refuse them
+        self._order: QueueOrder[Attempt] = QueueOrder(partial(_due, board.tables, seconds))
+        self._displaced: dict[Attempt, None] = {}  # exchanges pushed out of the full queue; `wake` will refuse them
         self._patience = Patience()
         self._duration = 0.0  # the average duration of an attempt in seconds, or 0 if it is unknown
         self._began = 0.0  # the time when the queue of this worker stopped being empty
@@ -148,14 +147,14 @@ class WaitQueue:
     # Joining and leaving.
 
     def join(
-        self, exchange: "Exchange", now: float, *, lane: object = None, priority: int = 0, client: bytes | None = None
+        self, attempt: "Attempt", now: float, *, lane: object = None, priority: int = 0, client: bytes | None = None
     ) -> bool:
         """Let an exchange wait. `client` is its value of `fair_by`. If the queue is full, the exchange may push out
         another exchange. If it cannot, return False.
         """
         order, board = self._order, self._board
         cell = ANY_CLIENT if client is None else board.tables.client(self._pool.name, client)
-        ticket = Ticket(exchange, now, priority=priority, client=cell, lane=lane)
+        ticket = Ticket(attempt, now, priority=priority, client=cell, lane=lane)
         if not self.has_room:
             displaced = order.displaced_by(ticket)
             if displaced is None:
@@ -171,9 +170,9 @@ class WaitQueue:
         self._keep_ticking(now)  # check at once: a backend may have become free before other workers saw this exchange
         return True
 
-    def leave(self, exchange: "Exchange") -> None:
-        self._displaced.pop(exchange, None)
-        ticket = self._order.remove(exchange)
+    def leave(self, attempt: "Attempt") -> None:
+        self._displaced.pop(attempt, None)
+        ticket = self._order.remove(attempt)
         if ticket is not None and ticket.level == LATE:
             self._patience.left_late(monotonic())
         if ticket is not None and not len(self):
@@ -184,8 +183,7 @@ class WaitQueue:
         if 0 < status < 400:  # errors are often faster than real work
             seconds = attempt.latency
             self._duration += (seconds - self._duration) * LEARNS if self._duration else seconds
-        exchange = attempt.exchange
-        if exchange.journal is not None:  # an exchange that has waited has a journal
+        if attempt.requester.journal is not None:  # an exchange that has waited has a journal
             if status:
                 self._patience.answered()
             elif outcome is CLIENT_GONE or outcome is EXCHANGE_TIMEOUT:
@@ -194,7 +192,7 @@ class WaitQueue:
 
     def turn_wasted(self, attempt: "Attempt", now: float) -> None:
         """Record that the client of `attempt` has given up before the response began."""
-        started = attempt.exchange.started
+        started = attempt.requester.started
         self._patience.wasted(attempt.started - started, now - started, now)
 
     # Turns.
@@ -245,8 +243,8 @@ class WaitQueue:
             self._declined.clear()  # these exchanges could have used the backends, but another worker was faster
         return False
 
-    def _start(self, ticket: "Ticket[Exchange]", now: float) -> bool:
-        if not ticket.request.attempt.start_from_queue(self._pool, now):
+    def _start(self, ticket: "Ticket[Attempt]", now: float) -> bool:
+        if not ticket.request.start_from_queue(self._pool, now):
             return False
         self._order.remove(ticket.request)
         self._board.note_turn(ticket.level, now)
@@ -254,7 +252,7 @@ class WaitQueue:
             self._board.tables.note_turn(ticket.client, now)
         return True
 
-    def _has_other_backends(self, ticket: "Ticket[Exchange]", now: float) -> bool:
+    def _has_other_backends(self, ticket: "Ticket[Attempt]", now: float) -> bool:
         """Whether an exchange may start although all backends in use are full: as a trial, at a backup, or at the
         drained backend of its session.
         """
@@ -267,7 +265,7 @@ class WaitQueue:
     def _refuse(self, now: float) -> None:
         """Refuse the exchanges that were pushed out of the queue, or that cannot get a backend before their timeout."""
         while self._displaced:
-            self._displaced.popitem()[0].attempt.leave_queue(POOL_FULL, now)
+            self._displaced.popitem()[0].leave_queue(POOL_FULL, now)
         state, tickets = self._pool.state, self._order.tickets
         while tickets:
             ticket = next(iter(tickets.values()))
@@ -277,9 +275,9 @@ class WaitQueue:
                 continue  # the session has moved to another backend
             self._order.remove(ticket.request)
             reason = POOL_RESTING if state.backoff_until else QUEUE_TIMEOUT if state.eligible else state.explain(now)
-            ticket.request.attempt.leave_queue(reason, now)
+            ticket.request.leave_queue(reason, now)
 
-    def _firsts(self, now: float) -> "list[Ticket[Exchange]]":
+    def _firsts(self, now: float) -> "list[Ticket[Attempt]]":
         return self._order.firsts(self._patience.late(self._duration, now))
 
     def _publish(self, now: float) -> None:
@@ -307,7 +305,7 @@ class WaitQueue:
         """Whether the last request of a client is probably still in flight."""
         return now - self._board.tables.last_turn(client) < self._usual_duration(now)
 
-    def _keeps_last_place(self, ticket: "Ticket[Exchange]", free: list[BackendState], now: float) -> bool:
+    def _keeps_last_place(self, ticket: "Ticket[Attempt]", free: list[BackendState], now: float) -> bool:
         """Whether to delay a request that would fill the pool, because its client already has a request in flight.
 
         Suppose that one client fills the whole pool at once, with requests of equal duration. These requests then

@@ -23,7 +23,7 @@ from balancer.config.model import ResolvedBackend
 from balancer.proxy.downstream.downstream import Downstream
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.server import ProxyServer
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.telemetry.registry import Registry
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon, wait_until

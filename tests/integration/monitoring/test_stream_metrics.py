@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from balancer.proxy.exchange.streams import STREAM_AFTER
+from balancer.proxy.upstream.long_responses import EXAMINE_AFTER
 from tests.support.clients.http2_talk import Http2Client
 from tests.support.daemons.queries import get
 from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, request
@@ -116,7 +116,7 @@ def test_a_stream_is_counted_while_it_flows_and_its_end_changes_nothing(
             assert eventually(lambda: scene.metric("balancer_bytes_total", listener=name, direction="out") > 200)  # noqa: B023
             assert scene.metric("balancer_backend_in_flight", pool=name) == 1
         assert scene.metric("balancer_cache_requests_total", result="miss") == 2
-        assert eventually(lambda: time.monotonic() - small_began > STREAM_AFTER)
+        assert eventually(lambda: time.monotonic() - small_began > EXAMINE_AFTER)
         assert {_counted(scene, name) for name in SLOW} == {(0, 0, 0, 0)}, "a small body that takes long is slow"
         talks.pop("events").close()
         assert eventually(lambda: scene.ended("events", "client_gone_in_response") == 1)
@@ -128,7 +128,7 @@ def test_a_stream_is_counted_while_it_flows_and_its_end_changes_nothing(
     assert eventually(lambda: len(scene.log()) == len(CASES))
 
     assert {name: _counted(scene, name) for name in STREAMS} == flowing
-    assert min(min(_counted(scene, name)) for name in SLOW) >= STREAM_AFTER
+    assert min(min(_counted(scene, name)) for name in SLOW) >= EXAMINE_AFTER
     for line in scene.log():
         assert scene.metric("balancer_bytes_total", listener=line["listener"], direction="out") == line["bytes_out"]
     kept = json.loads(get(scene.daemon.admin_address, "/api/v1/requests")[1])["requests"]

@@ -78,7 +78,7 @@ HELD_MAX = {
     "PoolPlan": 2,  # one for each pool
     "Exchange": 0,
     "Downstream": 0,
-    "Upstream": 0,
+    "Http1Upstream": 0,
 }
 """What a process that is at rest may hold: nothing of an old generation, and no exchange."""
 

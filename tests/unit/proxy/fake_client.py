@@ -11,7 +11,7 @@ from balancer.protocols.http1.loop_mark import LoopMark
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.proxy.exchange.local_replies import LocalReply
-from balancer.proxy.upstream.login_connections import LoginConnections
+from balancer.proxy.upstream.connections.login_connections import LoginConnections
 from balancer.routing.edits import RouteEdits
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 

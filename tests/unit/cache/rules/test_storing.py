@@ -6,7 +6,7 @@ from balancer.cache.rules import cache_status
 from balancer.cache.rules.selection import part_for
 from balancer.cache.rules.stored import Stored, unpacked
 from balancer.cache.rules.storing import CacheRules
-from balancer.cache.rules.validation import fill_request, renewed
+from balancer.cache.rules.validation import fill_lines, renewed
 from balancer.protocols.http1.client_view import ClientView
 from tests.support.samples.cache_rules import DATE, request, response, rules_of
 
@@ -210,11 +210,15 @@ def test_header_fields_that_belong_to_a_single_exchange_are_not_stored() -> None
 
 
 def test_a_fill_asks_for_the_whole_response_with_the_validator_of_the_cache() -> None:
-    payload = request('If-None-Match: "b"', "A: 1", "Range: bytes=0-1", f"If-Range: {DATE}", method="HEAD").raw
-    assert fill_request(payload, None) == request("A: 1").raw
+    def lines(*fields: str) -> bytes:
+        head = request(*fields)
+        return head.raw[head.line_end : -4]
+
+    asked = lines('If-None-Match: "b"', "A: 1", "Range: bytes=0-1", f"If-Range: {DATE}")
+    assert fill_lines(asked, None) == lines("A: 1")
     dated = f"Last-Modified: {EARLIER}"
-    assert fill_request(payload, stored(dated, 'ETag: "a"')) == request("A: 1", 'If-None-Match: "a"').raw
-    assert fill_request(payload, stored(dated)) == request("A: 1", f"If-Modified-Since: {EARLIER}").raw
+    assert fill_lines(asked, stored(dated, 'ETag: "a"')) == lines("A: 1", 'If-None-Match: "a"')
+    assert fill_lines(asked, stored(dated)) == lines("A: 1", f"If-Modified-Since: {EARLIER}")
 
 
 def test_a_304_updates_stored_header_fields_except_those_that_describe_the_body() -> None:

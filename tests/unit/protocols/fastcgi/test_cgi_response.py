@@ -3,11 +3,11 @@
 import pytest
 
 from balancer.errors import ProtocolError
-from balancer.protocols.fastcgi.cgi_response import CgiResponse
+from balancer.protocols.fastcgi.cgi_response import CgiHead
 
 
 def whole(output: bytes, *, for_head: bool = False) -> bytes:
-    return CgiResponse(for_head=for_head).feed(output, ended=True)
+    return b"".join(CgiHead(for_head=for_head).feed(output, ended=True))
 
 
 @pytest.mark.parametrize(
@@ -32,14 +32,11 @@ def test_a_response_to_a_head_request_has_no_body() -> None:
     assert whole(b"A: b\r\n\r\nhi", for_head=True) == b"HTTP/1.1 200 OK\r\nA: b\r\n\r\n"
 
 
-def test_output_that_continues_is_sent_in_chunks() -> None:
-    response = CgiResponse(for_head=False)
-    assert response.feed(b"A: b\r\n", ended=False) == b""
-    assert response.feed(b"\r\none", ended=False) == (
-        b"HTTP/1.1 200 OK\r\nA: b\r\nTransfer-Encoding: chunked\r\n\r\n3\r\none\r\n"
-    )
-    assert response.feed(b"", ended=False) == b""
-    assert response.feed(b"two", ended=True) == b"3\r\ntwo\r\n0\r\n\r\n"
+def test_output_that_continues_has_no_length() -> None:
+    response = CgiHead(for_head=False)
+    assert response.feed(b"A: b\r\n", ended=False) is None
+    head, body = response.feed(b"\r\none", ended=False)
+    assert (head, body) == (b"HTTP/1.1 200 OK\r\nA: b\r\nTransfer-Encoding: chunked\r\n\r\n", b"one")
 
 
 @pytest.mark.parametrize(
@@ -58,4 +55,4 @@ def test_output_without_a_valid_head_is_an_error(output: bytes, problem: str) ->
 
 def test_header_fields_have_a_limit() -> None:
     with pytest.raises(ProtocolError, match="80 KiB"):
-        CgiResponse(for_head=False).feed(b"A: " + b"b" * 100_000, ended=False)
+        CgiHead(for_head=False).feed(b"A: " + b"b" * 100_000, ended=False)

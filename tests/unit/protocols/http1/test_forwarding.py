@@ -1,27 +1,30 @@
 """The request and response heads that the balancer sends."""
 
+import re
+
 from balancer.config.model import ListenerLimits
 from balancer.protocols.http1.forwarding import (
     OF_BACKEND,
-    host_of,
-    name_backend,
-    numbered,
     replace_host,
-    request_head,
     response_head,
 )
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.request import parse_request_head
 from balancer.protocols.http1.response import parse_response_head
+from balancer.proxy.upstream.connections.http1 import request_head
+from balancer.proxy.upstream.request import BackendRequest, backend_request
 
 
 def request(lines: bytes = b"", line: bytes = b"GET /x HTTP/1.1", host: bytes = b"Host: h\r\n") -> RequestHead:
     return parse_request_head(line + b"\r\n" + host + lines + b"\r\n", ListenerLimits())
 
 
-def send(head: RequestHead, **changes: object) -> bytes:
-    arguments: dict[str, object] = {"target": head.target, "host": None, "ours": b"", "edit": None}
-    return request_head(head, **{**arguments, **changes})  # type: ignore[arg-type]
+def send(head: RequestHead, backend: bytes = b"", ours: bytes = b"", **changes: object) -> bytes:
+    arguments: dict[str, object] = {"target": head.target, "host": None, "proxy_fields": ours, "edit": None}
+    made = backend_request(head, **{**arguments, **changes})  # type: ignore[arg-type]
+    if backend:
+        made.name_backend(backend)
+    return request_head(made)
 
 
 def test_a_request_head_is_forwarded_unchanged() -> None:
@@ -56,28 +59,22 @@ def test_the_host_field_is_replaced_in_place_or_else_added_as_the_first_field() 
     assert send(other_case) == b"GET /x HTTP/1.1\r\nA: b\r\nHost: O\r\n\r\n"
 
 
-def test_a_line_in_a_body_is_not_read_as_the_field_host() -> None:
-    """If the length of the body changed, Content-Length would be wrong, and a backend could read the rest as another
-    request.
-    """
-    body = b"\r\nHost: \0\r\n\r\nHost: \0"
-    head = b"POST / HTTP/1.1\r\nA: b\r\n\r\n"
-    assert name_backend(head + body, b"n") == head + body
-
-
-def test_lines_in_a_body_are_not_read_as_the_host_or_the_number_of_the_attempt() -> None:
-    payload = b"POST / HTTP/1.1\r\nHOST: a \r\nx-balancer-attempt: 7\r\n\r\nbody\r\n\r\nHost: b"
-    assert host_of(payload) == b"a"
-    assert host_of(payload.replace(b"HOST", b"A")) == b""
-    assert numbered(payload, 2) == payload.replace(b"x-balancer-attempt: 7", b"X-Balancer-Attempt: 2")
+def test_lines_in_a_body_are_not_read_as_fields() -> None:
+    """If the length of the body changed, a backend could read its rest as another request."""
+    body = b"\r\nHost: \0\r\nA: c\r\n\r\nHost: b"
+    made = BackendRequest(b"POST", b"/", b"\r\nA: b", length=len(body))
+    made.add_body(body, True, b"")
+    made.name_backend(b"n")
+    made.replace_lines(re.compile(rb"\r\nA:[^\r]*"), b"\r\nA: 2")
+    assert (request_head(made), made.body, made.host) == (b"POST / HTTP/1.1\r\nA: 2\r\n\r\n", body, b"")
 
 
 def test_the_host_field_names_the_backend_unless_an_edit_sets_another_host() -> None:
     old = request(b"A: b\r\n", b"GET /x HTTP/1.0", b"")
-    for named in (send(request(b"A: b\r\n"), host=OF_BACKEND), send(old)):
-        assert name_backend(named, b"n:81") == b"GET /x HTTP/1.1\r\nHost: n:81\r\nA: b\r\n\r\n"
-    edited = send(old, edit=lambda lines, ours: (replace_host(lines, b"o"), ours))
-    assert name_backend(edited, b"n") == b"GET /x HTTP/1.1\r\nHost: o\r\nA: b\r\n\r\n"
+    for named in (send(request(b"A: b\r\n"), b"n:81", host=OF_BACKEND), send(old, b"n:81")):
+        assert named == b"GET /x HTTP/1.1\r\nHost: n:81\r\nA: b\r\n\r\n"
+    edited = send(old, b"n", edit=lambda lines, ours: (replace_host(lines, b"o"), ours))
+    assert edited == b"GET /x HTTP/1.1\r\nHost: o\r\nA: b\r\n\r\n"
 
 
 def test_edits_get_the_lines_without_hop_by_hop_fields() -> None:
@@ -132,11 +129,6 @@ def test_edits_and_a_rewritten_length_apply_to_a_response_head() -> None:
     assert respond(b"", b"HTTP/1.0 205 Reset Content").count(b"Content-Length: 0") == 1
 
 
-def test_the_host_of_a_request_comes_only_from_its_head() -> None:
-    assert host_of(b"GET / HTTP/1.1\r\nhost:a.example\r\n\r\n") == b"a.example"
-    assert host_of(b"GET / HTTP/1.1\r\nA: b\r\nHost: \ta \r\n\r\nHost: body\r\n") == b"a"
-    assert host_of(b"POST / HTTP/1.0\r\n\r\nHost: body\r\n") == b""
-
-
-def test_the_max_forwards_field_never_becomes_negative() -> None:
-    assert b"Max-Forwards: -1" not in send(request(b"Max-Forwards: 0\r\n", b"OPTIONS /x HTTP/1.1"))
+def test_the_host_of_a_request_is_found_in_any_form() -> None:
+    assert BackendRequest(b"GET", b"/", b"\r\nhost:a.example").host == b"a.example"
+    assert BackendRequest(b"GET", b"/", b"\r\nA: b\r\nHOST: \ta ").host == b"a"

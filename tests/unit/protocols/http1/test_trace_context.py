@@ -1,6 +1,6 @@
 """traceparent and tracestate are read strictly, and written once."""
 
-from balancer.protocols.http1.trace_context import Parent, parent_of, with_parent
+from balancer.protocols.http1.trace_context import Parent, new_parent, parent_of
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 VALID = f"00-{TRACE}-{SPAN}-01"
@@ -41,12 +41,11 @@ def test_lines_of_tracestate_are_joined_unless_they_are_unusable() -> None:
         assert found == Parent(TRACE, SPAN, True, state)
 
 
-def test_our_span_replaces_the_traceparent_field_and_the_body_stays_unchanged() -> None:
-    body = b"x\r\ntraceparent: in the body\r\n\r\n"
-    payload = head("Traceparent: old", "tracestate: a=1") + body
-    assert (
-        with_parent(payload, TRACE, SPAN, keeps_state=True) == head("tracestate: a=1", f"traceparent: {VALID}") + body
-    )
-    random = with_parent(payload, TRACE, SPAN, keeps_state=False, random=True)
-    assert random == head(f"traceparent: 00-{TRACE}-{SPAN}-03") + body
-    assert with_parent(payload, TRACE, SPAN, keeps_state=False) == head(f"traceparent: {VALID}") + body
+def test_our_span_replaces_the_traceparent_field() -> None:
+    def changed(**options: bool) -> bytes:
+        old, new = new_parent(TRACE, SPAN, **options)
+        return old.sub(b"", head("Traceparent: old", "tracestate: a=1")[:-4]) + new + b"\r\n\r\n"
+
+    assert changed(keeps_state=True) == head("tracestate: a=1", f"traceparent: {VALID}")
+    assert changed(keeps_state=False, random=True) == head(f"traceparent: 00-{TRACE}-{SPAN}-03")
+    assert changed(keeps_state=False) == head(f"traceparent: {VALID}")

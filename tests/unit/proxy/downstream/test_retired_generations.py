@@ -20,11 +20,13 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.downstream import retired_generations
 from balancer.proxy.downstream.downstream import Downstream
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.exchange.listener_plan import ListenerPlan
+from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.plans import snapshot_builder
-from balancer.proxy.plans.snapshot import ListenerPlan, RoutePlan, Snapshot
+from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
 from balancer.proxy.upstream.attempt import Attempt
-from balancer.proxy.upstream.connections import BackendConnections
+from balancer.proxy.upstream.connections.pool import BackendConnections
 from balancer.proxy.upstream.outcome_reports import FailureReport
 from balancer.proxy.upstream.pool_plan import Destination, PoolPlan
 from balancer.telemetry import metrics

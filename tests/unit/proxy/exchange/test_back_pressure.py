@@ -17,8 +17,8 @@ from balancer.proxy.downstream.downstream import BUSY, LINGERING, Downstream
 from balancer.proxy.downstream.downstream import IN_BODY as DOWNSTREAM_IN_BODY
 from balancer.proxy.downstream.downstream import IN_TUNNEL as IN_CLIENTS_TUNNEL
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream.connections.upstream import IN_BODY, IN_TUNNEL, Upstream
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts
-from balancer.proxy.upstream.upstream import IN_BODY, IN_TUNNEL, Upstream
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import TimerWheel
 
@@ -52,7 +52,7 @@ def make_downstream(left: int = 0) -> tuple[Downstream, FakeTransport]:
     """A client's connection as after `connection_made`, without a loop."""
     server: Any = SimpleNamespace(
         wheel=TimerWheel(monotonic()),
-        loads=SimpleNamespace(own=[0]),
+        upstream=SimpleNamespace(loads=SimpleNamespace(own=[0])),
         closing=False,
         released=lambda _: None,
         spare_exchanges=[],
@@ -94,8 +94,8 @@ def make_upstream(exchange: Exchange, body_idle: float = 60.0) -> Upstream:
     connections: Any = SimpleNamespace(wheel=exchange.server.wheel, tls=None, active=1)
     upstream = Upstream(connections, 3600.0)
     upstream.transport = FakeTransport()  # type: ignore[assignment]
-    upstream.exchange = exchange
-    exchange.attempt.upstream = upstream
+    upstream.receiver = exchange.attempt
+    exchange.attempt.stream = upstream
     exchange.attempt.timeouts = AttemptTimeouts(PoolTimeouts(body_idle=body_idle), {})
     return upstream
 
@@ -105,7 +105,8 @@ def test_the_timeout_of_a_backend_restarts_when_a_slow_client_reads_again() -> N
     exchange = downstream.exchange
     assert exchange is not None
     upstream = make_upstream(exchange)
-    upstream.state = IN_BODY
+    upstream.state, exchange.status = IN_BODY, 200
+    exchange.attempt.limit_idle(60.0)
     upstream.deadline = monotonic() + 60.0
     exchange.attempt.client_is_slow()
     upstream.on_deadline(upstream.deadline)  # the client took more than a minute
@@ -118,8 +119,8 @@ def test_the_timeout_of_a_tunnel_restarts_when_a_slow_client_reads_again() -> No
     exchange = downstream.exchange
     assert exchange is not None
     upstream = make_upstream(exchange)
-    upstream.state = IN_TUNNEL
-    exchange.tunnel = SimpleNamespace(in_use=lambda: upstream.watch_until(monotonic() + 3600.0))  # type: ignore[assignment]
+    upstream.state, exchange.status = IN_TUNNEL, 101
+    exchange.attempt.limit_idle(3600.0)
     exchange.attempt.client_is_slow()
     upstream.on_deadline(monotonic())
     exchange.attempt.client_caught_up()
@@ -214,7 +215,7 @@ def test_reading_that_was_left_paused_by_mistake_resumes_at_the_next_check(stall
     exchange = downstream.exchange
     assert exchange is not None
     upstream = make_upstream(exchange)
-    upstream.stalled = stalled
+    upstream.congested = stalled
     downstream.state = DOWNSTREAM_IN_BODY
     downstream.pause_reading()
     downstream.on_deadline(monotonic())
@@ -247,7 +248,7 @@ def test_a_tunnel_does_not_end_when_its_client_sends_a_fin_while_reading_is_paus
     exchange = downstream.exchange
     assert exchange is not None
     exchange.tunnel = SimpleNamespace(end=lambda _: None)  # type: ignore[assignment]
-    make_upstream(exchange).stalled = True
+    make_upstream(exchange).congested = True
     downstream.state = state
     ours, clients = socket.socketpair()
     with ours, clients:

@@ -13,7 +13,7 @@ from balancer.protocols.compression import codings
 from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 from tests.support.origins.random_answers import streaming_decoder
 from tests.unit.proxy.fake_client import FakeClient
@@ -66,7 +66,7 @@ class Scene:
 
     def __init__(self, proxy: Proxy) -> None:
         for route in proxy.server.snapshot.routes.values():
-            route.encoding = ResponseEncoding(Compression(algorithms=("gzip",)))
+            route.filter = ResponseEncoding(Compression(algorithms=("gzip",)))
         self.upstream: Upstream = proxy.idle_upstream()
         self.client = FakeClient(proxy.server.snapshot.listeners["plain"])
         self.exchange = Exchange(self.client, proxy.server)

@@ -5,7 +5,7 @@ from balancer.errors import CLIENT_GONE_IN_REQUEST, COMPLETED, NO_ROUTE
 from balancer.health.retry import RetryRule
 from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 from tests.unit.proxy.fake_client import FakeClient
 

@@ -27,8 +27,8 @@ from balancer.proxy.downstream.downstream import AWAITING_HEAD, Downstream
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.gates.rate_limit_gate import ClientLimit
-from balancer.proxy.plans.snapshot import RoutePlan
-from balancer.proxy.upstream.upstream import Upstream
+from balancer.proxy.plans.routes import RoutePlanner
+from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.routing.edits import RouteEdits
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 
@@ -126,7 +126,7 @@ class Scene:
         snapshot = proxy.server.snapshot
         route = route or model.Route(name="gated", action=model.PoolAction(pool="p"))
         listener = snapshot.config.listeners[0]
-        self.route = RoutePlan(route, listener, snapshot.pools, proxy.server.registry, {}, gates=gates)
+        self.route = RoutePlanner(listener, snapshot.pools, proxy.server.registry, {}).plan(route, gates=gates)
         table = snapshot.listeners["plain"].table
         snapshot.listeners["plain"].table = type(table)([(model.Match(), self.route)], strict=False)  # type: ignore[misc]
         self.upstream: Upstream = proxy.idle_upstream()
@@ -242,7 +242,8 @@ def test_a_body_that_arrives_while_a_gate_waits_reaches_the_backend_once(
         assert not scene.client._paused
         for part in parts[pause_after:]:
             scene.client.data_received(part)
-        assert scene.asked.partition(b"\r\n\r\n")[2] == received
+        joined = head == CHUNKS and pause_after > 1 and parts[0].startswith(b"4")  # chunks that wait become one
+        assert scene.asked.partition(b"\r\n\r\n")[2] == (b"a\r\n0123456789\r\n0\r\n\r\n" if joined else received)
         scene.upstream.data_received(OK)
         assert scene.answer.endswith(b"\r\n\r\nok")
         assert scene.client.state == AWAITING_HEAD
@@ -508,7 +509,7 @@ def test_header_changes_of_a_gate_do_not_leak_to_a_route_that_has_only_a_rate_li
         listener, pools = proxy.server.snapshot.config.listeners[0], proxy.server.snapshot.pools
         table = type(plan.table)(strict=False)
         table.add(model.Match(path="/a"), scene.route)
-        table.add(model.Match(), RoutePlan(route, listener, pools, registry, {}, gates=[gate]))
+        table.add(model.Match(), RoutePlanner(listener, pools, registry, {}).plan(route, gates=[gate]))
         plan.table, plan.tables = table, {b"http": table}
         limited = GET.replace(b"/a", b"/b")
         for request in (limited, GET, limited):
@@ -591,7 +592,7 @@ def test_the_user_of_the_last_request_does_not_affect_the_next_route() -> None:
         table.add(model.Match(path="/a"), scene.route)
         table.add(
             model.Match(values={"{user}": "ann"}),
-            RoutePlan(secret, model.Listener(name="x", bind=()), {}, registry, {}),
+            RoutePlanner(model.Listener(name="x", bind=()), {}, registry, {}).plan(secret),
         )
         plan.table, plan.tables = table, {b"http": table}
         client = proxy.connect("plain")

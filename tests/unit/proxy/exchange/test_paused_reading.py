@@ -18,50 +18,46 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import private_tables
 from balancer.proxy.upstream.backend_counters import BackendCounters
-from balancer.proxy.upstream.connections import ConnectError
+from balancer.proxy.upstream.connections.pool import ConnectError
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
-from balancer.proxy.upstream.retrying import replace_response
+from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines
 from tests.support.samples.backends import make_backends
 from tests.unit.proxy.fake_client import FakeClient
+from tests.unit.proxy.fake_stream import FakeStream
 
 BACKENDS = 3
 
 
-class FakeUpstream:
-    """A connection to a backend. Its write buffer becomes full when the test wants it, or at the first write."""
+class FakeUpstream(FakeStream):
+    """Its write buffer becomes full when the test wants it, or at the first write."""
 
     def __init__(self, connections: "Connections") -> None:
+        super().__init__()
         self.connections = connections
-        self.stalled = self.closed = False
-        self.error = BrokenPipeError()  # a lost connection was stale
-        self.exchange: Any = None
-        self.transport = SimpleNamespace(write=lambda _: None)
-        self.write = self.watch_until = self.await_head = lambda _: None
 
-    def send(self, exchange: Any, payload: bytes, deadline: float) -> None:
-        self.exchange = exchange
+    def send_head(self, request: BackendRequest, receiver: Any, now: float, deadline: float) -> None:
+        super().send_head(request, receiver, now, deadline)
         if self.connections.stalls_at_once:
             self.stall()
 
     def stall(self) -> None:
-        self.stalled = True
-        self.exchange.attempt.backend_is_slow()
+        self.congested = True
+        self.receiver.pause_upload()
 
     def drain(self) -> None:
-        self.stalled = False
-        self.exchange.attempt.backend_caught_up()
-
-    def discard(self) -> None:
-        self.closed = True
+        self.congested = False
+        self.receiver.resume_upload()
 
 
 class Connections:
     """The connections to a backend. They are idle, or the test decides how their opening ends."""
 
     follows_host = False
+    fastcgi = None
+    proxy_protocol = "off"
 
     def __init__(self) -> None:
         self.stale = [0]
@@ -71,7 +67,7 @@ class Connections:
     def take(self, now: float, server_name: str | None, poll: bool) -> FakeUpstream | None:
         return FakeUpstream(self) if self.idle else None
 
-    async def connect(self, *_: float | None) -> FakeUpstream:
+    async def connect(self, *_: float | None, **__: object) -> FakeUpstream:
         self.opening = asyncio.get_running_loop().create_future()
         try:
             if not await self.opening:
@@ -86,7 +82,7 @@ class UploadingExchange(Exchange):
 
     def __init__(self, scene: "Scene") -> None:
         self.client = FakeClient()
-        super().__init__(self.client, cast("Any", scene.server))
+        super().__init__(self.client, cast("Any", SimpleNamespace(upstream=scene.context)))
         self.destination = scene.destination
         self.head = RequestHead(b"", 0, b"PUT", b"/", 1, host_field=b"x")
         self.uploading = True
@@ -109,7 +105,7 @@ class Scene:
         for backend in self.backends:
             backend.connections = Connections()
             backend.counters = BackendCounters(Registry(), "p", backend.name)
-        self.server = SimpleNamespace(
+        self.context = SimpleNamespace(
             loads=loads,
             rng=Random(1),
             reports=SimpleNamespace(failed=lambda *_: None, succeeded=lambda *_: None, failing=lambda *_: None),
@@ -147,27 +143,26 @@ class Scene:
                     each.connections.opening.set_result(what == "connected")
         elif exchange is None or exchange.over:
             self.exchange = exchange = UploadingExchange(self)
-            exchange.over = exchange.attempt.first(self.destination, b"PUT / HTTP/1.1\r\n\r\n", monotonic()) is not None
+            exchange.attempt.start(self.destination, BackendRequest(b"PUT", b"/", length=100), monotonic())
         else:
             self._at_its_backend(exchange, what)
 
     def _at_its_backend(self, exchange: UploadingExchange, what: str) -> None:
         if what in ("data", "end") and exchange.uploading and not exchange.client.paused:
             exchange.uploading = what == "data"
-            exchange.attempt.send_more(b"x", last=what == "end")
-        upstream = cast("FakeUpstream | None", exchange.attempt.upstream)
+            exchange.attempt.send_body(b"x", what == "end", b"")
+        upstream = cast("FakeUpstream | None", exchange.attempt.stream)
         if upstream is None:
             return
         if what == "stall":
             upstream.stall()
-        elif what == "drain" and upstream.stalled:
+        elif what == "drain" and upstream.congested:
             upstream.drain()
         elif what == "reset":
-            exchange.attempt.lost()
-            exchange.fail(UPSTREAM_RESET)
+            upstream.fail(UPSTREAM_RESET)
         elif what == "503":
             head: Any = SimpleNamespace(status=503, length=0, keep_alive=False)
-            exchange.over = not replace_response(exchange.attempt, cast("Any", upstream), head, b"", monotonic())
+            exchange.over = not exchange.attempt.replace_response(head, b"", True, b"")
             if exchange.over:
                 exchange.attempt.give_up()
                 exchange.attempt.end(UPSTREAM_RESET, 503, monotonic())
@@ -180,10 +175,10 @@ class Scene:
         attempt = exchange.attempt
         if exchange.client.paused:
             assert attempt.will_resume()
-        if exchange.uploading and (attempt.connecting or attempt.queue is not None):
+        if exchange.uploading and (attempt._task is not None or attempt.queue is not None):
             assert exchange.client.paused, "what comes would be collected"
-        upstream = cast("FakeUpstream | None", attempt.upstream)
-        if upstream is not None and upstream.stalled:
+        upstream = cast("FakeUpstream | None", attempt.stream)
+        if upstream is not None and upstream.congested:
             assert exchange.client.paused, "what comes would pile up"
 
 

@@ -38,10 +38,10 @@ class Exchange:
         self.server = SimpleNamespace(files=FileCache(asyncio.get_running_loop()), rng=Random(1), wheel=None)
         rewritten = None if rewrite is None else lambda head: rewrite_target(rewrite, head.target)
         edit = lambda lines, ours: (lines + b"\r\nX: 1", ours)  # noqa: E731
-        edits = {"edit_request": edit, "edit_response": None, "edit_error": None, "varying": None, "encoding": None}
-        self.route = self.edits = SimpleNamespace(rewrite=rewritten, cache=None, **edits)
+        edits = {"edit_request": edit, "edit_response": None, "edit_error": None, "varying": None, "filter": None}
+        self.route = self.edits = SimpleNamespace(rewrite=rewritten, **edits)
         self.done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self.attempt = self
+        self.script = ""
 
     def prepare(self, step: Awaitable[Callable[[], None]]) -> None:
         async def go_on() -> None:
@@ -55,16 +55,17 @@ class Exchange:
     def reply_at_once(self, reply: Any) -> None:
         self.done.set_result(reply.text(b"", close=False, head=False).partition(b"\r\n\r\n")[2].decode())
 
-    def answer(self, source: Any, head: Any, data: bytes) -> None:
-        self.done.set_result(data.decode())
+    def answer(self, stream: Any) -> None:
+        self.done.set_result(stream._first.decode())
 
-    def replace_edits(self, edits: Any) -> None:
-        self.edits = edits
+    def run_script(self, script: Any) -> None:
+        self.script = f" :script: {script.path.decode()} :root: {script.root.decode()}"
+        if script.path_info:
+            self.script += f" :path-info: {script.path_info.decode()}"
 
     def hand_over(self, destination: str) -> None:
-        lines, ours = self.edits.edit_request(b"\r\nHost: a", b"\r\nVia: b")
-        assert lines == b"\r\nHost: a\r\nX: 1"
-        self.done.set_result(destination + ours.decode().removeprefix("\r\nVia: b").replace("\r\n", " "))
+        assert self.edits is self.route
+        self.done.set_result(destination + self.script)
 
 
 async def served(root: Path, request: str, rewrite: Rewrite | None = None, /, **settings: Any) -> str:

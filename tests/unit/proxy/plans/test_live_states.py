@@ -14,9 +14,9 @@ from balancer.health.standing import Standing
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Tls, at_once
-from balancer.proxy.upstream.connections import BackendConnections
+from balancer.proxy.upstream.connections.pool import BackendConnections
+from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.pool_plan import PoolPlan
-from balancer.proxy.upstream.upstream import Upstream
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines, TimerWheel
@@ -83,18 +83,18 @@ def test_a_standing_received_before_its_generation_applies_from_the_first_pick()
     states = live()
     states.apply_standings([Standing(1, eligible=False, weight=1)], ())
     generation = snapshot("abc")
-    states.take_over(generation)
+    states.rebind(generation)
     assert picked(generation) == {"a", "c"}
 
 
 def test_a_standing_changes_the_picks_at_once_and_stays_after_a_reload() -> None:
     states = live()
     first = snapshot("ab")
-    states.take_over(first)
+    states.rebind(first)
     states.apply_standings([Standing(0, eligible=False, weight=1)], ())
     assert picked(first) == {"b"}
     second = snapshot("abc", old=first)
-    states.take_over(second)
+    states.rebind(second)
     assert picked(second) == {"b", "c"}
     states.apply_standings([Standing(0, eligible=True, weight=1)], ())
     assert picked(second) == {"a", "b", "c"}
@@ -103,12 +103,12 @@ def test_a_standing_changes_the_picks_at_once_and_stays_after_a_reload() -> None
 def test_a_slot_that_is_given_to_another_backend_does_not_inherit_a_standing() -> None:
     states = live()
     first = snapshot("ab")
-    states.take_over(first)
+    states.rebind(first)
     states.apply_standings([Standing(0, eligible=False, weight=1)], ())
     second = snapshot("b", old=first)
-    states.take_over(second)
+    states.rebind(second)
     third = snapshot("ab", old=second)  # `a` is new again
-    states.take_over(third)
+    states.rebind(third)
     assert picked(third) == {"a", "b"}
 
 
@@ -116,7 +116,7 @@ def test_pools_that_are_down_are_known_by_name_before_and_after_a_reload() -> No
     states = live()
     states.apply_standings([], ("web",))
     first = snapshot("a")
-    states.take_over(first)
+    states.rebind(first)
     assert first.pools["web"].state.down
     states.apply_standings([], ())
     assert not first.pools["web"].state.down
@@ -125,7 +125,7 @@ def test_pools_that_are_down_are_known_by_name_before_and_after_a_reload() -> No
 def test_a_trial_is_available_until_it_is_withdrawn() -> None:
     states = live()
     generation = snapshot("ab")
-    states.take_over(generation)
+    states.rebind(generation)
     states.apply_standings([Standing(1, eligible=False, weight=1, trial=True)], ())
     assert [each.name for each in generation.pools["web"].state.trials] == ["b"]
     states.apply_standings([Standing(1, eligible=False, weight=1)], ())
@@ -135,12 +135,12 @@ def test_a_trial_is_available_until_it_is_withdrawn() -> None:
 def test_a_reload_keeps_the_retry_budget_and_the_queue() -> None:
     states = live()
     first, second = snapshot("ab", limit=1), snapshot("ab", limit=2)
-    states.take_over(first)
-    states.take_over(second)
+    states.rebind(first)
+    states.rebind(second)
     assert first.pools["web"].policy.budget is second.pools["web"].policy.budget is not None
     assert first.pools["web"].queue is second.pools["web"].queue is not None
     unlimited = snapshot("ab")
-    live().take_over(unlimited)
+    live().rebind(unlimited)
     assert unlimited.pools["web"].queue is None, "nobody can be full, so nobody waits"
 
 
@@ -148,13 +148,13 @@ def test_reordering_the_backends_does_not_refill_the_retry_budget() -> None:
     tokens = LoadTable([0] * 26)
     states = LiveStates(tokens, Deadlines())
     first = snapshot("ab")
-    states.take_over(first)
+    states.rebind(first)
     budget = first.pools["web"].policy.budget
     assert budget is not None
     while budget.take(monotonic()):
         pass
     second = snapshot("ba", old=first)
-    states.take_over(second)
+    states.rebind(second)
     assert second.pools["web"].policy.budget is not None
     assert not second.pools["web"].policy.budget.take(monotonic())
     assert tokens.own[0] == 0, "it stands in one place"
@@ -178,16 +178,16 @@ class Waiting:
 def test_a_queue_disabled_by_a_reload_releases_all_requests() -> None:
     states = live()
     first = snapshot("ab", limit=1)
-    states.take_over(first)
+    states.rebind(first)
     line = first.pools["web"].queue
     assert line is not None
     waits = Waiting(line)
     second = snapshot("ab", old=first, limit=1, queue_timeout=None)
-    states.take_over(second)
+    states.rebind(second)
     assert second.pools["web"].queue is None, "who comes now is told pool_full"
     assert waits.outcome is QUEUE_TIMEOUT
     third = snapshot("ab", old=second, limit=1)
-    states.take_over(third)
+    states.rebind(third)
     assert third.pools["web"].queue is not None
 
 
@@ -195,10 +195,10 @@ def test_a_queue_disabled_by_a_reload_releases_all_requests() -> None:
 def test_a_used_trial_is_not_offered_again_by_a_reload(told: int) -> None:
     states = live()
     first = snapshot("ab")
-    states.take_over(first)
+    states.rebind(first)
     for eligible in (True, False)[-told:]:
         states.apply_standings([Standing(1, eligible=eligible, weight=1, trial=True)], ())
     assert first.pools["web"].state.trials.popitem()[0].name == "b"
     second = snapshot("abc", old=first)
-    states.take_over(second)
+    states.rebind(second)
     assert not second.pools["web"].state.trials

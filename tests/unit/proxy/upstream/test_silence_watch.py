@@ -64,7 +64,7 @@ class World:
             config=SimpleNamespace(pools=(Pool(name="p", outlier_detection=detection, slow_start=None),)),
             pools={"p": SimpleNamespace(name="p", state=self.state, queue=self.queue)},
         )
-        self.watch.take_over(snapshot)
+        self.watch.rebind(snapshot.config.pools, snapshot.pools)
 
     def wait_at(self, slots: Sequence[int], count: int = WAITING_MIN) -> None:
         for slot in slots:
@@ -259,7 +259,7 @@ def test_silent_backends_are_found_among_many_that_are_checked_in_batches() -> N
     watch = SilenceWatch(Registry())
     config = SimpleNamespace(pools=tuple(Pool(name=name, outlier_detection=ON) for name in pools))
     snapshot: Any = SimpleNamespace(config=config, pools=pools)
-    watch.take_over(snapshot)
+    watch.rebind(snapshot.config.pools, snapshot.pools)
     loads.own[count - 1] = WAITING_MIN
     now = 100.0
     for _ in range(40):
@@ -316,7 +316,7 @@ def test_requests_that_have_ended_do_not_count_as_waiting(rejects: bool, waiting
 def test_a_backend_does_not_hang_while_it_reads_slow_uploads(reads: bool, waiting: list[int]) -> None:
     world = World(2)
     world.wait_at([0])
-    upload = SimpleNamespace(backend=world.backends[0], exchange=SimpleNamespace(status=0), started=world.now)
+    upload = SimpleNamespace(backend=world.backends[0], requester=SimpleNamespace(status=0), started=world.now)
     upload.asked, upload.will_resume = math.inf, lambda: not reads
     world.attempts = [upload] * WAITING_MIN
     with capture_logs() as logs:

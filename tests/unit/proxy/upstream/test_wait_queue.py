@@ -3,6 +3,7 @@
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 
@@ -17,14 +18,17 @@ from balancer.health.standing import Standing
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import LiveStates, private_tables
+from balancer.proxy.upstream import attempt as attempt_module
 from balancer.proxy.upstream.backend_counters import BackendCounters
+from balancer.proxy.upstream.connections.http1 import request_head
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
-from balancer.proxy.upstream.retrying import replace_response
+from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines
 from tests.support.samples.backends import make_backends
 from tests.unit.proxy.fake_client import FakeClient
+from tests.unit.proxy.fake_stream import FakeStream
 
 PATIENT = 2.5  # seconds: half of the time in the queue. Until then, a request waits for a backend that works.
 
@@ -33,21 +37,13 @@ class Connections:
     """The connections to a backend. There is always an idle one."""
 
     follows_host = False
+    fastcgi = None
 
     def __init__(self) -> None:
         self.stale = [0]
 
     def take(self, now: float, server_name: str | None, poll: bool) -> Any:
-        return SimpleNamespace(
-            send=lambda *_: None,
-            discard=lambda: None,
-            took_all=lambda _: True,
-            connections=self,
-            error=BrokenPipeError(),  # a lost connection was stale
-        )
-
-    def give_back(self, upstream: Any, now: float) -> None:
-        pass
+        return FakeStream()
 
 
 class Scene:
@@ -89,13 +85,14 @@ class Scene:
     def exchange(self, now: float = 0.0, method: bytes = b"GET") -> "WaitingExchange":
         """Return an exchange that has just begun."""
         exchange = WaitingExchange(self, method)
-        assert exchange.attempt.first(self.destination, b"GET / HTTP/1.1\r\n\r\n", now) is None
+        assert exchange.attempt.first(self.destination, BackendRequest(b"GET", b"/"), now) is None
         return exchange
 
     def retry(self, exchange: "WaitingExchange", now: float = 0.0) -> bool:
         """Let the backend answer with 500, so that the exchange may try another backend."""
         response: Any = SimpleNamespace(status=500, length=0, keep_alive=True)
-        return replace_response(exchange.attempt, cast("Any", exchange.attempt.upstream), response, b"", now)
+        with patch.object(attempt_module, "monotonic", lambda: now):
+            return exchange.attempt.replace_response(response, b"", True, b"")
 
     def other(self, exchange: "WaitingExchange") -> BackendState:
         """Return the other one of two backends."""
@@ -116,15 +113,14 @@ class WaitingExchange(Exchange):
     """An exchange that writes no answer."""
 
     def __init__(self, scene: Scene, method: bytes = b"GET") -> None:
-        super().__init__(FakeClient(), cast("Any", scene.server))
+        super().__init__(FakeClient(), cast("Any", SimpleNamespace(upstream=scene.server)))
         self.destination = scene.destination
         self.head = RequestHead(b"", 0, method, b"/", 1, host_field=b"x")
         self.failure: Outcome | None = None
 
-    def fail(self, outcome: Outcome, detail: str = "", answered: int = 0) -> None:
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         """Record how the exchange ends."""
         self.failure = outcome
-        self.attempt.give_up()
 
     @property
     def backend(self) -> BackendState | None:
@@ -191,8 +187,7 @@ def test_a_trial_waits_until_its_backend_has_room() -> None:
 def test_a_request_resent_on_a_new_connection_stays_ahead_of_waiting_requests() -> None:
     scene = Scene(1)
     stale, waits = scene.exchange(), scene.exchange()
-    stale.attempt.lost()
-    Exchange.fail(stale, STALE_CONNECTION)
+    stale.attempt.stream.fail(STALE_CONNECTION)
     assert stale.attempt.number == 2
     assert waits.backend is None
     assert scene.loads.total(0) == 1
@@ -203,8 +198,7 @@ def test_another_worker_cannot_take_the_capacity_of_a_request_that_is_sent_again
     stale = scene.exchange()
     counts: list[int] = []
     scene.server.log_failure = lambda *_: counts.append(scene.loads.total(0))  # after the end of the first attempt
-    stale.attempt.lost()
-    Exchange.fail(stale, STALE_CONNECTION)
+    stale.attempt.stream.fail(STALE_CONNECTION)
     assert (counts, scene.loads.total(0)) == ([1], 1)
     stale.attempt.end(COMPLETED, 200, 0.0)
     assert scene.loads.total(0) == 0
@@ -214,9 +208,7 @@ def test_a_request_that_cannot_be_sent_again_frees_its_capacity_at_the_backend()
     scene = Scene(1)
     stale, waits = scene.exchange(), scene.exchange()
     stale.head = RequestHead(b"", 0, b"POST", b"/", 1, host_field=b"x")
-    stale.reply = lambda _: None  # type: ignore[method-assign]
-    stale.attempt.lost()
-    Exchange.fail(stale, STALE_CONNECTION)
+    stale.attempt.stream.fail(STALE_CONNECTION)
     assert (stale.attempt.number, waits.backend, scene.loads.total(0)) == (1, scene.backends[0], 1)
 
 
@@ -274,7 +266,7 @@ def test_a_retry_waits_for_a_backend_at_which_the_request_has_not_failed() -> No
     scene.other_worker[other.slot] = 0
     scene.wake()
     assert (len(scene.queue), failing.backend, failing.attempt.number) == (0, other, 2)
-    assert b"\r\nX-Balancer-Attempt: 2\r\n" in failing.attempt.payload
+    assert b"\r\nX-Balancer-Attempt: 2\r\n" in request_head(failing.attempt.request)
 
 
 def test_a_waiting_retry_does_not_block_new_requests() -> None:
@@ -359,9 +351,11 @@ def test_a_request_may_go_to_a_backend_at_which_the_previous_request_failed() ->
     scene.queue.configure(scene.pool, seconds=5.0, most=0)
     scene.other_worker[other.slot] = 1
     assert not scene.retry(exchange), "there is no room elsewhere"
-    exchange.attempt.complete(500, 0.0, reuse=True, whole=True)
+    exchange.status = 500
+    exchange.attempt.complete(0.0, whole=True)
+    exchange.attempt.clear()
     scene.other_worker[other.slot] = 0
-    assert exchange.attempt.first(scene.destination, b"GET / HTTP/1.1\r\n\r\n", 0.0) is None
+    assert exchange.attempt.first(scene.destination, BackendRequest(b"GET", b"/"), 0.0) is None
     assert exchange.attempt.failover().tried == {other}
 
 
@@ -371,7 +365,7 @@ def test_waiting_in_the_fallback_pool_does_not_count_as_a_retry() -> None:
     scene.server.count_retry = lambda *each: counted.append(each)
     serving, fallen = scene.exchange(), WaitingExchange(scene)
     fallen.attempt.number = 1  # the attempt at the first pool has failed
-    assert fallen.attempt.first(scene.destination, b"GET / HTTP/1.1\r\n\r\n", 0.0, fallback=True) is None
+    assert fallen.attempt.first(scene.destination, BackendRequest(b"GET", b"/"), 0.0, again=True) is None
     serving.attempt.end(COMPLETED, 200, 0.0)
     assert (fallen.backend, fallen.attempt.number) == (scene.backends[0], 2)
     assert counted == []
@@ -423,10 +417,10 @@ def test_a_trial_that_was_not_made_yet_continues_after_a_reload() -> None:
         config=config, pools={"p": scene.pool}, backends={each.name: each for each in scene.backends}
     )
     live = LiveStates(scene.loads, Deadlines())
-    live.take_over(snapshot)
+    live.rebind(snapshot)
     live.apply_standings([Standing(1, eligible=False, weight=1, trial=True)], ())
     assert list(scene.pool.state.trials) == [scene.backends[1]]
-    live.take_over(snapshot)
+    live.rebind(snapshot)
     assert list(scene.pool.state.trials) == [scene.backends[1]]
 
 

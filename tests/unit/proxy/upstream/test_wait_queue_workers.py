@@ -52,7 +52,6 @@ class Request:
     def __init__(self, machine: "Machine", worker: Worker, name: object, avoids: Collection[int]) -> None:
         self.machine, self.worker, self.name = machine, worker, name
         self.avoided = {worker.backends[slot] for slot in avoids}
-        self.attempt = self
         self.arrived = machine.now
         self.backend: BackendState | None = None
         self.outcome: Outcome | None = None
@@ -79,7 +78,7 @@ class Request:
             return
         self.worker.loads.own[self.backend.slot] -= 1
         exchange = SimpleNamespace(journal=True, started=self.arrived)
-        attempt = SimpleNamespace(exchange=exchange, started=self.started, latency=self.latency)
+        attempt = SimpleNamespace(requester=exchange, started=self.started, latency=self.latency)
         if queue.attempt_ended(_any(attempt), outcome, 200 if outcome is COMPLETED else 0, now):
             queue.wake(now)
 

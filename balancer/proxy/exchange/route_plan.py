@@ -1,0 +1,134 @@
+"""A route in the form that exchanges use, and the interfaces through which other folders take part in an exchange.
+
+`plans/routes.py` makes the plans. A plan never changes afterwards.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
+
+from balancer.protocols.http1.forwarding import Edit, RequestEdit
+from balancer.protocols.http1.message import RequestHead, ResponseHead
+from balancer.proxy.upstream.pool_plan import Destination
+from balancer.routing.edits import RouteEdits, VaryingEdits
+from balancer.routing.error_pages import ErrorPages
+from balancer.routing.late_edits import LateEdits
+from balancer.routing.route_answer import RouteAnswer
+from balancer.telemetry.chosen_log import ChosenLog
+from balancer.telemetry.registry import Cells
+
+if TYPE_CHECKING:
+    from balancer.proxy.exchange.base_exchange import BaseExchange
+    from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.local_replies import LocalReply
+    from balancer.proxy.gates.rate_limits import PerClient
+
+SAFE: Final = frozenset((b"GET", b"HEAD", b"OPTIONS"))
+
+
+class Gate(Protocol):
+    """Decides whether a request may go on to the action of its route. CORS preflight requests skip the gates with
+    `checks_login`, because browsers send them without a login.
+    """
+
+    checks_login: bool
+
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+        """Return None if the request may pass, the response if it may not, or an awaitable if the result comes later.
+
+        The awaitable must not raise exceptions. It is cancelled if the client is gone.
+        """
+
+
+class Handler(Protocol):
+    """Gets the requests of a route in place of a pool: a folder, or a cache."""
+
+    def begin(self, exchange: "Exchange") -> None:
+        """Answer a request, or hand it over to a pool. Raises ProtocolError."""
+
+
+class ResponseFilter(Protocol):
+    """Changes responses on their way to the client."""
+
+    def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+        """Called from `on_head`. Return True if the filter sends the response itself."""
+
+
+class RoutePlan:
+    """A route of one listener.
+
+    - `varying` has the header changes that depend on the request. The attributes `edit_*` have only the other changes.
+    - `special` means that the route does more than just forward every request to the same pool.
+    - `client_limit` is set if the route is `special` only because of a rate limit per client.
+    - `destination` is None unless the action is one pool. `read` and `write` are the pools of a split.
+    - `on_uncached` shows the route's cache a response that has bypassed it.
+    - `send_file` answers with the file that a response names. It is None without `internal_files`.
+    - `redirects` has the changes for redirects of backends, or None if all responses have the same changes.
+    - `translates` means that URLs in the requests of WebDAV clients may be changed.
+    - `preflight` is the plan for CORS preflight requests, or None if the route has no CORS setting.
+    """
+
+    __slots__ = (
+        "answer",
+        "capture",
+        "chosen_log",
+        "client_limit",
+        "destination",
+        "duration",
+        "edit_error",
+        "edit_request",
+        "edit_response",
+        "error_pages",
+        "filter",
+        "gates",
+        "handler",
+        "log_head",
+        "max_body",
+        "name",
+        "on_uncached",
+        "preflight",
+        "read",
+        "redirects",
+        "requests",
+        "rewrite",
+        "send_file",
+        "special",
+        "timeout",
+        "translates",
+        "varying",
+        "write",
+    )
+
+    def __init__(self, name: str, requests: Cells, duration: Cells, edits: RouteEdits) -> None:
+        self.name = name
+        self.requests = requests
+        self.duration = duration
+        self.varying: VaryingEdits | None = edits.varying
+        self.edit_request: RequestEdit | None = edits.edit_request
+        self.edit_response: Edit | None = edits.edit_response
+        self.edit_error: Edit | None = edits.edit_error
+        self.special = self.translates = False
+        self.timeout: float | None = None
+        self.max_body: int | None = None
+        self.gates: Sequence[Gate] = ()
+        self.client_limit: PerClient | None = None
+        self.capture: Callable[[bytes], Mapping[str, bytes]] | None = None
+        self.rewrite: Callable[[RequestHead], bytes] | None = None
+        self.answer: RouteAnswer | None = None
+        self.handler: Handler | None = None
+        self.destination: Destination | None = None
+        self.read: Destination | None = None
+        self.write: Destination | None = None
+        self.filter: ResponseFilter | None = None
+        self.on_uncached: Callable[[Exchange, ResponseHead], None] | None = None
+        self.send_file: Callable[[Exchange, ResponseHead], None] | None = None
+        self.redirects: LateEdits | None = None
+        self.error_pages: ErrorPages | None = None
+        self.preflight: RoutePlan | None = None
+        self.chosen_log: ChosenLog | None = None
+        self.log_head: bytes | None = None
+
+    def split(self, method: bytes) -> Destination:
+        """Return `read` for a safe method (RFC 9110 section 9.2.1), and `write` for any other."""
+        destination = self.read if method in SAFE else self.write
+        assert destination is not None
+        return destination

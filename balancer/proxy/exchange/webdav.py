@@ -1,0 +1,51 @@
+"""The URLs in the header fields of COPY and MOVE (RFC 4918 sections 10.3 and 10.4), translated like the target."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from balancer.errors import ProtocolError
+from balancer.routing.destinations import destination_paths, with_backend_urls
+
+if TYPE_CHECKING:
+    from balancer.balancing.backend import BackendState
+    from balancer.proxy.exchange.base_exchange import BaseExchange
+    from balancer.proxy.exchange.route_plan import RoutePlan
+    from balancer.proxy.upstream.request import BackendRequest
+
+
+def translate_urls(exchange: "BaseExchange", request: "BackendRequest", backend: "BackendState") -> None:
+    if exchange.route is None or not exchange.route.translates:
+        return
+    site = (b"http://" if backend.connections.tls is None else b"https://") + request.host
+    client = exchange.downstream.view(exchange.head).authority
+    request.edit_fields(partial(with_backend_urls, client=client, backend=site, path_for=partial(_path_for, exchange)))
+
+
+def copies_elsewhere(exchange: "BaseExchange", route: "RoutePlan") -> bool:
+    """Whether a COPY or MOVE request must be refused.
+
+    This is the case if `route` rewrites paths, but does not serve the destination path. The backend would get that path
+    without the rewrite, and put the file in the wrong place.
+    """
+    if route.rewrite is None or not route.translates:
+        return False
+    head = exchange.head
+    paths = destination_paths(head.raw, exchange.downstream.view(head).authority)
+    return None in [_path_for(exchange, path) for path in paths]
+
+
+def _path_for(exchange: "BaseExchange", target: bytes) -> bytes | None:
+    """Translate a path of the client to a path at the backend. Return None if another route serves the path, because
+    that route may have other rules for access.
+    """
+    downstream, request = exchange.downstream, exchange.head
+    head = request.as_get(target).with_method(request.method)
+    view = downstream.view(request)
+    table = downstream.listener.tables[view.scheme]
+    try:
+        route = table.find(exchange.values().of_head(head) if table.needs_values else head, view.address)
+        if route is not exchange.route or route is None:
+            return None
+        return target if route.rewrite is None else route.rewrite(head)
+    except ProtocolError:
+        return None

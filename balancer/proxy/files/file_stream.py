@@ -1,0 +1,86 @@
+"""Sends the content of a file as the body of a response.
+
+Threads read large files, one piece after the other. So each client needs memory for only one piece. All clients share
+the file's descriptor.
+"""
+
+import asyncio
+import os
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from balancer.errors import UPSTREAM_TRUNCATED
+from balancer.protocols.http1.ranges import Span
+from balancer.proxy.files.disk.threads import FileThreads
+from balancer.proxy.upstream.local_stream import PIECE, LocalStream
+
+if TYPE_CHECKING:
+    from balancer.proxy.files.file_responses import FileResponse
+    from balancer.transport.scheduling.timers import TimerWheel
+
+# The maximum size of a body that is sent in one write with the head. All data of a write stays in memory until the
+# client has received it, so larger bodies are sent in pieces.
+FIRST_MAX: Final = 64 * 1024
+
+
+class FileStream(LocalStream):
+    """`_parts` are the literal bytes and the ranges of the file that are still to be sent."""
+
+    __slots__ = ("_busy", "_file", "_parts", "_threads")
+
+    def __init__(self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse") -> None:
+        super().__init__(wheel)
+        self._threads = threads
+        self._file = file = response.file
+        self._parts: deque[bytes | Span] = deque(response.parts)
+        first, content = b"", file.content
+        if content is not None and response.head.length <= FIRST_MAX:
+            first = b"".join([content[slice(*part)] if isinstance(part, tuple) else part for part in self._parts])
+            self._parts.clear()
+        self.prepare(response.head, first)
+        self._busy = False  # whether a thread is reading
+        threads.hold(file)
+
+    def free(self) -> None:
+        if not self._busy:  # otherwise the thread still needs the file
+            self._threads.release(self._file)
+
+    def produce(self) -> None:
+        if not self._busy:
+            asyncio.get_running_loop().call_soon(self._send_next)
+
+    def _send_next(self) -> None:
+        if not self.is_wanted or self._busy or not self._parts:
+            return
+        part = self._parts.popleft()
+        if isinstance(part, tuple):
+            start, end = part
+            if self._file.content is None:
+                stop = min(start + PIECE, end)
+                if stop < end:
+                    self._parts.appendleft((stop, end))
+                self._read(start, stop)
+                return
+            part = self._file.content[start:end]  # a slice of the whole content copies nothing
+        self.deliver(part)
+        self.produce()
+
+    def _read(self, start: int, stop: int) -> None:
+        self._busy = True
+        read = partial(os.pread, self._file.descriptor, stop - start, start)
+        self._threads.run(read, partial(self._was_read, start, stop))
+
+    def _was_read(self, start: int, stop: int, data: bytes | None, error: OSError | None) -> None:
+        self._busy = False
+        if self.closed:
+            self._threads.release(self._file)
+        elif error is not None:
+            self.fail(UPSTREAM_TRUNCATED, f"cannot read the file: {error}")
+        elif not data:
+            self.fail(UPSTREAM_TRUNCATED, "the file became shorter while it was sent")
+        else:
+            if len(data) < stop - start:
+                self._parts.appendleft((start + len(data), stop))
+            self._parts.appendleft(data)
+            self._send_next()

@@ -1,0 +1,206 @@
+"""Makes the plans of routes, and the routing tables of a listener. Patterns and counters are looked up once here, and
+never per request.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+
+from balancer.cache.rules.storing import CacheRules
+from balancer.config import model
+from balancer.config.model.effective_access_log import log_of
+from balancer.config.schema.path_pattern import Groups
+from balancer.protocols.http1.message import RequestHead
+from balancer.proxy.cache.cached_route import CachedRoute
+from balancer.proxy.cache.results import Results
+from balancer.proxy.exchange.encoded_response import ResponseEncoding
+from balancer.proxy.exchange.late_fields import LateFields, UncachedErrors
+from balancer.proxy.exchange.listener_plan import AnyTable
+from balancer.proxy.exchange.route_plan import Gate, ResponseFilter, RoutePlan
+from balancer.proxy.exchange.session_fields import SessionFields
+from balancer.proxy.files.folder import Folder
+from balancer.proxy.files.internal_files import InternalFiles
+from balancer.proxy.gates.rate_limits import PerClient
+from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
+from balancer.proxy.plans.preflights import PreflightTable
+from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits, redirect_edits
+from balancer.proxy.upstream.hedge import HedgePlan
+from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
+from balancer.proxy.upstream.queue_keys import key_text
+from balancer.routing.edits import RouteEdits, lets_caches_store
+from balancer.routing.error_pages import ErrorPages, Templates
+from balancer.routing.late_edits import LateEdits
+from balancer.routing.rewrite import rewrite_target
+from balancer.routing.route_answer import RouteAnswer
+from balancer.routing.table import RoutingTable
+from balancer.telemetry import metrics
+from balancer.telemetry.access_line import head_of
+from balancer.telemetry.chosen_log import ChosenLog
+from balancer.telemetry.registry import Registry
+
+
+def pools_of(route: model.Route) -> list[str]:
+    """Return the names of the pools that can answer the requests of a route."""
+    action = route.action
+    names: list[str | None] = [route.fallback]
+    if isinstance(action, model.PoolAction):
+        names.append(action.pool)
+    elif isinstance(action, model.SplitAction):
+        names += action.read, action.write
+    elif isinstance(action, model.FilesAction):
+        names += action.php, action.otherwise
+    return [name for name in names if name is not None]
+
+
+def shared_settings(listener: model.Listener) -> object:
+    """Return those settings of a listener that are copied into the plans of its routes."""
+    shared = listener.cors, listener.compress, listener.error_pages, listener.access_log
+    access = listener.allow, listener.deny, listener.rate_limits, listener.basic_auth, listener.forward_auth
+    return listener.headers, listener.hosts, listener.ambiguous_path, shared, access, listener.satisfy
+
+
+class RoutePlanner:
+    """Makes plans for the routes of one listener. Settings of a route replace those of the listener. The exception is
+    `headers`, where both apply.
+    """
+
+    def __init__(
+        self, listener: model.Listener, pools: Mapping[str, PoolPlan], registry: Registry, templates: Templates
+    ) -> None:
+        self._listener = listener
+        self._pools = pools
+        self._registry = registry
+        self._templates = templates
+
+    def plan(
+        self,
+        route: model.Route,
+        *,
+        gates: Sequence[Gate] = (),
+        cache_rules: CacheRules | None = None,
+        for_preflight: RouteEdits | None = None,
+    ) -> RoutePlan:
+        """With `for_preflight`, the plan only answers preflight requests, with these header changes."""
+        listener, registry, action = self._listener, self._registry, route.action
+        groups = Groups(route.match.path_regex)
+        pools = [self._pools[name] for name in pools_of(route)]
+        edits = edits_of(listener, route, groups.names, pools)
+        requests = registry.cells(metrics.REQUESTS, listener.name, route.name, "-")
+        plan = RoutePlan(
+            route.name, requests, registry.cells(metrics.REQUEST_DURATION, route.name), for_preflight or edits
+        )
+        plan.gates, plan.timeout, plan.max_body = gates, route.timeout, route.max_body
+        plan.translates = route.rewrite_responses != "off"
+        plan.chosen_log = ChosenLog.of(listener, route, groups.names)
+        plan.log_head = self._log_head(route, "-")
+        plan.capture = groups.capture if groups.names else None
+        if route.rewrite is not None:
+            plan.rewrite = partial(_rewritten, route.rewrite, listener.ambiguous_path == "reject")
+        plan.error_pages = ErrorPages.of(route.error_pages or listener.error_pages, self._templates)
+        if route.internal_files:
+            plan.send_file = InternalFiles(route.internal_files, route.internal_deny).send
+        plan.redirects = redirect_edits(edits, route, pools)
+        compress = route.compress or listener.compress
+        encoding = ResponseEncoding(compress) if compress is not None and compress.algorithms else None
+        plan.filter = self._filter(route, encoding, pools, edits)
+        cache = None if cache_rules is None else CachedRoute(cache_rules, Results(registry, route.name), encoding)
+        if cache is not None:
+            plan.handler, plan.on_uncached = cache, cache.passes
+
+        to = partial(self._destination, route, groups.names)
+        to = partial(to, fallback=None if route.fallback is None else to(route.fallback, is_fallback=True))
+        if isinstance(action, model.PoolAction):
+            plan.destination = to(action.pool)
+        elif isinstance(action, model.SplitAction):
+            plan.read, plan.write = to(action.read), to(action.write)
+        elif isinstance(action, model.FilesAction):
+            php, otherwise = (None if pool is None else to(pool) for pool in (action.php, action.otherwise))
+            plan.handler = Folder(action, php, otherwise, None if cache is None else cache.serve)
+        else:
+            plan.answer = RouteAnswer(action, groups.names)
+
+        if for_preflight is not None:
+            plan.answer = RouteAnswer(model.RespondAction(status=204))
+            plan.gates = tuple(gate for gate in gates if not gate.checks_login)
+        elif (answer := preflight_edits(listener, route, groups.names)) is not None:
+            plan.preflight = self.plan(route, gates=gates, for_preflight=answer)
+        only_forwards = plan.destination is not None and plan.answer is None and plan.handler is None
+        only_forwards = only_forwards and (plan.varying is None or plan.varying.late)
+        plan.special = bool(plan.gates) or not only_forwards
+        if only_forwards and len(plan.gates) == 1 and isinstance(plan.gates[0], PerClient):
+            plan.client_limit = plan.gates[0]
+        return plan
+
+    def _destination(
+        self,
+        route: model.Route,
+        groups: Sequence[str],
+        name: str,
+        *,
+        fallback: Destination | None = None,
+        is_fallback: bool = False,
+    ) -> Destination:
+        pool, hedge = self._pools[name], None
+        if pool.hedge is not None and route.hedge != "off":
+            hedge = HedgePlan(
+                pool.hedge, stores_bodies=any(self._pools[each].stores_bodies for each in pools_of(route))
+            )
+        return Destination(
+            pool,
+            AttemptTimeouts(pool.timeouts, route.timeouts),
+            self._registry.cells(metrics.REQUESTS, self._listener.name, route.name, name),
+            self._log_head(route, name),
+            route=route.name,
+            hedge=hedge,
+            fallback=None if fallback is None or fallback.pool.state is pool.state else fallback,
+            is_fallback=is_fallback,
+            repeatable=route.retry_non_idempotent,
+            priority=None if route.priority == "0" else key_text(route.priority, groups),
+        )
+
+    def _log_head(self, route: model.Route, pool: str) -> bytes | None:
+        listener = self._listener
+        return head_of(listener.name, route.name, pool) if log_of(listener, route) is None else None
+
+    def _filter(
+        self, route: model.Route, encoding: ResponseEncoding | None, pools: Sequence[PoolPlan], edits: RouteEdits
+    ) -> ResponseFilter | None:
+        """Return what happens to responses on their way to the client. Each filter calls the one made before it."""
+        listener = self._listener
+        chain: ResponseFilter | None = encoding
+        if any(pool.affinity is not None and pool.affinity.cookies is not None for pool in pools):
+            chain = SessionFields(chain)
+        if pools and any(map(lets_caches_store, (listener.headers, *listener.hosts.values(), route.headers))):
+            chain = UncachedErrors(chain)
+        if isinstance(edits.varying, LateEdits) and edits.varying.late:
+            chain = LateFields(edits.varying, chain)
+        return chain
+
+    def tables(
+        self,
+        tables: Mapping[bytes, RoutingTable[RoutePlan]],
+        routes: Iterable[RoutePlan],
+        challenges: Challenges | None,
+    ) -> Mapping[bytes, AnyTable]:
+        """Put the answers to CORS preflights and ACME challenges in front of `tables`, which contain `routes`.
+
+        In metrics and logs, preflight requests without a route have the route name `preflight`.
+        """
+        listener = self._listener
+        wrapped: Mapping[bytes, AnyTable] = tables
+        unrouted = None
+        if cors_of(listener) is not None:
+            unrouted = self.plan(model.Route(name="preflight", action=model.RespondAction(status=204))).preflight
+        if unrouted is not None or any(plan.preflight is not None for plan in routes):
+            wrapped = {scheme: PreflightTable(table, unrouted) for scheme, table in tables.items()}
+        if challenges is None:
+            return wrapped
+        bare = model.Listener(name=listener.name, bind=(), access_log=listener.access_log)
+        answer = RoutePlanner(bare, {}, self._registry, self._templates)._answer_with
+        return {scheme: ChallengeTable(table, challenges.texts, answer) for scheme, table in wrapped.items()}
+
+    def _answer_with(self, text: str) -> RoutePlan:
+        return self.plan(route_for(text))
+
+
+def _rewritten(rewrite: model.Rewrite, strict: bool, head: RequestHead) -> bytes:
+    return rewrite_target(rewrite, head.target, strict=strict)

@@ -1,0 +1,129 @@
+"""A request body that is collected before a backend is picked, because the pool has `buffer_requests` or speaks
+FastCGI. So a slow client does not occupy a backend.
+
+- A body that arrives together with the head is not collected, unless the client sent chunks. The backend gets every
+  collected body with a Content-Length, and without trailers.
+- A complete body is kept until the response begins. So the request can be sent again, however large it is.
+- If a body is larger than `buffer_requests`, or the disk is full, the backend gets the body as it arrives, as if the
+  pool did not buffer. A chunked body for a FastCGI pool is the exception, because PHP needs the length. Such a body is
+  always collected completely, and the request fails if the disk is full. Only `max_body` limits the size of this body,
+  as for all uploads.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from balancer.clock import monotonic
+from balancer.protocols.http1.message import CHUNKED
+from balancer.proxy.upstream.body_buffer import MEMORY_BYTES, BodyBuffer, folder
+from balancer.proxy.upstream.request import BackendRequest
+from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
+from balancer.telemetry import events
+from balancer.telemetry.line_limit import LineLimit
+from balancer.telemetry.logs import get_logger
+
+if TYPE_CHECKING:
+    from balancer.proxy.upstream.pool_plan import PoolPlan
+
+log: Final = get_logger()
+_unlogged: Final = LineLimit(1)
+_EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
+
+
+def needs_buffer(pool: "PoolPlan", request: BackendRequest) -> bool:
+    """Whether the body must be complete before a backend of `pool` gets it."""
+    if request.length == CHUNKED:
+        return pool.stores_bodies
+    return not request.ended and request.length <= pool.buffer_max
+
+
+class BufferedUpload:
+    """The body of `request`, which keeps only its head. `source` is paused and resumed.
+
+    `lacks_length` means that the backend gets chunks, because they were not collected completely.
+    """
+
+    __slots__ = ("_buffer", "_chunked", "_drained", "_source", "lacks_length")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, request: BackendRequest, source: ResponseReceiver) -> None:
+        self._buffer = BodyBuffer(loop)
+        self._source = source
+        self._chunked = request.length == CHUNKED
+        self._drained = asyncio.Event()
+        self.lacks_length = False
+        last = request.ended
+        self._buffer.add(request.take_body(), last=last)
+
+    @property
+    def is_complete(self) -> bool:
+        return self._buffer.complete
+
+    def add(self, content: bytes, *, last: bool) -> None:
+        self._buffer.add(content, last=last)
+        if self._buffer.waiting > MEMORY_BYTES and not last:
+            self._source.pause_upload()
+
+    async def collect(self, pool: "PoolPlan") -> None:
+        """Wait until a backend of `pool` may get the request. Raises OSError if it never may."""
+        buffer = self._buffer
+        needs_all = self._chunked and pool.is_fastcgi
+        while not buffer.complete:
+            await buffer.more()
+            if buffer.size > pool.buffer_max and not needs_all:
+                return
+            if buffer.waiting > MEMORY_BYTES:
+                try:
+                    await buffer.save()
+                except OSError as error:
+                    _log_not_stored(error)
+                    if needs_all:
+                        raise
+                    return
+            self._source.resume_upload()
+
+    def describe(self, request: BackendRequest) -> None:
+        """Adapt the head of `request` to the collected body."""
+        request.replace_lines(_EXPECT)  # we have already asked the client for the body
+        self.lacks_length = self._chunked and not self._buffer.complete
+        if self._chunked and self._buffer.complete:
+            request.set_length(self._buffer.size)
+
+    async def send(self, stream: BackendStream, progress: Callable[[], None]) -> bool:
+        """Send the body at the speed of the backend, and call `progress` after each piece of a complete one. Return
+        False if the stream closed first. Raises OSError.
+        """
+        buffer = self._buffer
+        try:
+            async for piece in buffer.pieces():
+                while stream.congested:
+                    self._drained.clear()
+                    await self._drained.wait()
+                if stream.closed:
+                    return False
+                if piece:
+                    stream.send_data(piece)
+                if buffer.complete:
+                    progress()
+                elif not stream.congested:
+                    self._source.resume_upload()
+        except OSError as error:
+            _log_not_stored(error)
+            raise
+        if stream.closed:
+            return False
+        stream.send_end(b"", b"")
+        return True
+
+    def backend_caught_up(self) -> None:
+        self._drained.set()
+
+    def close(self) -> None:
+        self._buffer.close()
+
+
+def _log_not_stored(error: OSError) -> None:
+    unlogged = _unlogged.admit(None, monotonic())
+    if unlogged is not None:
+        log.warning(events.UPLOAD_NOT_STORED, folder=folder(), error=str(error), unlogged=unlogged)

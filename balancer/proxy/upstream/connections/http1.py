@@ -1,0 +1,199 @@
+"""HTTP/1.1 to a backend: writes requests with their framing, finds the parts of responses, and decides whether the
+connection can be reused (RFC 9112 sections 6, 7 and 9.3). Hot path.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from balancer.errors import BAD_RESPONSE, ProtocolError
+from balancer.protocols.http1.body import ResponseBody
+from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
+from balancer.protocols.http1.message import CHUNKED, ResponseHead
+from balancer.protocols.http1.partial import PartialResponse
+from balancer.protocols.http1.plain_heads import head_end
+from balancer.protocols.http1.response import HEAD_BYTES, answered_status, parse_response_head
+from balancer.proxy.upstream.connections.upstream import ANSWERED, FULL_READ, IN_BODY, IN_TUNNEL, Upstream
+from balancer.proxy.upstream.request import BackendRequest
+from balancer.proxy.upstream.stream import ResponseReceiver
+
+if TYPE_CHECKING:
+    from balancer.proxy.upstream.connections.pool import BackendConnections
+
+_VERSION: Final = b" HTTP/1.1"
+
+
+def hop_fields(request: BackendRequest) -> bytes:
+    """Return the field lines for the framing and the options of the connection."""
+    lines = b""
+    if request.length == CHUNKED:
+        lines = b"\r\nTransfer-Encoding: chunked"
+    elif request.lacks_length:
+        lines = b"\r\nContent-Length: %d" % request.length
+    if request.upgrade:
+        lines += b"\r\nConnection: upgrade\r\nUpgrade: websocket"
+    elif request.wants_trailers:
+        lines += b"\r\nTE: trailers\r\nConnection: TE"
+    return lines
+
+
+def request_head(request: BackendRequest) -> bytes:
+    hop = hop_fields(request)
+    fields = request.fields + hop if hop else request.fields
+    return b"".join((request.method, b" ", request.target, _VERSION, fields, request.proxy_fields, b"\r\n\r\n"))
+
+
+def _chunks(content: bytes, last: bool, trailers: bytes) -> bytes:
+    out = encode_chunk([content])
+    if last:
+        out += last_chunk(trailers) if trailers else LAST_CHUNK
+    return out
+
+
+class Http1Upstream(Upstream):
+    __slots__ = ("_body", "_length", "_method", "_partial", "_upgrade")
+
+    def __init__(self, connections: "BackendConnections", age_limit: float) -> None:
+        super().__init__(connections, age_limit)
+        self._method = b""
+        self._length = 0  # of the request
+        self._upgrade = False
+        self._partial: PartialResponse | None = None
+        self._body: ResponseBody | None = None
+
+    # The request.
+
+    def send_head(self, request: BackendRequest, receiver: ResponseReceiver, now: float, deadline: float) -> None:
+        self._open(receiver, request.ended, now, deadline)
+        self._method = request.method
+        self._length = length = request.length
+        self._upgrade = request.upgrade
+        out = request_head(request)
+        if length:
+            out += _chunks(request.body, request.ended, request.trailers) if length == CHUNKED else request.body
+        self._write(out)
+
+    def send_data(self, content: bytes) -> None:
+        self._write(encode_chunk([content]) if self._length == CHUNKED else content)
+
+    def send_end(self, content: bytes, trailers: bytes) -> None:
+        if self.state == IN_TUNNEL:
+            self._send_fin()
+            return
+        self._request_ended = True
+        out = _chunks(content, True, trailers) if self._length == CHUNKED else content
+        if out:
+            self._write(out)
+
+    # The response.
+
+    def data_received(self, data: bytes) -> None:
+        receiver = self.receiver
+        if receiver is None:
+            self.close()
+            return
+        self.connections.bytes_out += len(data)
+        state = self.state
+        if state == IN_BODY:
+            self._more_body(receiver, data)
+        elif state == IN_TUNNEL:
+            receiver.on_data(data)
+        elif state == ANSWERED:
+            self._persists = False
+        else:
+            self._may_be_stale = False
+            self._find_head(receiver, data)
+
+    def _find_head(self, receiver: ResponseReceiver, data: bytes) -> None:
+        while True:
+            end = head_end(data, 0) if self._partial is None else -1
+            try:
+                if end < 0:
+                    whole = self._more_head(data)
+                    if whole is None:
+                        return
+                    data = whole
+                    end = head_end(data, 0)
+                head = parse_response_head(data if end == len(data) else data[:end], self._method)
+            except ProtocolError as error:
+                begun = data if self._partial is None else self._partial.begun
+                self.fail(error.outcome, error.detail, answered_status(begun))
+                return
+            if head.status >= 200:
+                self._begin_response(receiver, head, data, end)
+                return
+            data = data[end:]
+            if head.status == 101:
+                self._switch(receiver, head, data)
+                return
+            if not head.keep_alive:
+                self.age_limit = -1.0
+            receiver.on_interim(head)
+            if not data or self.receiver is None:
+                return
+
+    def _more_head(self, data: bytes) -> bytes | None:
+        partial = self._partial
+        if partial is None:
+            partial = self._partial = PartialResponse(HEAD_BYTES)
+        whole = partial.add(data)
+        if whole is not None:
+            self._partial = None
+        return whole
+
+    def _switch(self, receiver: ResponseReceiver, head: ResponseHead, content: bytes) -> None:
+        if self._upgrade and head.upgrade == b"websocket":
+            self.state = IN_TUNNEL
+            receiver.on_tunnel(head, content)
+        else:
+            self.fail(BAD_RESPONSE, "a 101 response without an upgrade request", head.status)
+
+    def _begin_response(self, receiver: ResponseReceiver, head: ResponseHead, data: bytes, start: int) -> None:
+        self._note_head(head, self._length != 0)
+        length = head.length
+        if len(data) - start == length:  # the usual case; the general code would take 38 % more Python time
+            self.state = ANSWERED
+            receiver.on_head(head, data[start:] if length else b"", True, b"")
+            return
+        self.state = IN_BODY
+        body = ResponseBody(head)
+        try:
+            content, end = body.feed(data, start)
+        except ProtocolError as error:
+            self.failure = str(error)
+            receiver.on_head(head, b"", False, b"")
+            self.fail(error.outcome, error.detail)
+            return
+        if end < 0:
+            self._body = body
+            receiver.on_head(head, content, False, b"")
+        else:
+            self._answered(clean=end == len(data))
+            receiver.on_head(head, content, True, body.trailers)
+
+    def _more_body(self, receiver: ResponseReceiver, data: bytes) -> None:
+        body = self._body
+        assert body is not None
+        try:
+            content, end = body.feed(data, 0)
+        except ProtocolError as error:
+            self.fail(error.outcome, error.detail)
+            return
+        if end >= 0:
+            self._answered(clean=end == len(data))
+            receiver.on_end(content, body.trailers)
+            return
+        receiver.on_data(content)
+        if len(data) >= FULL_READ and body.chunked:  # one read can contain 40,000 small chunks
+            self._yield_to_others()
+
+    def _end_at_fin(self, receiver: ResponseReceiver) -> None:
+        if self._body is not None and self._body.until_close:
+            self._answered(clean=False)
+            receiver.on_end(b"", b"")
+        else:
+            super()._end_at_fin(receiver)
+
+    def _answered(self, *, clean: bool) -> None:
+        """`clean` means that nothing follows the response."""
+        self.state = ANSWERED
+        self._body = None
+        self._persists = self._persists and clean

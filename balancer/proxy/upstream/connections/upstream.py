@@ -1,0 +1,370 @@
+"""A connection to a backend that carries one stream at a time, and so is its own stream. A subclass adds the protocol.
+
+Hot path. Invariant: `state` determines what the next bytes mean. Bytes that arrive while no stream is open belong to no
+request, so the connection is closed (RFC 9112 section 9.2).
+
+    IDLE -> AWAITING_HEAD -> IN_BODY -> ANSWERED -> IDLE ...
+    AWAITING_HEAD -> ANSWERED | IN_TUNNEL
+"""
+
+import asyncio
+import math
+import re
+import socket
+import ssl
+from typing import TYPE_CHECKING, Final, cast
+
+from balancer.clock import monotonic
+from balancer.errors import (
+    RESET_BY_BACKEND,
+    STALE_CONNECTION,
+    TLS_FAILED,
+    TUNNEL_CLOSED,
+    UPSTREAM_RESET,
+    UPSTREAM_TRUNCATED,
+    Outcome,
+)
+from balancer.protocols.http1.message import ResponseHead
+from balancer.protocols.http1.response import announced_idle_timeout
+from balancer.proxy.upstream.connections.small_reads import SmallReads
+from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
+from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
+from balancer.transport.sockets.socket_state import RESET, readable, unsent
+from balancer.transport.tls.contexts import hold_unread
+
+if TYPE_CHECKING:
+    from balancer.proxy.upstream.connections.login_connections import LoginConnections
+    from balancer.proxy.upstream.connections.pool import BackendConnections
+
+IDLE: Final = 0
+AWAITING_HEAD: Final = 1
+IN_BODY: Final = 2
+IN_TUNNEL: Final = 3
+ANSWERED: Final = 4
+SALVAGE: Final = 256 * 1024
+# When a read returns this number of bytes, there is usually more to read. Unless we pause reading, the event loop then
+# reads up to 32 times in a row before it serves other connections.
+FULL_READ: Final = 64 * 1024
+# If a backend does not read the last data of a tunnel for this number of seconds, we abort the connection.
+FLUSH_SECONDS: Final = 5.0
+CUT_BODY: Final = "the backend closed the connection inside the body"
+CUT_HEAD: Final = "the backend closed the connection before a response"
+# With TLS 1.3, a server checks our certificate after our side of the handshake is complete (RFC 8446 section 4.4.2.4).
+_CERTIFICATE_REFUSED: Final = re.compile("ALERT_.*(CERTIFICATE|UNKNOWN_CA)")
+
+
+class Upstream(BackendStream):
+    """`logins` is set if only one client may use the connection, and `server_name` if only one host may."""
+
+    __slots__ = (
+        "_got_fin",
+        "_may_be_stale",
+        "_persists",
+        "_request_ended",
+        "_sent",
+        "_sent_at",
+        "_small",
+        "_unflushed",
+        "age_limit",
+        "connections",
+        "idle_limit",
+        "idle_since",
+        "logins",
+        "opened",
+        "requests",
+        "server_name",
+        "state",
+        "transport",
+    )
+
+    transport: asyncio.Transport
+
+    def __init__(self, connections: "BackendConnections", age_limit: float) -> None:
+        super().__init__(connections.wheel)
+        self.connections = connections
+        self.age_limit = age_limit  # negative if the connection must not be reused
+        self.logins: LoginConnections | None = None
+        self.server_name: str | None = None
+        self.state = IDLE
+        self.requests = 0
+        self.opened = self.idle_since = 0.0
+        self.idle_limit = math.inf  # seconds; a little less than the idle timeout that the backend has announced
+        self._sent = 0  # bytes of the present request
+        self._sent_at = 0.0
+        self._request_ended = False
+        self._may_be_stale = False  # the connection was idle, and the backend has sent nothing since
+        self._persists = False  # the connection can be reused once the response is complete
+        self._got_fin = False
+        self._small = False  # the transport reads small parts
+        self._unflushed = 0  # the last data of a tunnel that the backend had not read at the last check
+
+    # Called by asyncio.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from it
+        self.transport.set_write_buffer_limits(HIGH_WATER)
+        self.opened = monotonic()
+        if self.connections.tls is not None:
+            hold_unread(transport)
+
+    def data_received(self, data: bytes) -> None:
+        raise NotImplementedError
+
+    def eof_received(self) -> bool:
+        """Return whether the connection stays open for sending. That is only so in a tunnel without TLS."""
+        receiver = self.receiver
+        if receiver is None:
+            # Leave the idle list now. Otherwise an attempt could take the connection before `connection_lost` runs.
+            self.connections.drop(self)
+            now = monotonic()
+            self.connections.closings.add(now - self.idle_since, now)
+            self.closed = True
+        elif self.state == IN_BODY:
+            self._end_at_fin(receiver)
+        elif self.state == IN_TUNNEL and self.connections.tls is None:
+            if not self._got_fin:  # the same FIN is reported again when reading resumes
+                self._got_fin = True
+                receiver.on_end(b"", b"")
+            return not self.closed
+        return False
+
+    def _end_at_fin(self, receiver: ResponseReceiver) -> None:
+        self.fail(UPSTREAM_TRUNCATED, CUT_BODY)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if exc is not None and self.receiver is not None and self.state == AWAITING_HEAD and not self.closed:
+            # Our write failed, but there may be a response to read. A backend that refuses a body answers first, and
+            # then resets the connection.
+            self.closed = True
+            self._salvage()
+        self.closed = True
+        self._wheel.forget(self)
+        if self.receiver is None:
+            self.connections.drop(self)
+        elif self.state != ANSWERED:
+            outcome, detail = self._loss(exc)
+            self.fail(outcome, detail)
+
+    def _loss(self, error: Exception | None) -> tuple[Outcome, str]:
+        """Return what the loss of the connection means for its stream. `error` is None after a FIN."""
+        if self.state == IN_TUNNEL:
+            return TUNNEL_CLOSED if error is None else RESET_BY_BACKEND, ""
+        if self.state != AWAITING_HEAD:
+            return UPSTREAM_TRUNCATED, "the backend closed or reset the connection inside the body"
+        if isinstance(error, ssl.SSLError) and _CERTIFICATE_REFUSED.search(error.reason or ""):
+            return TLS_FAILED, f"the backend requires another client certificate (tls.cert of the pool): {error.reason}"
+        if not self._may_be_stale:
+            return UPSTREAM_RESET, CUT_HEAD
+        self.dropped = dropped_request(self, error, self._sent, self._sent_at)
+        return STALE_CONNECTION, "a reused connection was closed before a response"
+
+    def _salvage(self) -> None:
+        sock = self.transport.get_extra_info("socket")
+        if sock is None or self.transport.get_extra_info("sslcontext") is not None:
+            return
+        fd = sock.fileno()
+        if fd < 0:
+            return
+        copy = socket.socket(fileno=socket.dup(fd))
+        data = b""
+        ended = False
+        try:
+            copy.setblocking(False)
+            data = copy.recv(SALVAGE)
+            # Check whether a FIN follows the data. Without a FIN, it is uncertain where the response ends.
+            ended = copy.recv(1) == b""
+        except OSError:
+            pass  # there is nothing to read, so the connection counts as lost
+        finally:
+            copy.close()
+        if data:
+            self._wheel.forget(self)
+            self.data_received(data)
+            if ended and self.receiver is not None and self.state == IN_BODY:
+                self._end_at_fin(self.receiver)
+
+    def pause_writing(self) -> None:
+        self.congested = True
+        if self.receiver is not None:
+            self.receiver.pause_upload()
+
+    def resume_writing(self) -> None:
+        self.congested = False
+        if self.receiver is not None:
+            self.receiver.resume_upload()
+
+    def on_deadline(self, now: float) -> None:
+        if self.receiver is not None:
+            super().on_deadline(now)
+        elif self.closed:
+            self._check_flush(now)
+        else:
+            self.connections.drop(self)
+            self.connections.closings.stayed_open(self.deadline - self.idle_since)
+            self.close()
+
+    # For the protocols.
+
+    def _open(self, receiver: ResponseReceiver, ended: bool, now: float, deadline: float) -> None:
+        self.receiver = receiver
+        self.state = AWAITING_HEAD
+        self.requests += 1
+        self._request_ended = ended
+        self._sent = 0
+        self._sent_at = now
+        self.deadline = deadline
+        if deadline < self.slot_at:
+            self._wheel.watch(self)
+
+    def _write(self, data: bytes) -> None:
+        size = len(data)
+        self._sent += size
+        self.connections.bytes_in += size
+        self.transport.write(data)
+
+    def _note_head(self, head: ResponseHead, had_body: bool) -> None:
+        """Called with the final head. If the backend has not read the whole request, the connection must not be reused,
+        because the backend could take the rest for the next request.
+        """
+        if self.requests == 1 and head.keep_alive:  # later responses repeat the field, and the search costs time
+            self.idle_limit = with_margin(announced_idle_timeout(head.raw))
+        self._persists = head.keep_alive and (
+            not had_body or (self._request_ended and not self.transport.get_write_buffer_size())
+        )
+
+    def _send_fin(self) -> None:
+        if not self.transport.is_closing() and self.transport.can_write_eof():
+            self.transport.write_eof()
+
+    def _yield_to_others(self) -> None:
+        """After a full read, let the event loop serve other connections."""
+        if self.state == IN_BODY and not self.paused and not self.closed and not self.transport.is_closing():
+            self.transport.pause_reading()
+            asyncio.get_running_loop().call_soon(self._read_on)
+
+    def _read_on(self) -> None:
+        if not self.paused and not self.closed and not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    # The interface of streams.
+
+    def can_half_close(self) -> bool:
+        return self.transport.can_write_eof()
+
+    def unsent(self) -> int:
+        return unsent(self.transport)
+
+    def pause(self) -> None:
+        if not self.paused and not self.closed and not self.transport.is_closing():
+            self.paused = True
+            self.transport.pause_reading()
+
+    def resume(self) -> None:
+        if self.paused and not self.closed and not self.transport.is_closing():
+            self.paused = False
+            if self._small:
+                self._read_large_parts()
+            self.transport.resume_reading()
+
+    def read_small_parts(self) -> None:
+        """With TLS, this would make no difference, because TLS decrypts all received records at once."""
+        if not self._small and not self.closed and self.connections.tls is None:
+            self._small = True
+            self.transport.set_protocol(SmallReads(self))
+
+    def small_part_read(self, *, full: bool) -> None:
+        """Called after each read of `SmallReads`. `full` means that it filled the buffer, so more data may wait."""
+        if self.receiver is None or (full and not self.paused):
+            self._read_large_parts()
+
+    def _read_large_parts(self) -> None:
+        self._small = False
+        if not self.closed:
+            self.transport.set_protocol(cast(asyncio.Protocol, self))
+
+    def has_unread(self) -> bool:
+        fd = self.transport.get_extra_info("socket").fileno()  # below 0 if the connection is already closed
+        return fd >= 0 and readable(fd)
+
+    def release(self, now: float) -> None:
+        if self.receiver is None:
+            return
+        if self.state == ANSWERED and self._persists:
+            self.connections.give_back(self, now)
+        elif self.state == IN_TUNNEL:
+            self._flush(now)
+        else:
+            self.cancel()
+
+    def cancel(self) -> None:
+        if self.receiver is not None:
+            self.receiver = None
+            self.connections.released()
+            self.close()
+
+    def abort(self) -> None:
+        self.reset()
+        self.cancel()
+
+    def _flush(self, now: float) -> None:
+        """Send the rest of a tunnel's data while the backend continues to read, and then close the connection."""
+        self.receiver = None
+        self.connections.released()
+        if not self.closed:
+            self.closed = True
+            self.connections.flushing[self] = None
+            self.transport.close()
+            self._unflushed = unsent(self.transport)
+            self.deadline = now + FLUSH_SECONDS
+            self._wheel.watch(self)
+
+    def _check_flush(self, now: float) -> None:
+        left = unsent(self.transport)
+        if left < self._unflushed:
+            self._unflushed = left
+            self.deadline = now + FLUSH_SECONDS
+            self._wheel.watch(self)
+        else:
+            self.transport.abort()
+
+    # For the pool.
+
+    def set_idle(self, now: float, deadline: float) -> None:
+        self.receiver = None
+        self.state = IDLE
+        if self.closed:
+            return
+        if self.paused:
+            self.resume()
+        self._may_be_stale = True
+        self.idle_since = now
+        self.deadline = deadline
+        if deadline < self.slot_at:
+            self._wheel.watch(self)
+
+    def is_broken(self) -> bool:
+        """Whether the kernel has an event for an idle connection: an end, an error or unexpected data."""
+        fd = self.transport.get_extra_info("socket").fileno()
+        return fd < 0 or readable(fd)
+
+    def reserve_for(self, logins: "LoginConnections") -> None:
+        self.logins = logins
+
+    def reserve_for_host(self, server_name: str | None) -> None:
+        self.server_name = server_name
+
+    def close(self) -> None:
+        """Close immediately and drop unsent data, which would be useless for the backend."""
+        if not self.closed:
+            self.closed = True
+            self._wheel.forget(self)
+            self.transport.abort()
+
+    def reset(self) -> None:
+        """Reset the connection, so that even data that is already on its way is lost."""
+        sock = self.transport.get_extra_info("socket")
+        if sock is not None and sock.family != socket.AF_UNIX:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+        self.closed = True
+        self._wheel.forget(self)
+        self.transport.abort()

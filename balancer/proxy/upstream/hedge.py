@@ -1,0 +1,380 @@
+"""Hedged requests: sends a copy of a late request to another backend, and passes on the first good response.
+
+A requester has one attempt at a time. So the copy gets a requester of its own, `Copy`, which never answers the client.
+The race between the two attempts ends in one of four ways:
+
+- The first attempt gets a good response, or the request ends. `stop` cancels the copy.
+- The copy gets a good response. The first attempt is cancelled, and the requester adopts the copy's attempt.
+- The first attempt fails. The requester adopts the copy's attempt, instead of a retry.
+- The copy fails. This counts against its backend, and the first attempt goes on.
+
+An attempt with a 4xx leaves the race like a failed one, because the other attempt may be the cause, for example if it
+has used up a one-time code. But its response becomes a `HeldResponse`, which is passed on if the other attempt fails.
+
+Invariant: a request has at most one copy, and the copy exists only while the client has no response.
+"""
+
+import math
+from typing import TYPE_CHECKING, ClassVar, Final, Literal
+
+from balancer.balancing.backend import BackendState
+from balancer.balancing.failover import GiveUp
+from balancer.balancing.hedge_delay import HedgeDelay
+from balancer.clock import monotonic
+from balancer.errors import COMPLETED, EXCHANGE_TIMEOUT, OVERTAKEN, Outcome
+from balancer.health.retry import SAFE, TOO_MANY_REQUESTS
+from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.connections.login_connections import LoginConnections
+from balancer.proxy.upstream.local_stream import LocalStream
+from balancer.proxy.upstream.request import BackendRequest
+from balancer.proxy.upstream.requester import Requester
+from balancer.proxy.upstream.stream import HIGH_WATER
+from balancer.telemetry import metrics
+
+if TYPE_CHECKING:
+    from balancer.proxy.upstream.pool_plan import Destination
+    from balancer.routing.values import RequestValues
+    from balancer.transport.scheduling.timers import Deadline
+    from balancer.transport.sockets.proxy_protocol import ConnectionEnds
+
+_LATE: Final = "late, so another backend got a copy"
+_COPY: Final = "this was the copy of a late request"
+_HELD: Final = "held back, because the other attempt was still running"
+_REPLACED: Final = "not repeated: the client got the response that was held back"
+
+
+class HedgePlan:
+    """The setting `hedge` for one route and pool. `stores_bodies` means that a pool of the route collects bodies."""
+
+    __slots__ = ("_stores_bodies", "delay")
+
+    def __init__(self, setting: Literal["on"] | float, *, stores_bodies: bool = False) -> None:
+        self.delay = HedgeDelay(None if isinstance(setting, str) else setting)
+        self._stores_bodies = stores_bodies
+
+    def watch(self, requester: Requester, now: float) -> "Hedge | None":
+        """Watch the first attempt of `requester`, which begins now. Return None if the request must not be copied."""
+        head, destination = requester.head, requester.destination
+        if destination is None or not (head.method in SAFE or destination.repeatable):
+            return None
+        # A WebSocket and a login belong to one connection. A body can be sent twice only if it is in memory.
+        if head.rare.upgrade or head.rare.login or requester.uploading or (head.length and self._stores_bodies):
+            return None
+        return Hedge(requester, destination, self.delay, now)
+
+
+class Hedge:
+    """The race of one request. `is_passing` means that the requester has continued with the held response."""
+
+    __slots__ = (
+        "_answered",
+        "_copy",
+        "_delay",
+        "_destination",
+        "_held",
+        "_is_timed",
+        "_requester",
+        "_timer",
+        "is_passing",
+    )
+
+    def __init__(self, requester: Requester, destination: "Destination", delay: HedgeDelay, now: float) -> None:
+        self._requester = requester
+        self._destination = destination
+        self._delay = delay
+        self._answered = _answers_of(requester.attempt)
+        self._copy: Copy | None = None
+        self._held: HeldResponse | None = None
+        self._is_timed = True  # the response time of the first attempt is still missing
+        self.is_passing = False
+        self._timer: Deadline | None = None
+        if delay.seconds < math.inf:
+            self._timer = requester.context.deadlines.at(now + delay.seconds, self._send_copy)
+
+    @property
+    def is_racing(self) -> bool:
+        return self._copy is not None
+
+    # The copy begins.
+
+    def _send_copy(self) -> None:
+        self._timer = None
+        requester, now = self._requester, monotonic()
+        first, logins = requester.attempt, requester.logins()
+        if first.queue is not None or first.request is None or requester.destination is not self._destination:
+            return
+        if first.stream is not None and first.stream.has_unread():
+            return  # the response has arrived, but this worker has not read it yet
+        if logins is not None and logins.backend(self._destination.pool.name):
+            return  # only this backend knows the client's login
+        found = first.failover().for_copy(now)
+        if isinstance(found, GiveUp):
+            self._count("no_budget" if found is GiveUp.BUDGET else "no_backend")
+        else:
+            self._copy = copy = Copy(requester, self)
+            copy.attempt.repeat(first, found, now)
+
+    # The race ends.
+
+    def answered(self, now: float) -> None:
+        """Called when the requester accepts the response to its attempt."""
+        if self._is_timed:
+            self._delay.observe(now - self._requester.attempt.started)
+        self.stop()
+
+    def stop(self) -> None:
+        """Cancel the copy, whether it is planned or already running, and drop a held response."""
+        self._requester.attempt.set_hedge(None)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._copy is not None:
+            _overtake(self._copy, monotonic())
+            self.copy_ended("lost")
+        held, self._held = self._held, None
+        if held is not None:
+            held.drop(monotonic())
+
+    def copy_ended(self, result: str) -> None:
+        """Called when the copy's attempt has ended before the first attempt."""
+        copy, self._copy = self._copy, None
+        assert copy is not None
+        first, journal = self._requester.attempt, copy.open_journal()
+        journal.decide(first.number, _COPY)
+        first.count_copy(copy.attempt)
+        if result == "lost":
+            journal.decide(first.number, _LATE)
+        self._count(result)
+        copy.free()
+
+    def copy_answered(self, now: float) -> Requester:
+        """Cancel the first attempt, because the copy has a good response. Return who gets this response."""
+        requester = self._requester
+        # Record the time only if the first backend has answered other requests meanwhile. Otherwise one hanging backend
+        # could increase the hedge delay without limit.
+        if _answers_of(requester.attempt) > self._answered:
+            self._delay.observe(now - requester.attempt.started)
+        _overtake(requester, now)
+        self.continue_with_copy()
+        return requester
+
+    def continue_with_copy(self) -> None:
+        """Let the requester adopt the copy's attempt. The first attempt must have ended."""
+        copy, self._copy = self._copy, None
+        assert copy is not None
+        requester = self._requester
+        first = requester.attempt
+        first.set_hedge(None)
+        requester.open_journal().decide(first.number, _LATE)
+        copy.attempt.failover().merge(first.failover())
+        requester.adopt(copy)
+        self._count("won")
+
+    # Error responses.
+
+    def takes_error(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+        """Called for an error response to the requester's attempt. Return whether the race has replaced it."""
+        attempt, now = self._requester.attempt, monotonic()
+        if self._copy is None:
+            if not self._is_failure(head.status) or not self.has_answer(None):
+                return False
+            attempt.drop_response(head.status, now)
+            return self.pass_held(None, now)
+        if not self._destination.pool.policy.loses_race(head.status):
+            return False
+        if head.status >= 500:
+            attempt.drop_response(head.status, now)
+            self.continue_with_copy()
+            return True
+        if not self._is_failure(head.status):
+            self._delay.observe(now - attempt.started)
+        self._is_timed = False
+        held = self._hold(self._requester, head, now)
+        self.continue_with_copy()
+        self._requester.attempt.set_hedge(self)
+        held.on_head(head, content, last, trailers)
+        return True
+
+    def copy_has_error(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        """Let the first attempt go on alone."""
+        copy, now = self._copy, monotonic()
+        assert copy is not None
+        if head.status >= 500:
+            copy.attempt.drop_response(head.status, now)
+            self.copy_ended("failed")
+        else:
+            held = self._hold(copy, head, now)
+            self.copy_ended("failed" if self._is_failure(head.status) else "lost")
+            held.on_head(head, content, last, trailers)
+
+    def _hold(self, holder: Requester, head: ResponseHead, now: float) -> "HeldResponse":
+        holder.open_journal().decide(self._requester.attempt.number, _HELD)
+        self._held = held = HeldResponse(holder, self, head, now)
+        return held
+
+    def held_broke_off(self) -> None:
+        self._held = None
+
+    def has_answer(self, outcome: Outcome | None) -> bool:
+        """Whether a held response makes a retry needless, after the last attempt has ended with `outcome`."""
+        held = self._usable(outcome)
+        return held is not None and not self._is_failure(held.status)
+
+    def pass_held(self, outcome: Outcome | None, now: float) -> bool:
+        """Pass on the held response, after the last attempt has ended. Return False if there is none."""
+        held, requester = self._usable(outcome), self._requester
+        if held is None:
+            return False
+        self._held, self._is_timed, self.is_passing = None, False, True
+        requester.open_journal().decide(requester.attempt.number, _REPLACED)
+        requester.attempt.set_hedge(None)
+        requester.redirect(self._destination)  # a retry may have gone to the fallback pool
+        held.pass_to(requester, now)
+        return True
+
+    def _usable(self, outcome: Outcome | None) -> "HeldResponse | None":
+        """After the timeout of the route, there is no time to wait for the rest of a body."""
+        held = self._held
+        if held is None or self._requester.is_gone() or (outcome is EXCHANGE_TIMEOUT and not held.is_complete):
+            return None
+        return held
+
+    def _is_failure(self, status: int) -> bool:
+        """Whether the status is about the backend and not about the request, so that a retry may do better."""
+        rule = self._destination.pool.policy.retry
+        return status >= 500 or status == TOO_MANY_REQUESTS or (rule is not None and status in rule.statuses)
+
+    def _count(self, result: str) -> None:
+        self._requester.context.registry.cells(metrics.HEDGES, self._destination.pool.name, result)[0] += 1
+
+
+class Copy(Requester):
+    """The requester of a copy. It has the same request and the same client as `original`."""
+
+    __slots__ = ("_hedge", "_original")
+
+    retries: ClassVar[bool] = False
+
+    def __init__(self, original: Requester, hedge: Hedge) -> None:
+        super().__init__(original.context)
+        self._original = original
+        self._hedge = hedge
+        self.head, self.destination = original.head, original.destination
+        self.request_id, self.started = original.request_id, original.started
+        self.journal = original.open_journal().for_copy()
+
+    def on_interim(self, head: ResponseHead) -> None:
+        self._original.on_interim(head)
+
+    def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        assert self.destination is not None
+        now = monotonic()
+        if self.destination.pool.policy.loses_race(head.status):
+            self.attempt.back_off(head, now)
+            self._hedge.copy_has_error(head, content, last, trailers)
+        else:
+            self._hedge.copy_answered(now).on_head(head, content, last, trailers)
+
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        self._hedge.copy_ended("failed")
+
+    def values(self) -> "RequestValues":
+        return self._original.values()
+
+    def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:
+        self._original.translate_urls(request, backend)
+
+    def is_behind(self) -> bool:
+        return self._original.is_behind()
+
+    def logins(self) -> LoginConnections | None:
+        return self._original.logins()
+
+    def begin_login(self) -> LoginConnections:
+        return self._original.begin_login()
+
+    def client_ends(self) -> "ConnectionEnds | None":
+        return self._original.client_ends()
+
+    def socket_ends(self) -> tuple[str, str]:
+        return self._original.socket_ends()
+
+
+class HeldResponse(Requester):
+    """Adopts the attempt of `holder`, which has just received `head`. Call `on_head` next.
+
+    It collects the body, so that the backend becomes free. Above HIGH_WATER, the rest waits at the backend. It owns the
+    attempt until `drop` or `pass_to` is called, or until the body breaks off.
+    """
+
+    __slots__ = ("_collected", "_hedge", "_response", "_trailers")
+
+    retries: ClassVar[bool] = False
+
+    def __init__(self, holder: Requester, hedge: Hedge, head: ResponseHead, now: float) -> None:
+        super().__init__(holder.context)
+        self._hedge = hedge
+        self._response = head
+        self._collected = bytearray()
+        self._trailers = b""
+        self.head, self.destination = holder.head, holder.destination
+        self.request_id, self.started = holder.request_id, holder.started
+        self.status = head.status
+        self.adopt(holder)
+        self.attempt.set_hedge(None)
+        self.attempt.accept(now)
+        self.open_journal().end_attempt(self.attempt, COMPLETED, head.status, until=now)
+
+    @property
+    def is_complete(self) -> bool:
+        return self.attempt.stream is None
+
+    def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        if last:
+            self.on_end(content, trailers)
+        else:
+            self.on_data(content)
+
+    def on_data(self, content: bytes) -> None:
+        self._collected += content
+        if len(self._collected) > HIGH_WATER:
+            self.attempt.pause()
+
+    def on_end(self, content: bytes, trailers: bytes) -> None:
+        self._collected += content
+        self._trailers = trailers
+        self.attempt.complete(monotonic())
+
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        self._hedge.held_broke_off()
+        self.free()
+
+    def drop(self, now: float) -> None:
+        self.attempt.cancel(COMPLETED, now)
+        self.free()
+
+    def pass_to(self, requester: Requester, now: float) -> None:
+        """Let `requester`, whose own attempt has ended, continue with this response."""
+        attempt, head, content, ended = self.attempt, self._response, bytes(self._collected), requester.attempt
+        attempt.resume()
+        requester.adopt(self)
+        attempt.count_copy(ended)
+        attempt.set_hedge(self._hedge)
+        if not self.is_complete:
+            requester.on_head(head, content, False, b"")
+            return
+        stream = LocalStream(self.context.wheel)
+        stream.prepare(head, content, whole=True, trailers=self._trailers)
+        attempt.read_from(stream, now - attempt.first_byte_s)
+
+
+def _overtake(requester: Requester, now: float) -> None:
+    requester.attempt.cancel(OVERTAKEN, now)
+    requester.open_journal().end_attempt(requester.attempt, OVERTAKEN, 0)
+
+
+def _answers_of(attempt: Attempt) -> int:
+    """Return the number of response heads that the backend of `attempt` has sent to this worker."""
+    assert attempt.backend is not None
+    return int(attempt.backend.connections.answered)

@@ -1,0 +1,99 @@
+"""A stream whose response comes from the balancer itself: from memory, a file or the cache. It drops the request."""
+
+from typing import TYPE_CHECKING, Final
+
+from balancer.errors import UPSTREAM_TRUNCATED
+from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.request import BackendRequest
+from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
+from balancer.transport.scheduling.timers import TimerWheel
+
+if TYPE_CHECKING:
+    from balancer.protocols.compression.codings import Coding
+
+# Bytes that are read at a time. Smaller pieces need more reads. Larger pieces need more memory for each slow client.
+PIECE: Final = 256 * 1024
+
+
+class LocalStream(BackendStream):
+    """Call `prepare` before `send_head`. A subclass sends the rest of the body from `produce`."""
+
+    __slots__ = ("_first", "_head", "_left", "_trailers")
+
+    _head: ResponseHead
+
+    def __init__(self, wheel: TimerWheel) -> None:
+        super().__init__(wheel)
+        self._first = self._trailers = b""
+        self._left = 0  # bytes of the body that follow `_first`, or -1 if that is unknown
+
+    def prepare(self, head: ResponseHead, first: bytes, *, whole: bool = False, trailers: bytes = b"") -> None:
+        """The response begins with `head` and `first`. `whole` is needed only if `head` has no length."""
+        self._head, self._first, self._trailers = head, first, trailers
+        self._left = 0 if whole else head.length - len(first) if head.length >= 0 else -1
+
+    def compressed(self, coding: "Coding") -> bytes | None:
+        """Return the whole body with this coding, or None if the stream does not have it."""
+        return None
+
+    # For subclasses.
+
+    def produce(self) -> None:
+        """Called when the receiver can take more of the body. Call `deliver` in a later turn of the event loop."""
+
+    def free(self) -> None:
+        """Called once, when the stream has ended."""
+
+    @property
+    def is_wanted(self) -> bool:
+        return self.receiver is not None and not self.paused
+
+    def deliver(self, content: bytes) -> None:
+        receiver = self.receiver
+        assert receiver is not None
+        if 0 <= self._left <= len(content):
+            receiver.on_end(content[: self._left], b"")
+            return
+        if self._left > 0:
+            self._left -= len(content)
+        receiver.on_data(content)
+
+    def finish(self) -> None:
+        """There is no more content."""
+        if self._left > 0:
+            self.fail(UPSTREAM_TRUNCATED, "the body is shorter than its length")
+        elif self.receiver is not None:
+            self.receiver.on_end(b"", b"")
+
+    # The interface of streams.
+
+    def send_head(self, request: BackendRequest, receiver: ResponseReceiver, now: float, deadline: float) -> None:
+        self.receiver = receiver
+        first, self._first = self._first, b""
+        receiver.on_head(self._head, first, self._left == 0, self._trailers)
+        if self.receiver is not None:
+            self.produce()
+
+    def send_data(self, content: bytes) -> None:
+        """Drop `content`."""
+
+    def send_end(self, content: bytes, trailers: bytes) -> None:
+        """Drop `content`."""
+
+    def pause(self) -> None:
+        self.paused = True
+
+    def resume(self) -> None:
+        if self.paused:
+            self.paused = False
+            self.produce()
+
+    def release(self, now: float) -> None:
+        self.cancel()
+
+    def cancel(self) -> None:
+        if not self.closed:
+            self.closed = True
+            self.receiver = None
+            self._wheel.forget(self)
+            self.free()

@@ -1,0 +1,190 @@
+"""The interface between an attempt and whatever answers it: a backend with any protocol, a file, or the cache.
+
+A `BackendStream` carries one request and its response. It reports to a `ResponseReceiver`, in this order:
+
+    on_interim* -> on_head(last)
+                -> on_head -> on_data* -> on_end
+                -> on_tunnel -> on_data* -> on_end (the backend's FIN; the other direction goes on)
+    at any point: on_error
+
+Invariants:
+
+- Content has no framing, in both directions. Trailers are field lines, each ended by CRLF.
+- The receiver ends each stream with `release` or `cancel`, also from inside an event, and must forget it then: the
+  object may carry another request at once. After `on_error`, the stream has ended itself, and both do nothing.
+- A stream that has ended reports nothing more.
+- What is done to one stream does not affect others, even on the same connection.
+
+Both are classes and no Protocols, because compiled code calls the methods of classes directly.
+"""
+
+import math
+from typing import Final
+
+from balancer.clock import monotonic
+from balancer.errors import Outcome
+from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.request import BackendRequest
+from balancer.transport.scheduling.timers import TimerWheel
+
+HIGH_WATER: Final = 64 * 1024  # bytes that may wait for a slow reader before the other side is paused
+PAUSED_CHECK: Final = 1.0  # seconds between two checks of a deadline that has passed during a pause
+
+
+class ResponseReceiver:
+    """Gets the events of a stream. A receiver overrides those that can reach it."""
+
+    __slots__ = ()
+
+    def on_interim(self, head: ResponseHead) -> None:
+        """A 1xx response other than 101 has arrived."""
+
+    def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
+        """The final response begins with `content`. `last` means that it is complete."""
+        raise NotImplementedError
+
+    def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
+        """The stream carries plain bytes from now on. `head` is the response 101, or None for TCP."""
+        raise NotImplementedError
+
+    def on_data(self, content: bytes) -> None:
+        """More of the body has arrived. `content` is empty if the backend only showed that it is alive."""
+        raise NotImplementedError
+
+    def on_end(self, content: bytes, trailers: bytes) -> None:
+        raise NotImplementedError
+
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        """The response cannot be completed. `status` is that of an invalid head, or 0."""
+        raise NotImplementedError
+
+    def on_timeout(self, now: float) -> None:
+        """The deadline of the stream has passed. The receiver sets a new one, or cancels the stream."""
+        raise NotImplementedError
+
+    def pause_upload(self) -> None:
+        """The backend reads too slowly."""
+
+    def resume_upload(self) -> None:
+        """The backend has caught up."""
+
+
+class BackendStream:
+    """One request and its response.
+
+    - `receiver` is None unless the stream is open.
+    - `closed` means that nothing can be sent any more.
+    - `paused` is set by `pause`, and `congested` holds between `pause_upload` and `resume_upload`.
+    - `failure` says during `on_head` what is wrong with the body, if that is already known. `on_error` follows.
+    - `dropped` is set with the error STALE_CONNECTION if the backend had received the request.
+    - `deadline` and `slot_at` belong to the timer wheel.
+    """
+
+    __slots__ = (
+        "_late_at",
+        "_wheel",
+        "closed",
+        "congested",
+        "deadline",
+        "dropped",
+        "failure",
+        "paused",
+        "receiver",
+        "slot_at",
+    )
+
+    def __init__(self, wheel: TimerWheel) -> None:
+        self._wheel = wheel
+        self.receiver: ResponseReceiver | None = None
+        self.failure = ""
+        self.closed = self.paused = self.congested = self.dropped = False
+        self.deadline = self.slot_at = math.inf
+        self._late_at = math.inf  # the last deadline that was set because the event loop was late
+
+    # The request.
+
+    def send_head(self, request: BackendRequest, receiver: ResponseReceiver, now: float, deadline: float) -> None:
+        """Open the stream: send the head, and as much of the body as `request` has. `deadline` is as in `watch_until`.
+
+        The stream must not keep `request`, which goes on changing.
+        """
+        raise NotImplementedError
+
+    def send_data(self, content: bytes) -> None:
+        raise NotImplementedError
+
+    def send_end(self, content: bytes, trailers: bytes) -> None:
+        """Send the end of the body. In a tunnel, send a FIN if `can_half_close`."""
+        raise NotImplementedError
+
+    def can_half_close(self) -> bool:
+        return True
+
+    def unsent(self) -> int:
+        """Return the bytes of the request that the backend has not taken yet."""
+        return 0
+
+    # The response.
+
+    def pause(self) -> None:
+        """Let the backend wait. Content that has already been read may still be reported."""
+        raise NotImplementedError
+
+    def resume(self) -> None:
+        raise NotImplementedError
+
+    def read_small_parts(self) -> None:
+        """Read little of the response at first, because the receiver will probably pause the stream."""
+
+    def has_unread(self) -> bool:
+        """Whether the backend may have sent something that the event loop has not read yet."""
+        return False
+
+    # The end.
+
+    def release(self, now: float) -> None:
+        """End the stream in order. A tunnel still sends its last data. If the request or the response is incomplete,
+        this is the same as `cancel`.
+        """
+        raise NotImplementedError
+
+    def cancel(self) -> None:
+        """End the stream at once, in a way that the backend notices."""
+        raise NotImplementedError
+
+    def abort(self) -> None:
+        """Like `cancel`, but also drop data that is already on its way to the backend."""
+        self.cancel()
+
+    def fail(self, outcome: Outcome, detail: str = "", status: int = 0) -> None:
+        """End the stream with `on_error`, unless it has ended. For implementations."""
+        receiver = self.receiver
+        if receiver is not None:
+            self.cancel()
+            receiver.on_error(outcome, detail, status)
+
+    # The deadline.
+
+    def watch_until(self, deadline: float) -> None:
+        """Report `on_timeout` at `deadline`, but not during a pause. math.inf means never."""
+        self.deadline = deadline
+        if deadline < self.slot_at and not self.closed:
+            self._wheel.watch(self)
+
+    def on_deadline(self, now: float) -> None:
+        receiver = self.receiver
+        if receiver is None:
+            return
+        if self.paused:  # the client is slow, and has its own timeout
+            self.deadline = now + PAUSED_CHECK
+            self._wheel.watch(self)
+        elif self.deadline != self._late_at and self.has_unread():  # the backend was in time, so read first
+            self.deadline = self._late_at = now
+            self._wheel.watch(self)
+        else:
+            receiver.on_timeout(now)
+
+
+def deadline_after(seconds: float | None) -> float:
+    """Return the monotonic time in `seconds` from now, or infinity for None."""
+    return math.inf if seconds is None else monotonic() + seconds
