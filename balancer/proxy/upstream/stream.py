@@ -114,7 +114,7 @@ class BackendStream:
         raise NotImplementedError
 
     def send_end(self, content: bytes, trailers: bytes) -> None:
-        """Send the end of the body. In a tunnel, send a FIN if `can_half_close`."""
+        """Send the end of the body. In a tunnel, a FIN follows `content` if `can_half_close`."""
         raise NotImplementedError
 
     def can_half_close(self) -> bool:

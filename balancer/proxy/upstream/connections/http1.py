@@ -76,7 +76,7 @@ class Http1Upstream(Upstream):
 
     def send_end(self, content: bytes, trailers: bytes) -> None:
         if self.state == IN_TUNNEL:
-            self._send_fin()
+            self._send_fin(content)
             return
         self._request_ended = True
         out = _chunks(content, True, trailers) if self._length == CHUNKED else content

@@ -68,4 +68,4 @@ class TcpUpstream(Upstream):
         self._write(content)
 
     def send_end(self, content: bytes, trailers: bytes) -> None:
-        self._send_fin()
+        self._send_fin(content)

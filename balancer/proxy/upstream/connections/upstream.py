@@ -232,7 +232,9 @@ class Upstream(BackendStream):
             not had_body or (self._request_ended and not self.transport.get_write_buffer_size())
         )
 
-    def _send_fin(self) -> None:
+    def _send_fin(self, content: bytes) -> None:
+        if content:
+            self._write(content)
         if not self.transport.is_closing() and self.transport.can_write_eof():
             self.transport.write_eof()
 
