@@ -25,7 +25,7 @@ class LocalStream(BackendStream):
     def __init__(self, wheel: TimerWheel) -> None:
         super().__init__(wheel)
         self._first = self._trailers = b""
-        self._left = 0  # bytes of the body that follow `_first`, or -1 if that is unknown
+        self._left = 0  # bytes of the body that are still to follow `_first`, or -1 if that is unknown
 
     def prepare(self, head: ResponseHead, first: bytes, *, whole: bool = False, trailers: bytes = b"") -> None:
         """The response begins with `head` and `first`. `whole` is needed only if `head` has no length."""
@@ -46,13 +46,14 @@ class LocalStream(BackendStream):
 
     @property
     def is_wanted(self) -> bool:
-        return self.receiver is not None and not self.paused
+        return self.receiver is not None and not self.paused and self._left != 0
 
     def deliver(self, content: bytes) -> None:
         receiver = self.receiver
         assert receiver is not None
         if 0 <= self._left <= len(content):
-            receiver.on_end(content[: self._left], b"")
+            content, self._left = content[: self._left], 0
+            receiver.on_end(content, b"")
             return
         if self._left > 0:
             self._left -= len(content)
@@ -63,6 +64,7 @@ class LocalStream(BackendStream):
         if self._left > 0:
             self.fail(UPSTREAM_TRUNCATED, "the body is shorter than its length")
         elif self.receiver is not None:
+            self._left = 0
             self.receiver.on_end(b"", b"")
 
     # The interface of streams.
