@@ -71,6 +71,7 @@ class LocalStream(BackendStream):
 
     def send_head(self, request: BackendRequest, receiver: ResponseReceiver, now: float, deadline: float) -> None:
         self.receiver = receiver
+        self.watch_until(deadline)
         first, self._first = self._first, b""
         receiver.on_head(self._head, first, self._left == 0, self._trailers)
         if self.receiver is not None:
