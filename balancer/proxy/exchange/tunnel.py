@@ -73,7 +73,7 @@ class Tunnel(ResponseReceiver):
         if not self._ended and self._client.end_sending():
             self._half_closed("backend", HALF_CLOSED_IDLE)
         else:  # a client with TLS only notices the end if we close the connection
-            self.end(TUNNEL_CLOSED)
+            self._stream.close_tunnel()
 
     def _half_closed(self, side: str, idle: float) -> None:
         self._ended = side

@@ -22,7 +22,7 @@ import math
 from typing import Final
 
 from balancer.clock import monotonic
-from balancer.errors import Outcome
+from balancer.errors import TUNNEL_CLOSED, Outcome
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.transport.scheduling.timers import TimerWheel
@@ -120,6 +120,10 @@ class BackendStream:
     def can_half_close(self) -> bool:
         return True
 
+    def close_tunnel(self) -> None:
+        """Send what is left, within the deadline, and then end with the error TUNNEL_CLOSED."""
+        self.fail(TUNNEL_CLOSED)
+
     def unsent(self) -> int:
         """Return the bytes of the request that the backend has not taken yet."""
         return 0
@@ -143,8 +147,8 @@ class BackendStream:
     # The end.
 
     def release(self, now: float) -> None:
-        """End the stream in order. A tunnel still sends its last data. If the request or the response is incomplete,
-        this is the same as `cancel`.
+        """End the stream in order. A tunnel still has a few seconds for its last data. If the request or the response
+        is incomplete, this is the same as `cancel`.
         """
         raise NotImplementedError
 

@@ -1,18 +1,18 @@
-"""The queue of exchanges that wait because every backend of their pool is at its `max_connections`, or is paused by
+"""The queue of requests that wait because every backend of their pool is at its `max_connections`, or is paused by
 Retry-After.
 
-A pool has one queue for all workers. Each worker keeps its own exchanges in a `QueueOrder`, and publishes the first of
+A pool has one queue for all workers. Each worker keeps its own requests in a `QueueOrder`, and publishes the first of
 them on the `QueueBoard`. A "place" is the capacity of a backend for one request, and a "turn" is the start of one
-waiting exchange. When a worker finds a free place, it checks which exchange is next. If that exchange is its own, the
-worker starts it. Otherwise the worker wakes ("rings") the worker of that exchange. `queue_max` limits the length of the
+waiting request. When a worker finds a free place, it checks which request is next. If that request is its own, the
+worker starts it. Otherwise the worker wakes ("rings") the worker of that request. `queue_max` limits the length of the
 queue in each worker, and `queue_timeout` limits the time in the queue.
 
-Invariant: an exchange in the queue has no place at a backend. It leaves the queue in one of three ways: it is served
+Invariant: a request in the queue has no place at a backend. It leaves the queue in one of three ways: it is served
 (`wake`), it is refused (`wake`), or it ends (`leave`).
 
 First attempts, retries and the sessions of each backend have separate sub-queues ("lanes"), because they wait for
-different backends. A retry waits for a backend that has not failed in its exchange. A session waits only for its own
-backend. If the first exchange of a lane cannot use the free backends, the turn goes to another lane.
+different backends. A retry waits for a backend that has not failed in its request. A session waits only for its own
+backend. If the first request of a lane cannot use the free backends, the turn goes to another lane.
 """
 
 from functools import partial
@@ -73,12 +73,12 @@ class WaitQueue:
         self._deadlines = deadlines
         self._board = board
         self._order: QueueOrder[Attempt] = QueueOrder(partial(_due, board.tables, seconds))
-        self._displaced: dict[Attempt, None] = {}  # exchanges pushed out of the full queue; `wake` will refuse them
+        self._displaced: dict[Attempt, None] = {}  # requests pushed out of the full queue; `wake` will refuse them
         self._patience = Patience()
         self._duration = 0.0  # the average duration of an attempt in seconds, or 0 if it is unknown
         self._began = 0.0  # the time when the queue of this worker stopped being empty
         self._vacancy = 0.0  # the hash of the backends that were free at the last check
-        self._declined: set[object] = set()  # the groups whose first exchange could not use the free backends
+        self._declined: set[object] = set()  # the groups whose first request could not use the free backends
         # When this worker first lets another worker take a free backend, it records the turn counter and the time.
         self._offer = -1
         self._offered_at = 0.0
@@ -86,7 +86,7 @@ class WaitQueue:
         self.configure(pool, seconds=seconds, most=most)
 
     def configure(self, pool: "PoolPlan", *, seconds: float, most: int) -> None:
-        """Apply a new configuration. `seconds` is the new queue timeout, and also applies to waiting exchanges."""
+        """Apply a new configuration. `seconds` is the new queue timeout, and also applies to waiting requests."""
         self._pool = pool
         self.seconds = seconds
         self._max = most
@@ -101,7 +101,7 @@ class WaitQueue:
     # What waits.
 
     def __len__(self) -> int:
-        """The number of exchanges that wait in this worker."""
+        """The number of requests that wait in this worker."""
         return len(self._order.tickets)
 
     @property
@@ -114,11 +114,11 @@ class WaitQueue:
         return self.has_room and (not backoff_until or backoff_until < monotonic() + self.seconds)
 
     def is_busy(self, now: float) -> bool:
-        """Whether an exchange waits in any worker."""
+        """Whether a request waits in any worker."""
         return len(self._order.tickets) > 0 or self._board.waiting_elsewhere(now) > 0
 
     def is_awaited(self, home: BackendState | None = None) -> bool:
-        """Whether an earlier exchange may need the backend `home`. If `home` is None, any free backend counts."""
+        """Whether an earlier request may need the backend `home`. If `home` is None, any free backend counts."""
         if self._order.has_lane(home):
             return True
         board, now = self._board, monotonic()
@@ -127,11 +127,11 @@ class WaitQueue:
         return board.rival(vacancy_of(self._pool.state.free()), board.turns(), now)[0] != NO_WORKER
 
     def longest_wait(self, now: float) -> float:
-        """Return the seconds for which the oldest exchange of this worker has waited."""
+        """Return the seconds for which the oldest request of this worker has waited."""
         return self._order.longest_wait(now)
 
     def seconds_until_free(self, now: float) -> float:
-        """Estimate the seconds until all waiting exchanges have left the queue. The result is at least the usual time
+        """Estimate the seconds until all waiting requests have left the queue. The result is at least the usual time
         between two starts from the queue.
         """
         between_turns = max(self._between_turns(now), now - max(self._began, self._board.last_turn()))
@@ -149,8 +149,8 @@ class WaitQueue:
     def join(
         self, attempt: "Attempt", now: float, *, lane: object = None, priority: int = 0, client: bytes | None = None
     ) -> bool:
-        """Let an exchange wait. `client` is its value of `fair_by`. If the queue is full, the exchange may push out
-        another exchange. If it cannot, return False.
+        """Let a request wait. `client` is its value of `fair_by`. If the queue is full, the request may push out
+        another one. If it cannot, return False.
         """
         order, board = self._order, self._board
         cell = ANY_CLIENT if client is None else board.tables.client(self._pool.name, client)
@@ -160,14 +160,14 @@ class WaitQueue:
             if displaced is None:
                 return False
             order.remove(displaced.request)
-            self._displaced[displaced.request] = None  # refusing that exchange here could call `join` recursively
+            self._displaced[displaced.request] = None  # refusing that request here could call `join` recursively
         if not order.tickets:
             self._began = now
         if cell != ANY_CLIENT and not order.line_length(ticket) and not self._is_being_served(cell, now):
             board.note_modest(now)
         order.add(ticket)
         self._publish(now)
-        self._keep_ticking(now)  # check at once: a backend may have become free before other workers saw this exchange
+        self._keep_ticking(now)  # check at once: a backend may have become free before other workers saw this request
         return True
 
     def leave(self, attempt: "Attempt") -> None:
@@ -183,7 +183,7 @@ class WaitQueue:
         if 0 < status < 400:  # errors are often faster than real work
             seconds = attempt.latency
             self._duration += (seconds - self._duration) * LEARNS if self._duration else seconds
-        if attempt.requester.journal is not None:  # an exchange that has waited has a journal
+        if attempt.requester.journal is not None:  # a request that has waited has a journal
             if status:
                 self._patience.answered()
             elif outcome is CLIENT_GONE or outcome is EXCHANGE_TIMEOUT:
@@ -198,7 +198,7 @@ class WaitQueue:
     # Turns.
 
     def wake(self, now: float) -> None:
-        """Start the waiting exchanges that are next in the queue. Then refuse the exchanges that have waited
+        """Start the waiting requests that are next in the queue. Then refuse the requests that have waited
         too long.
         """
         rival = self._serve(now)
@@ -208,7 +208,7 @@ class WaitQueue:
             self._board.tables.ring(rival)
 
     def _serve(self, now: float) -> int:
-        """Start waiting exchanges of this worker at free backends. Return the worker to wake next, or NO_WORKER."""
+        """Start waiting requests of this worker at free backends. Return the worker to wake next, or NO_WORKER."""
         while True:
             self._declined.clear()
             free, turns = self._pool.state.free(), self._board.turns()
@@ -226,7 +226,7 @@ class WaitQueue:
                 return rival if now - self._offered_at < TICK else NO_WORKER
 
     def _serve_one(self, free: list[BackendState], turns: int, limit: Place, now: float) -> bool:
-        """Start the first exchange that can use a free backend. Skip exchanges that are behind `limit` in the queue."""
+        """Start the first request that can use a free backend. Skip requests that are behind `limit` in the queue."""
         board, pool = self._board, self._pool
         slack = SLACK if pool.fair_by is None else 0.0
         firsts = [each for each in self._firsts(now) if free or self._has_other_backends(each, now)]
@@ -240,7 +240,7 @@ class WaitQueue:
             if free:
                 self._declined.add(ticket.group)
         if self._declined and vacancy_of(pool.state.free()) != self._vacancy:
-            self._declined.clear()  # these exchanges could have used the backends, but another worker was faster
+            self._declined.clear()  # these requests could have used the backends, but another worker was faster
         return False
 
     def _start(self, ticket: "Ticket[Attempt]", now: float) -> bool:
@@ -253,7 +253,7 @@ class WaitQueue:
         return True
 
     def _has_other_backends(self, ticket: "Ticket[Attempt]", now: float) -> bool:
-        """Whether an exchange may start although all backends in use are full: as a trial, at a backup, or at the
+        """Whether a request may start although all backends in use are full: as a trial, at a backup, or at the
         drained backend of its session.
         """
         state, lane = self._pool.state, ticket.lane
@@ -263,7 +263,7 @@ class WaitQueue:
         return (has_failures or now >= ticket.since + self.seconds / 2) and state.has_free_reserve(exclude=())
 
     def _refuse(self, now: float) -> None:
-        """Refuse the exchanges that were pushed out of the queue, or that cannot get a backend before their timeout."""
+        """Refuse the requests that were pushed out of the queue, or that cannot get a backend before their timeout."""
         while self._displaced:
             self._displaced.popitem()[0].leave_queue(POOL_FULL, now)
         state, tickets = self._pool.state, self._order.tickets

@@ -20,7 +20,7 @@ from balancer.protocols.http1.response import answered_status, parse_response_he
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
 from balancer.proxy.upstream.connections.pool import BackendConnections
 from balancer.proxy.upstream.connections.script_errors import MESSAGE_BYTES, ScriptErrors
-from balancer.proxy.upstream.connections.upstream import ANSWERED, CUT_BODY, IN_BODY, Upstream
+from balancer.proxy.upstream.connections.upstream import ANSWERED, CUT_BODY, FULL_READ, IN_BODY, Upstream
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import ResponseReceiver
 
@@ -91,6 +91,8 @@ class FastCgiUpstream(Upstream):
             else:
                 receiver.on_data(content)
                 self._check_length(ended=ended)
+                if len(output) >= FULL_READ and self._left < 0:
+                    self._yield_to_others()
 
     def _begin_response(self, receiver: ResponseReceiver, raw: bytes, output: bytes, *, ended: bool) -> None:
         try:

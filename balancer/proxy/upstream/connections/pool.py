@@ -52,8 +52,8 @@ class ConnectError(Exception):
 
 class BackendConnections:
     """Opens connections to a backend, and keeps idle ones within the limits of `keepalive`. There is one object per
-    backend and worker. Attempts get their streams from `take` and `connect`, which a subclass overrides for a protocol
-    with several streams on a connection.
+    backend and worker. Attempts get their streams from `take` and `connect`, which a subclass overrides, with
+    `close_idle`, for a protocol with several streams on a connection.
 
     - `idle` holds at most `max_idle` connections. The newest connection is used first, so that the older connections
       reach their idle timeout.

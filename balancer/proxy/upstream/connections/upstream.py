@@ -125,7 +125,7 @@ class Upstream(BackendStream):
             if not self._got_fin:  # the same FIN is reported again when reading resumes
                 self._got_fin = True
                 receiver.on_end(b"", b"")
-            return not self.closed
+            return not self.closed and not self.transport.is_closing()
         return False
 
     def _end_at_fin(self, receiver: ResponseReceiver) -> None:
@@ -252,6 +252,9 @@ class Upstream(BackendStream):
 
     def can_half_close(self) -> bool:
         return self.transport.can_write_eof()
+
+    def close_tunnel(self) -> None:
+        self.transport.close()
 
     def unsent(self) -> int:
         return unsent(self.transport)

@@ -1,11 +1,12 @@
 """An exchange works with every `ClientSide`, also with one that does not speak HTTP/1.1."""
 
+from balancer.clock import monotonic
 from balancer.config import model
-from balancer.errors import CLIENT_GONE_IN_REQUEST, COMPLETED, NO_ROUTE
+from balancer.errors import CLIENT_GONE_IN_REQUEST, COMPLETED, NO_ROUTE, TUNNEL_CLOSED
 from balancer.health.retry import RetryRule
 from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.exchange import Exchange
-from balancer.proxy.upstream.connections.upstream import Upstream
+from balancer.proxy.upstream.connections.upstream import FLUSH_SECONDS, Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 from tests.unit.proxy.fake_client import FakeClient
 
@@ -96,5 +97,23 @@ def test_a_client_that_leaves_ends_the_attempt() -> None:
         assert wire_of(scene.upstream).aborted
         end_wire(scene.upstream)
         assert (scene.client.status, scene.client.ended) == (0, False)
+
+    run(story)
+
+
+def test_after_both_fins_a_slow_backend_has_the_time_of_the_tunnel_to_read_the_rest() -> None:
+    async def story(proxy: Proxy) -> None:
+        upgrade = b"Connection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+        scene = Scene(proxy, GET[:-2] + upgrade)
+        scene.upstream.data_received(b"HTTP/1.1 101 Switching Protocols\r\n" + upgrade)
+        tunnel, wire = scene.exchange.tunnel, wire_of(scene.upstream)
+        assert tunnel is not None
+        now = monotonic()
+        assert tunnel.client_ended()
+        assert not scene.upstream.eof_received()
+        assert (wire.closed, wire.aborted, scene.client.closed) == (True, False, False)
+        assert scene.upstream.deadline > now + 10 * FLUSH_SECONDS
+        end_wire(scene.upstream)
+        assert (scene.exchange.outcome, scene.client.closed) == (TUNNEL_CLOSED, True)
 
     run(story)
