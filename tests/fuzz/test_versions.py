@@ -5,9 +5,18 @@ import subprocess
 import pytest
 
 from tests.fuzz.versions.comparison import WORKING_TREE, running
+from tests.fuzz.versions.site import ROUTES
 
 EARLIER = "f92b21f5"  # move it on when clients or backends are meant to get something else
 SEED = 20261226
+# These paths depend on several draws, so a change of the generators can lose them unnoticed.
+RARE_PATHS = (
+    *("backend: drops a reused connection", "cache: stale after an error", "cache: HEAD", "log: attempts 3"),
+    *("log: cache hit", "log: cache revalidated", "log: cache collapsed", "log: reason connection_login"),
+    *("hedge: a 4xx beside a failure", "forward auth: long body", "request: sticky cookie", "reply: tunnel"),
+    *("response: compressed", "response: error page", "response: range of cached", "response: range of files"),
+    *("FastCGI: script of a files route", "fallback: once_scripts_to_second", "fallback: once_to_buffered"),
+)
 
 
 @pytest.mark.full
@@ -18,3 +27,4 @@ def test_clients_and_backends_get_the_same_as_from_an_earlier_version() -> None:
     with running(EARLIER) as pair:
         result = pair.compare(SEED, 100_000)
     assert not result.differences, "\n\n".join(result.differences)
+    assert not [label for label in (*RARE_PATHS, *(f"route: {name}" for name in ROUTES)) if not result.counts[label]]

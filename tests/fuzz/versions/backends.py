@@ -92,14 +92,8 @@ class BackendConnection:
         wire = self.wire
         if self._awaited_header == "v1":
             self._before = wire.take_through(b"\r\n")
-        elif len(wire.data) >= 28:
-            header = wire.take(28)
-            ends = (
-                socket.inet_ntoa(header[16:20]),
-                socket.inet_ntoa(header[20:24]),
-                *struct.unpack(">HH", header[24:]),
-            )
-            self._before = f"PROXY {header[:16].hex(' ')} {' '.join(map(str, ends))}\r\n".encode()
+        elif len(wire.data) >= 16 and len(wire.data) >= (size := 16 + int.from_bytes(wire.data[14:16], "big")):
+            self._before = _as_line(wire.take(size))
         if self._before:
             self._awaited_header = ""
         return bool(self._before)
@@ -141,6 +135,16 @@ class BackendConnection:
                 self.visit.request.ending += b"" if data else b"complete"
             else:
                 self._before += b"%b %b" % (b"begin" if kind == BEGIN_REQUEST else b"record", record.hex(" ").encode())
+
+
+def _as_line(header: bytes) -> bytes:
+    """A PROXY header of version 2 as text, like one of version 1."""
+    family, size = (socket.AF_INET, 4) if header[13] == 0x11 else (socket.AF_INET6, 16)
+    if len(header) != 20 + 2 * size:
+        return b"PROXY %b\r\n" % header.hex(" ").encode()
+    source, target, *ports = struct.unpack(f">{size}s{size}sHH", header[16:])
+    ends = (socket.inet_ntop(family, source), socket.inet_ntop(family, target), *map(str, ports))
+    return " ".join(("PROXY", header[:16].hex(" "), *ends)).encode() + b"\r\n"
 
 
 def _as_lines(params: bytes) -> bytes:

@@ -8,7 +8,7 @@ from random import Random
 from hpack import Decoder
 
 from tests.fuzz.twin_http2 import HOP_BY_HOP, OPENING, literal_field
-from tests.fuzz.versions.requests import COOKIE, Request, content, in_chunks, writes
+from tests.fuzz.versions.requests import COOKIE, PIECE, Request, content, in_chunks, writes
 from tests.fuzz.versions.wire import Message, Network, Wire
 from tests.support.clients.frames import (
     DATA,
@@ -23,6 +23,7 @@ from tests.support.clients.frames import (
 
 _FRAME = 16_384
 _CANCEL = struct.pack(">I", 8)
+_of_varying_size = re.compile(rb"-Encoding: |ttl=").search
 _last_chunk = re.compile(rb"(?:\A|(?<=\r\n))0+(?:;last)?\r\n(?:[^\r]+\r\n)*\r\n\Z")
 
 
@@ -40,6 +41,11 @@ class Call:
         self.stream = 0
         self.has_final_head = False
         self.expects = "request: Expect" in request.labels and self.rng.random() < 0.8
+
+    @property
+    def has_exact_sizes(self) -> bool:
+        is_short = not self.unsent and len(self.request.body or b"") < PIECE
+        return is_short and self.request.version != b"HTTP/2" and not _of_varying_size(self.response.head)
 
     @property
     def waits(self) -> bool:
@@ -70,7 +76,7 @@ class Http1Client:
             return
         if request.chunked:
             lines.insert(rng.randint(0, len(lines)), b"Transfer-Encoding: chunked")
-            body = in_chunks(rng, body)
+            body = in_chunks(rng, body, valid=request.is_slow)
             if request.trailers:
                 end = b"\r\n".join((b"0", *request.trailers, b"\r\n"))
                 body = _last_chunk.sub(lambda _: end, body)

@@ -15,39 +15,53 @@ _PAUSE = 0.00002  # seconds
 _BUSY_MAX = 60.0  # seconds
 
 
+class _Thread:
+    """The open files of a thread in /proc."""
+
+    def __init__(self, pid: int, task: int) -> None:
+        self._files = [os.open(f"/proc/{pid}/task/{task}/{name}", os.O_RDONLY) for name in ("stat", "syscall")]
+
+    def sleeps_in(self, calls: tuple[bytes, ...]) -> bool:
+        """`syscall` alone is not enough: it still names the call while another processor wakes the thread."""
+        stat, syscall = self._files
+        return b") S " in os.pread(stat, 60, 0) and os.pread(syscall, 10, 0).partition(b" ")[0] in calls
+
+    def close(self) -> None:
+        for descriptor in self._files:
+            os.close(descriptor)
+
+
 class Idleness:
     """Watches a worker with its threads, and the supervisor, which has the cache."""
 
     def __init__(self, worker: int, supervisor: int) -> None:
         self._worker = worker
-        loops = [f"/proc/{pid}/task/{pid}" for pid in (worker, supervisor)]
-        self._loops = [os.open(f"{loop}/syscall", os.O_RDONLY) for loop in loops]
-        self._turns = [os.open(f"{loop}/schedstat", os.O_RDONLY) for loop in loops]
+        self._loops = [_Thread(pid, pid) for pid in (worker, supervisor)]
+        self._turns = [os.open(f"/proc/{pid}/task/{pid}/schedstat", os.O_RDONLY) for pid in (worker, supervisor)]
         self._tasks = os.open(f"/proc/{worker}/task", os.O_RDONLY)
         self._links = 0
-        self._threads: list[int] = []
+        self._threads: list[_Thread] = []
 
     def wait(self, *, loop_alone: bool) -> None:
         """`loop_alone` means that only the worker's event loop can have work. Raises ComparisonError if the daemon
         stays busy.
         """
         until = time.monotonic() + _BUSY_MAX
-        while not (_sleep_in(self._loops[:1], _EPOLL) if loop_alone else self._is_idle()):
+        while not (self._loops[0].sleeps_in(_EPOLL) and (loop_alone or self._all_sleep())):
             if time.monotonic() > until:
                 raise ComparisonError(f"the daemon was busy for {_BUSY_MAX:g} s")
             time.sleep(_PAUSE)
 
-    def _is_idle(self) -> bool:
+    def _all_sleep(self) -> bool:
         """A thread can wake one that was already checked. So check twice, and see that no event loop ran meanwhile."""
-        if not _sleep_in(self._loops, _EPOLL):
-            return False
         before = [os.pread(turns, 100, 0) for turns in self._turns]
         try:
             self._find_threads()
-            asleep = _sleep_in(self._threads * 2, _FUTEX) and _sleep_in(self._loops, _EPOLL)
+            asleep = all(thread.sleeps_in(_FUTEX) for thread in self._threads * 2)
         except (ProcessLookupError, FileNotFoundError):  # a thread has ended
             self._links = 0
             return False
+        asleep = asleep and all(loop.sleeps_in(_EPOLL) for loop in self._loops)
         return asleep and before == [os.pread(turns, 100, 0) for turns in self._turns]
 
     def _find_threads(self) -> None:
@@ -55,15 +69,13 @@ class Idleness:
         if links != self._links:
             self._links = links
             while self._threads:
-                os.close(self._threads.pop())
-            for task in os.listdir(self._tasks):
-                if int(task) != self._worker:
-                    self._threads.append(os.open(f"{task}/syscall", os.O_RDONLY, dir_fd=self._tasks))
+                self._threads.pop().close()
+            for task in map(int, os.listdir(self._tasks)):
+                if task != self._worker:
+                    self._threads.append(_Thread(self._worker, task))
 
     def close(self) -> None:
-        for descriptor in (*self._loops, *self._turns, self._tasks, *self._threads):
+        for thread in (*self._loops, *self._threads):
+            thread.close()
+        for descriptor in (*self._turns, self._tasks):
             os.close(descriptor)
-
-
-def _sleep_in(threads: list[int], calls: tuple[bytes, ...]) -> bool:
-    return all(os.pread(thread, 200, 0).partition(b" ")[0] in calls for thread in threads)

@@ -8,7 +8,7 @@ import re
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from random import Random
 
@@ -20,7 +20,7 @@ from tests.fuzz.versions.replies import make_reply, make_stream
 from tests.fuzz.versions.requests import Request, Session
 from tests.fuzz.versions.site import POOLS
 from tests.fuzz.versions.transcript import ComparisonError, Transcript
-from tests.fuzz.versions.wire import PATIENCE, Network
+from tests.fuzz.versions.wire import PATIENCE, Network, shrink_buffers
 
 STALLED = 0.9  # seconds for a session; the shortest timers of the daemon, such as that for `Expect`, take one second
 RECOVERY = 5  # answers after which one failure has faded enough
@@ -61,6 +61,7 @@ class Player:
         began = time.monotonic()
         try:
             for requests in session.rounds:
+                self._loop_alone = all(request.needs_only_the_loop for request in requests)
                 self._play_round([self._begin(at, request) for at, request in enumerate(requests)])
                 if requests[0].is_hedged:
                     self._recover(requests[0])
@@ -73,20 +74,24 @@ class Player:
             for peer in (*self._clients.values(), *self._connections):
                 peer.wire.close(reset=True)
         self._settle()
-        return Transcript(seen, self._counts, time.monotonic() - began > STALLED)
+        exact_sizes = {str(case) for case, call in self._calls.items() if call.has_exact_sizes}
+        return Transcript(seen, self._counts, time.monotonic() - began > STALLED, exact_sizes)
 
     def _recover(self, hedged: Request) -> None:
         """Let backends that have failed answer a few requests. A failing backend would get no copy for some seconds."""
         for failed in sorted(
             visit.backend for visit in self._visits.get(hedged.case, ()) if visit.reply.may_be_failure
         ):
-            route, answers = f"recovery_{failed.partition('/')[0]}", 0
+            route, answers, key = f"recovery_{failed.partition('/')[0]}", 0, 0
             while answers < RECOVERY:
                 case = 100 + len(self._calls)
-                lines = [b"Host: a.example", b"X-Case: %d" % case]
+                lines = [b"Host: a.example", b"X-Case: %d" % case, b"X-Key: %d" % key]
                 request = Request(case, route, b"GET", f"/{route}".encode(), b"HTTP/1.1", 0, lines)
                 self._play_round([self._begin(-1, request)])
-                answers += self._visits[case][0].backend == failed
+                if self._visits[case][0].backend == failed:
+                    answers += 1
+                else:
+                    key += 1
 
     def _begin(self, at: int, request: Request) -> Call:
         kind = Http2Client if request.version == b"HTTP/2" else Http1Client
@@ -98,6 +103,8 @@ class Player:
                 client.wire.close(reset=True)
                 self._settle()
             sock = socket.socket()
+            if request.is_slow:
+                shrink_buffers(sock)
             sock.connect(self._address)
             self._ports.add(b"%d" % sock.getsockname()[1])
             client = self._clients[at] = kind(self._network, sock)
@@ -109,13 +116,16 @@ class Player:
         return call
 
     def _play_round(self, calls: list[Call]) -> None:
-        self._loop_alone = all(call.request.needs_only_the_loop for call in calls)
         rng, steps = Random(f"{self._seed} {calls[0].request.case}"), 0
+        if calls[0].request.is_slow and calls[0].request.body is None:
+            calls[0].client.wire.pause()
         while True:
             actions = self._actions(calls, steps)
             if actions:
                 one(rng, actions)()
                 steps += 1
+            elif paused := [peer.wire for peer in (calls[0].client, *self._connections) if peer.wire.is_paused]:
+                paused[0].resume()
             elif all(call.response.ending for call in calls) and not self._awaits_copy(calls[0]):
                 break
             elif not self._network.read(PATIENCE):
@@ -175,6 +185,8 @@ class Player:
         rng = Random(f"{self._seed} {visit.case} {visit.backend} {sum(v.backend == visit.backend for v in visits)}")
         visits.append(visit)
         pool = visit.backend.partition("/")[0]
+        if pool.startswith("slow") and self._calls[visit.case].request.body:
+            next(each for each in self._connections if each.visit is visit).wire.pause()
         if pool.startswith("tcp"):
             visit.reply = make_stream(rng)
         else:
@@ -202,7 +214,7 @@ class Player:
 
     def _count_paths(self, call: Call, visits: list[Visit]) -> None:
         route, response, counts = call.request.route, call.response, self._counts
-        pools: Mapping[str, int] = Counter(visit.backend.partition("/")[0] for visit in visits)
+        pools = {visit.backend.partition("/")[0] for visit in visits}
         if "_to_" in route and route.partition("_to_")[2] in pools:
             counts[f"fallback: {route.removeprefix('fallback_')}"] += 1
         if route == "sticky" and b"Cookie: " + self._cookie in call.lines and self._cookie != b"none=1":
@@ -210,7 +222,15 @@ class Player:
         if b"ncoding: gzip" in response.head or b"ncoding: br" in response.head or b"ncoding: zstd" in response.head:
             counts["response: compressed"] += 1
         status = response.head.removesuffix(b"\r\n\r\n").rpartition(b"\r\n\r\n")[2][9:12]
-        if route == "hedged" and status in (b"401", b"403", b"404"):
-            counts["hedge: the client gets a 4xx"] += 1
+        if route == "hedged" and status in (b"401", b"403", b"404") and any(v.reply.may_be_failure for v in visits):
+            counts["hedge: a 4xx beside a failure"] += 1
+        if route == "pages" and b"<html" in response.body:
+            counts["response: error page"] += 1
+        if route.startswith("files_php") and visits:
+            counts["FastCGI: script of a files route"] += 1
+        if route.startswith("cached") and call.request.method == b"HEAD":
+            counts["cache: HEAD"] += 1
+        if b"; detail=error" in response.head:
+            counts["cache: stale after an error"] += 1
         if status == b"206":
             counts[f"response: range of {route.partition('_')[0]}"] += route.startswith(("files", "cached", "internal"))

@@ -1,6 +1,5 @@
 """What the backends answer. The generator of random numbers and the request's head determine a reply."""
 
-import re
 import struct
 from dataclasses import dataclass, field
 from random import Random
@@ -15,9 +14,8 @@ from tests.fuzz.versions.site import FILES, TEXT
 BEGIN_REQUEST, END_REQUEST, PARAMS, STDIN, STDOUT, STDERR = 1, 3, 4, 5, 6, 7  # the records of FastCGI
 
 _GRAMMAR = Grammar([], [])
-_faulty = re.compile("invalid|fuzzer|announced|truncated|1xx").search
 _FRESHNESS = (
-    *(b"max-age=3600",) * 3, *(b"max-age=0",) * 3, b"no-cache", b"max-age=0, must-revalidate", b"no-store", b"private",
+    *(b"max-age=3600",) * 3, *(b"max-age=0",) * 6, b"no-cache", b"max-age=0, must-revalidate", b"no-store", b"private",
     b"max-age=1, stale-while-revalidate=3600\r\nAge: 100", b"max-age=1\r\nAge: 100",
 )  # fmt: skip
 _BAD_HEADS = (
@@ -67,6 +65,8 @@ def make_reply(rng: Random, route: str, pool: str, head: bytes, *, fastcgi: bool
     if route.startswith("recovery"):
         output = _record(STDOUT, b"Status: 204\r\n\r\n") + _record(END_REQUEST, bytes(8))
         return Reply([output if fastcgi else b"HTTP/1.1 204 No Content\r\n\r\n"], [], may_be_failure=False)
+    if route.startswith("slow"):
+        return _long_reply(rng, fastcgi=fastcgi)
     fails = 0.45 if "fallback" in route and route.partition("_to_")[2] != pool != "second" else 0.1
     if rng.random() < fails / 2:
         ending = one(rng, ("close", "reset"))
@@ -74,14 +74,25 @@ def make_reply(rng: Random, route: str, pool: str, head: bytes, *, fastcgi: bool
     page = _page(rng, route, pool, head.lower(), fails)
     reply = _records(rng, page) if fastcgi else _http(rng, page, head)
     reply.early = rng.random() < 0.08
-    is_faulty = reply.ending != "keep" or any(map(_faulty, reply.labels))
-    reply.may_be_failure = is_faulty or page.status >= 429
+    reply.may_be_failure |= page.status >= 429
     return reply
 
 
 def make_stream(rng: Random) -> Reply:
     """What the backend of a TCP connection sends."""
     return Reply(writes(rng, content(rng)), [], one(rng, ("keep", "close", "close", "reset")), early=True)
+
+
+def _long_reply(rng: Random, *, fastcgi: bool) -> Reply:
+    head, body = b"Content-Type: text/plain\r\nCache-Control: max-age=3600\r\n", TEXT
+    if rng.random() < 0.5:
+        head += b"Content-Length: %d\r\n" % len(body)
+    elif not fastcgi:
+        head, body = head + b"Transfer-Encoding: chunked\r\n", b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    if not fastcgi:
+        return Reply(writes(rng, b"HTTP/1.1 200 OK\r\n" + head + b"\r\n", body), [])
+    records = [_record(STDOUT, part) for part in writes(rng, head + b"\r\n", body)]
+    return Reply([*records, _record(END_REQUEST, bytes(8))], [])
 
 
 def _page(rng: Random, route: str, pool: str, head: bytes, fails: float) -> _Page:
@@ -99,7 +110,7 @@ def _page(rng: Random, route: str, pool: str, head: bytes, fails: float) -> _Pag
     if pool.startswith("auth"):
         _for_login_service(rng, page)
     elif route.startswith("cached"):
-        _for_cache(rng, page, head)
+        _for_cache(rng, page, head, is_large=route == "cached_large" and rng.random() < 0.7)
     elif route == "logins" and rng.random() < 0.4:
         page.status = 401
         page.add("NTLM challenge", b"WWW-Authenticate: NTLM")
@@ -121,14 +132,14 @@ def _for_login_service(rng: Random, page: _Page) -> None:
     page.labels.append("forward auth: " + ("pass" if page.status < 300 else "refusal"))
 
 
-def _for_cache(rng: Random, page: _Page, head: bytes) -> None:
-    freshness = one(rng, _FRESHNESS)
+def _for_cache(rng: Random, page: _Page, head: bytes, *, is_large: bool) -> None:
+    freshness = _FRESHNESS[0] if is_large else one(rng, _FRESHNESS)
     page.lines += [b"Cache-Control: " + freshness, one(rng, (b'ETag: "1"',) * 8 + (b'ETag: "2"', b"Vary: X-Variant"))]
     if freshness in (b"no-store", b"private"):
         page.labels.append("reply: not storable")
     if page.status == 200 and (b"if-none-match" in head or b"if_none_match" in head) and rng.random() < 0.7:
         page.status = 304
-    elif rng.random() < 0.02:
+    elif is_large:
         page.body = TEXT[:300_000]  # other clients follow such a body while it arrives
 
 
@@ -149,6 +160,7 @@ def _http(rng: Random, page: _Page, request: bytes) -> Reply:
         labels.append("reply: invalid chunk in " + ("the first write" if len(reply.writes) == 1 else "a later write"))
     labels.append("reply: one write" if len(reply.writes) == 1 else "reply: several writes")
     ending = read_responses(b"".join(parts), Asked(method, upgrade=upgrade), ended=False).ending
+    reply.may_be_failure = ending != "relayed" or "reply: of the fuzzer" in labels
     if ending == "tunnel":
         reply.writes += writes(rng, content(rng))
         reply.opens_tunnel, reply.ending = True, one(rng, ("keep", "close", "reset"))
@@ -222,7 +234,8 @@ def _records(rng: Random, page: _Page) -> Reply:
     if chance < 0.08:
         end = one(rng, (_record(END_REQUEST, b"\0\0\0\0\2\0\0\0"), b"HTTP/1.1 200 OK\r\n\r\n"))
         labels.append("FastCGI: invalid end")
-    return Reply(writes(rng, *records, end), labels)
+    is_faulty = any("invalid" in label or "shorter" in label for label in labels)
+    return Reply(writes(rng, *records, end), labels, may_be_failure=is_faulty)
 
 
 def _record(kind: int, data: bytes, padding: int = 0) -> bytes:

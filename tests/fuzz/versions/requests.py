@@ -17,7 +17,11 @@ PIECE = 30_000  # the kernel may divide a longer write
 REPLAY_LIMIT = 64 * 1024
 COOKIE = b"Cookie: (the last one that the balancer has set)"
 
-_ROUTES = (*ROUTES, *(name for name in ROUTES if name.startswith(("cached", "asked", "files_php"))), *["plain"] * 3)
+_COSTLY = ("cached_hedged", "cached_large")
+_SLOW = [name for name in ROUTES if name.startswith("slow")]
+_ROUTES = [name for name in ROUTES if name not in _SLOW]
+_ROUTES += [name for name in _ROUTES if name.startswith(("cached", "asked", "files_php")) and name not in _COSTLY]
+_ROUTES += ["plain", "plain", "cached", "cached", "cached", "retried"]
 _needs_more = re.compile("files|internal|cached|proxied").search
 _FRAMING = (b"content-length", b"transfer-encoding")
 _TRACES = (b"traceparent: 00-%b-%b-01", b"Traceparent: 00-%b-%b-00", b"traceparent: 00-%b-%b-01\r\ntracestate: a=b")
@@ -58,6 +62,11 @@ class Request:
         return not _needs_more(self.route) and len(self.body or b"") < REPLAY_LIMIT
 
     @property
+    def is_slow(self) -> bool:
+        """The client and the backend read only when nobody can write any more."""
+        return self.route.startswith("slow")
+
+    @property
     def is_hedged(self) -> bool:
         """Such a request is sent in one piece and alone, because a timer starts with it."""
         return self.route.startswith(("hedged", "cached_hedged"))
@@ -80,16 +89,33 @@ def make_session(seed: int, number: int, repetition: int = 0) -> Session:
         request.labels += ["requests", "client: TCP", f"route: {listener}"]
         return Session(listener, [[request]])
     version = one(rng, (b"HTTP/1.1",) * 6 + (b"HTTP/2",) * 3 + (b"HTTP/1.0",))
+    if rng.random() < 0.02:
+        return _slow_session(rng, b"%d-%d" % (number, repetition), version)
     routes = [one(rng, _ROUTES) for _ in range(one(rng, (1, 1, 2, 4)))]
     rounds: list[list[Request]] = []
     case = 0
     for _ in range(rng.randint(2, 10)):
         route = one(rng, routes)
         size = 1 if "hedged" in route else one(rng, (1, 1, 1, 1, 1, 2, 3))
+        size = 3 if route == "cached_large" and not rounds else size
         folder = b"/%b/%d-%d" % (route.encode(), number, repetition)
         rounds.append([_request(rng, case + at, route, folder, version) for at in range(size)])
         case += size
     return Session("trusted" if rng.random() < 0.2 else "plain", rounds)
+
+
+def _slow_session(rng: Random, name: bytes, version: bytes) -> Session:
+    """Long bodies for clients and backends that begin to read late. Nothing else goes wrong."""
+    route, rounds = one(rng, _SLOW), []
+    for case in range(2):
+        lines = [b"Host: a.example", b"X-Case: %d" % case, b"Accept-Encoding: gzip"]
+        request = Request(case, route, b"GET", b"/%b/%b" % (route.encode(), name), version, rng.getrandbits(32), lines)
+        request.labels += ["requests", f"client: {version.decode()}", f"route: {route}"]
+        if rng.random() < 0.5:
+            request.method, request.body = b"PUT", TEXT
+            request.chunked = version != b"HTTP/1.0" and rng.random() < 0.5
+        rounds.append([request])
+    return Session("plain", rounds)
 
 
 def content(rng: Random, long: float = 0.12) -> bytes:
@@ -102,14 +128,14 @@ def content(rng: Random, long: float = 0.12) -> bytes:
     return TEXT[start : start + size]
 
 
-def in_chunks(rng: Random, body: bytes) -> bytes:
-    """`body` in chunks, sometimes with extensions and trailers."""
+def in_chunks(rng: Random, body: bytes, *, valid: bool = False) -> bytes:
+    """`body` in chunks. Unless `valid`, the last ones can have extensions and trailers, which can be invalid."""
     out = []
-    while len(body) > 200:
+    while len(body) > (0 if valid else 200):
         size = rng.randint(1, min(len(body), 40_000))
         out.append(b"%x\r\n%b\r\n" % (size, body[:size]))
         body = body[size:]
-    return b"".join(out) + chunks(rng, body)
+    return b"".join(out) + (b"0\r\n\r\n" if valid else chunks(rng, body))
 
 
 def writes(rng: Random, *parts: bytes) -> list[bytes]:
@@ -189,6 +215,8 @@ def _add_fields_of_route(rng: Random, request: Request) -> None:
         request.add("request: Destination", b"Destination: " + origin + path)
     if route in ("logins", "asked") and rng.random() < (0.4 if route == "logins" else 0.1):
         request.add("request: NTLM", b"Authorization: " + one(rng, (b"NTLM TlRMTVNTUAAB", b"Negotiate YII=")))
+    if route in ("retried", "repeated") or request.is_hedged:
+        request.lines.append(b"X-Key: %d" % rng.randrange(10))
     if route == "sticky" and rng.random() < 0.7:
         request.lines.append(COOKIE)
 

@@ -1,6 +1,7 @@
 """One of the two versions: a real daemon with one worker, its backends, and its access log."""
 
 import json
+import re
 import socket
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -14,11 +15,12 @@ from tests.fuzz.versions.player import Player
 from tests.fuzz.versions.requests import make_session
 from tests.fuzz.versions.site import BACKENDS, configuration
 from tests.fuzz.versions.transcript import ComparisonError, Transcript, plain
-from tests.fuzz.versions.wire import PATIENCE, Network
+from tests.fuzz.versions.wire import PATIENCE, Network, shrink_buffers
 from tests.support.daemons.daemon import Daemon, wait_until
 
 _END = b"GET /end HTTP/1.1\r\nHost: end\r\n\r\n"  # its line in the access log follows those of a session
-_NOT_COMPARED = ("time", "ts", "bytes_in", "bytes_out", "client_port")
+_own_address = re.compile(rb"127\.0\.0\.[23]|7f00:[23]")
+_SIZES = ("bytes_in", "bytes_out")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,8 @@ class Side:
         for name in (*BACKENDS, "collector"):
             sock = stack.enter_context(socket.socket())
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if name.startswith("slow"):
+                shrink_buffers(sock)
             sock.bind((setup.address, setup.ports[name]))
             if not name.endswith(("/down", "collector")):
                 sock.listen()
@@ -80,9 +84,8 @@ class Side:
         self._add_log(transcripts)
         if errors := self._errors():
             raise ComparisonError(f"in the sessions {numbers.start} to {numbers.stop - 1}: {errors}")
-        address = self._setup.address.encode()
         for transcript in transcripts:
-            transcript.seen = {place: text.replace(address, b"127.0.0.x") for place, text in transcript.seen.items()}
+            transcript.seen = {place: _own_address.sub(b"(own)", text) for place, text in transcript.seen.items()}
         return transcripts
 
     def _errors(self) -> str:
@@ -110,7 +113,9 @@ class Side:
 def _add_line(transcript: Transcript, line: dict[str, Any]) -> None:
     """Of a time, only its presence is compared."""
     kept = {name: value is not None if name.endswith("_ms") else value for name, value in line.items()}
-    text = " ".join(f"{name}={value}" for name, value in kept.items() if name not in _NOT_COMPARED)
+    has_sizes = line.get("case") in transcript.exact_sizes or line["protocol"] == "TCP"
+    left_out = ("time", "ts") if has_sizes else ("time", "ts", *_SIZES)
+    text = " ".join(f"{name}={value}" for name, value in kept.items() if name not in left_out)
     place = f"request {line.get('case') or '?':>2} ({line.get('route')}), log"
     transcript.seen[place] = transcript.seen.get(place, b"") + plain(text.encode(errors="replace")) + b"\n"
     transcript.counts[f"log: reason {line.get('reason')}"] += 1

@@ -20,7 +20,7 @@ LISTENERS = ("plain", "trusted", "tcp", "tcp_proxied", "tcp_retried", "tcp_down"
 _RETRY = {"budget": "off", "when": ["connect_failure", "reset", 429, *range(500, 600)]}
 _ONCE = {**_RETRY, "attempts": 1}
 _SCRIPTS = {"fastcgi": {"root": "/scripts"}}
-_HASHED = {"strategy": "consistent_hash", "hash_by": "{header.X-Case}"}
+_HASHED = {"strategy": "consistent_hash", "hash_by": "{header.X-Key}"}
 
 # The backends of each pool, and its settings. `down` refuses connections. `spare` is a backup.
 POOLS: dict[str, tuple[str, dict[str, Any]]] = {
@@ -35,7 +35,7 @@ POOLS: dict[str, tuple[str, dict[str, Any]]] = {
     "once_scripts": ("one", {**_SCRIPTS, "retry": _ONCE}),
     "once_buffered": ("one", {"buffer_requests": "100KiB", "retry": _ONCE}),
     "empty": ("", {}),
-    "second": ("one", {"host": "second.example"}),
+    "second": ("one", {"host": "second.example", "strategy": "adaptive"}),
     "narrow": ("narrow", {"retry": _RETRY, "queue_timeout": "1h"}),
     "buffered": ("one spare", {"buffer_requests": "100KiB", "retry": _RETRY}),
     "hardly_buffered": ("one", {"buffer_requests": "100B", "retry": _ONCE}),
@@ -48,6 +48,9 @@ POOLS: dict[str, tuple[str, dict[str, Any]]] = {
     "sticky": ("one spare", {"sticky": {}, "retry": _RETRY}),
     "hedged": ("one two", {**_HASHED, "hedge": "1ms", "retry": _RETRY}),
     "hedged_scripts": ("one two", {**_HASHED, **_SCRIPTS, "hedge": "1ms", "retry": _RETRY}),
+    "slow": ("one", {"strategy": "least_connections"}),
+    "slow_buffered": ("one", {"buffer_requests": "200KiB"}),
+    "slow_scripts": ("one", _SCRIPTS),
     "auth": ("one", {"retry": _RETRY}),
     "auth_proxied": ("one", {"proxy_protocol": "v1"}),
     "tcp": ("one", {}),
@@ -84,11 +87,14 @@ ROUTES: dict[str, dict[str, Any]] = {
     "files_php": {"files": {"php": "php", "index": ["index.php"]}},
     "files_php_fallback": {"files": {"php": "php", "index": ["index.php"]}, "fallback": "second"},
     "cached": {"pool": "alone", "cache": _CACHE},
+    "cached_large": {"pool": "plain", "cache": _CACHE},
     "cached_edited": {"pool": "named", "cache": _CACHE, "headers": {"request": _EDITS["request"]}, "rewrite": _REWRITE},
     "cached_compressed": {"pool": "plain", "cache": _CACHE, "compress": _COMPRESS},
     "cached_scripts": {"pool": "kept_scripts", "cache": _CACHE},
     "cached_fallback": {"pool": "once", "cache": _CACHE, "fallback": "second"},
     "cached_hedged": {"pool": "hedged", "cache": _CACHE},
+    "slow_cached": {"pool": "slow", "cache": _CACHE},
+    "slow_compressed": {"pool": "slow", "compress": _COMPRESS},
     "asked": {"pool": "alone", "forward_auth": {"pool": "auth", **_AUTH}},
     "asked_proxied": {"pool": "proxied_v1", "forward_auth": {"pool": "auth_proxied", "sign_in": "/in?{url}", **_AUTH}},
     "asked_scripts": {"pool": "scripts", "forward_auth": {"pool": "auth", **_AUTH}},

@@ -25,12 +25,14 @@ class ComparisonError(AssertionError):
 class Transcript:
     """`seen` has a text for each place, such as `request 3, client`. `counts` has the labels of the paths taken.
 
-    `stalled` means that the machine was so busy that a timer of the daemon may have expired.
+    `stalled` means that the machine was so busy that a timer of the daemon may have expired. `exact_sizes` has the
+    requests whose sizes in the access log do not depend on the borders of chunks or frames.
     """
 
     seen: dict[str, bytes] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
     stalled: bool = False
+    exact_sizes: set[str] = field(default_factory=set)
 
     def differences(self, other: "Transcript") -> Iterator[str]:
         """Describe each place at which `other`, the new version, differs."""

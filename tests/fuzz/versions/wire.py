@@ -28,6 +28,12 @@ _DECODERS: dict[bytes, Callable[[bytes], bytes]] = {
 }
 
 
+def shrink_buffers(sock: socket.socket) -> None:
+    """Let the kernel keep only some kilobytes for this reader, so that the daemon soon has to wait."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16_384)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+
+
 class Network:
     """All sockets of the clients and backends of one daemon."""
 
@@ -61,10 +67,12 @@ class Wire:
         self.data = bytearray()
         self.ending = b""
         self.is_open = True
+        self.is_paused = False
         self.socket = sock
         self._network = network
         self._changed = changed
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)  # the daemon may read late
         sock.settimeout(PATIENCE)
         network.watch(sock, self._read)
 
@@ -78,6 +86,14 @@ class Wire:
         if self.ending:
             self._network.forget(self.socket)
         self._changed()
+
+    def pause(self) -> None:
+        self.is_paused = True
+        self._network.forget(self.socket)
+
+    def resume(self) -> None:
+        self.is_paused = False
+        self._network.watch(self.socket, self._read)
 
     def send(self, data: bytes) -> None:
         with suppress(ConnectionResetError, BrokenPipeError):  # a peer may write after the daemon's FIN
