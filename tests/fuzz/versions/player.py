@@ -192,8 +192,9 @@ class Player:
         else:
             head = visit.request.head
             head = head.partition(b"\r\n")[2] if head.startswith(b"PROXY ") else head
-            route = self._calls[visit.case].request.route
-            visit.reply = make_reply(rng, route, pool, head, fastcgi="fastcgi" in POOLS[pool][1])
+            visit.reply = make_reply(
+                rng, self._calls[visit.case].request, pool, head, fastcgi="fastcgi" in POOLS[pool][1]
+            )
         self._counts.update(visit.reply.labels)
         self._counts["backend: " + ("new" if visit.place.endswith(b" 0\r\n") else "reused") + " connection"] += 1
 

@@ -1,4 +1,4 @@
-"""What the backends answer. The generator of random numbers and the request's head determine a reply."""
+"""What the backends answer. A seed and the request determine a reply."""
 
 import struct
 from dataclasses import dataclass, field
@@ -8,7 +8,7 @@ from typing import Literal
 from tests.fuzz.drafts import interim_draft, one
 from tests.fuzz.grammar import Grammar
 from tests.fuzz.response_model import Asked, read_responses
-from tests.fuzz.versions.requests import content, in_chunks, writes
+from tests.fuzz.versions.requests import REPLAY_LIMIT, Request, content, in_chunks, writes
 from tests.fuzz.versions.site import FILES, TEXT
 
 BEGIN_REQUEST, END_REQUEST, PARAMS, STDIN, STDOUT, STDERR = 1, 3, 4, 5, 6, 7  # the records of FastCGI
@@ -60,14 +60,16 @@ class _Page:
         self.lines.append(lines)
 
 
-def make_reply(rng: Random, route: str, pool: str, head: bytes, *, fastcgi: bool) -> Reply:
-    """The reply of a backend of `pool` to a request of `route`. With FastCGI, `head` has the parameters as lines."""
+def make_reply(rng: Random, request: Request, pool: str, head: bytes, *, fastcgi: bool) -> Reply:
+    """The reply of a backend of `pool` that has got `head`. With FastCGI, `head` has the parameters as lines."""
+    route = request.route
     if route.startswith("recovery"):
         output = _record(STDOUT, b"Status: 204\r\n\r\n") + _record(END_REQUEST, bytes(8))
         return Reply([output if fastcgi else b"HTTP/1.1 204 No Content\r\n\r\n"], [], may_be_failure=False)
     if route.startswith("slow"):
         return _long_reply(rng, fastcgi=fastcgi)
-    fails = 0.45 if "fallback" in route and route.partition("_to_")[2] != pool != "second" else 0.1
+    has_fallback = "fallback" in route and pool not in (route.partition("_to_")[2], "second")
+    fails = 0.45 if has_fallback or abs(len(request.body or b"") - REPLAY_LIMIT) <= 1 else 0.1
     if rng.random() < fails / 2:
         ending = one(rng, ("close", "reset"))
         return Reply([], ["reply: none, the connection ends"], ending, early=rng.random() < 0.3)
