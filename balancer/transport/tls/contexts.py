@@ -8,7 +8,7 @@ import hashlib
 import re
 import ssl
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -52,6 +52,22 @@ class CertificateContext(ssl.SSLContext):
     """A context with one certificate, or with several certificates of one site that have different key types."""
 
     pairs: tuple[KeyPair, ...]
+
+
+class ClientConnection(ssl.SSLObject):
+    """Records that the event loop has not read can be written to `incoming`, and are then decrypted by `read`."""
+
+    incoming: ssl.MemoryBIO
+
+
+class _ClientContext(ssl.SSLContext):
+    sslobject_class = ClientConnection
+
+    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **options: Any) -> ssl.SSLObject:
+        connection = super().wrap_bio(incoming, outgoing, *args, **options)
+        assert isinstance(connection, ClientConnection)
+        connection.incoming = incoming
+        return connection
 
 
 def server_context(
@@ -143,7 +159,7 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     With uvloop, `eof_received` is called only after a close_notify. If the connection is cut, only `connection_lost` is
     called. A response that ends with its connection is then incomplete (RFC 9112 section 9.8).
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = _ClientContext(ssl.PROTOCOL_TLS_CLIENT)
     _set_up(context, "1.2", _PROTOCOLS if tls.http else ())
     if tls.ca is not None:
         load_authorities(context, tls.ca, files)

@@ -26,6 +26,7 @@ from balancer.errors import (
 )
 from balancer.protocols.http1.message import ResponseHead
 from balancer.protocols.http1.response import announced_idle_timeout
+from balancer.proxy.upstream.connections.salvage import Salvage, salvage_for
 from balancer.proxy.upstream.connections.small_reads import SmallReads
 from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
@@ -41,7 +42,9 @@ AWAITING_HEAD: Final = 1
 IN_BODY: Final = 2
 IN_TUNNEL: Final = 3
 ANSWERED: Final = 4
-SALVAGE: Final = 256 * 1024
+# With TLS, a request of more bytes than this gets a `Salvage` in advance. Smaller ones are not worth a descriptor: they
+# need few writes, so a reset rarely comes just before one.
+LARGE_REQUEST: Final = 64 * 1024
 # When a read returns this number of bytes, there is usually more to read. Unless we pause reading, the event loop then
 # reads up to 32 times in a row before it serves other connections.
 FULL_READ: Final = 64 * 1024
@@ -61,6 +64,7 @@ class Upstream(BackendStream):
         "_may_be_stale",
         "_persists",
         "_request_ended",
+        "_salvage",
         "_sent",
         "_sent_at",
         "_small",
@@ -95,6 +99,7 @@ class Upstream(BackendStream):
         self._may_be_stale = False  # the connection was idle, and the backend has sent nothing since
         self._persists = False  # the connection can be reused once the response is complete
         self._got_fin = False
+        self._salvage: Salvage | None = None
         self._small = False  # the transport reads small parts
         self._unflushed = 0  # the last data of a tunnel that the backend had not read at the last check
 
@@ -132,11 +137,10 @@ class Upstream(BackendStream):
         self.fail(UPSTREAM_TRUNCATED, CUT_BODY)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if exc is not None and self.receiver is not None and self.state == AWAITING_HEAD and not self.closed:
-            # Our write failed, but there may be a response to read. A backend that refuses a body answers first, and
-            # then resets the connection.
+        if exc is not None and self.receiver is not None and self._reads_response():
             self.closed = True
-            self._salvage()
+            self._read_rest()
+        self._close_salvage()
         self.closed = True
         self._wheel.forget(self)
         if self.receiver is None:
@@ -144,6 +148,9 @@ class Upstream(BackendStream):
         elif self.state != ANSWERED:
             outcome, detail = self._loss(exc)
             self.fail(outcome, detail)
+
+    def _reads_response(self) -> bool:
+        return not self.closed and (self.state == AWAITING_HEAD or (self.state == IN_BODY and not self.paused))
 
     def _loss(self, error: Exception | None) -> tuple[Outcome, str]:
         """Return what the loss of the connection means for its stream. `error` is None after a FIN."""
@@ -158,30 +165,25 @@ class Upstream(BackendStream):
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
         return STALE_CONNECTION, "a reused connection was closed before a response"
 
-    def _salvage(self) -> None:
-        sock = self.transport.get_extra_info("socket")
-        if sock is None or self.transport.get_extra_info("sslcontext") is not None:
+    def _read_rest(self) -> None:
+        """Pass on the part of the response that the kernel still has."""
+        if self.connections.tls is None:
+            self._salvage = salvage_for(self.transport)
+        if self._salvage is None:
             return
-        fd = sock.fileno()
-        if fd < 0:
-            return
-        copy = socket.socket(fileno=socket.dup(fd))
-        data = b""
-        ended = False
-        try:
-            copy.setblocking(False)
-            data = copy.recv(SALVAGE)
-            # Check whether a FIN follows the data. Without a FIN, it is uncertain where the response ends.
-            ended = copy.recv(1) == b""
-        except OSError:
-            pass  # there is nothing to read, so the connection counts as lost
-        finally:
-            copy.close()
+        data, ended = self._salvage.read()
         if data:
+            # A reset can look like a FIN here, and must not complete a body that was already under way.
+            ended = ended and self.state == AWAITING_HEAD
             self._wheel.forget(self)
             self.data_received(data)
             if ended and self.receiver is not None and self.state == IN_BODY:
                 self._end_at_fin(self.receiver)
+
+    def _close_salvage(self) -> None:
+        if self._salvage is not None:
+            self._salvage.close()
+            self._salvage = None
 
     def pause_writing(self) -> None:
         self.congested = True
@@ -220,7 +222,13 @@ class Upstream(BackendStream):
         size = len(data)
         self._sent += size
         self.connections.bytes_in += size
+        if self._sent > LARGE_REQUEST and self._salvage is None:
+            self._prepare_salvage()
         self.transport.write(data)
+
+    def _prepare_salvage(self) -> None:
+        if self.connections.tls is not None and self.state != IN_TUNNEL and not self.closed:
+            self._salvage = salvage_for(self.transport)
 
     def _note_head(self, head: ResponseHead, had_body: bool) -> None:
         """Called with the final head. If the backend has not read the whole request, the connection must not be reused,
@@ -337,6 +345,8 @@ class Upstream(BackendStream):
     def set_idle(self, now: float, deadline: float) -> None:
         self.receiver = None
         self.state = IDLE
+        if self._salvage is not None:
+            self._close_salvage()
         if self.closed:
             return
         if self.paused:
