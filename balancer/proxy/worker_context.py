@@ -1,8 +1,6 @@
 """What all exchanges and connections of one worker share: the loop, timers, counters, logs and random numbers."""
 
 import asyncio
-import itertools
-from binascii import hexlify
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -28,6 +26,7 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.requester import Requester
 
 PATIENCE: Final = 30.0  # the default for `WorkerContext.patience`, in seconds
+_LAST_DIGITS: Final = tuple([b"%02x" % number for number in range(256)])
 
 
 class WorkerContext:
@@ -71,7 +70,8 @@ class WorkerContext:
         self.closing = False
         self.patience = PATIENCE
         self.host_fields = host_fields(LoopMark())
-        self._ids = itertools.count((self.rng.getrandbits(64) << 48) + 1)
+        self._last_id = 0
+        self._id_start = b"%016x%010x" % (self.rng.getrandbits(64), 0)  # all but the last two digits
 
     def is_busy(self) -> bool:
         """Whether some clients have sent data and are still waiting for their TLS handshake to begin."""
@@ -79,4 +79,7 @@ class WorkerContext:
 
     def next_request_id(self) -> bytes:
         """Return an X-Request-Id: 16 digits that identify this worker process, and 12 digits of a counter."""
-        return hexlify(next(self._ids).to_bytes(14, "big"))  # faster than a format string
+        self._last_id = number = self._last_id + 1
+        if not number & 255:  # formatting each id would take 3 % of the instructions of a request
+            self._id_start = self._id_start[:16] + b"%010x" % (number >> 8)
+        return self._id_start + _LAST_DIGITS[number & 255]
