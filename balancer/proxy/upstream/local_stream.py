@@ -73,9 +73,9 @@ class LocalStream(BackendStream):
         self.receiver = receiver
         self.watch_until(deadline)
         first, self._first = self._first, b""
-        receiver.on_head(self._head, first, self._left == 0, self._trailers)
-        if self.receiver is not None:
+        if self._left != 0:  # first, so that the next piece is ready before the client's frames are sent
             self.produce()
+        receiver.on_head(self._head, first, self._left == 0, self._trailers)
 
     def send_data(self, content: bytes) -> None:
         """Drop `content`."""
