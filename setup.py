@@ -40,7 +40,7 @@ proxy/cache: answers cached_response cached_route entry_stream fetch follower lo
 proxy/exchange: base_exchange encoded_body exchange listener_plan recorder report route_plan tracer tunnel
 proxy/upstream: attempt backend_counters context hedge journal judging local_stream long_responses own_request
        pool_plan request requester stopwatch stream wait_queue
-proxy/upstream/connections: fastcgi http1 pool tcp upstream
+proxy/upstream/connections: fastcgi http1 http2 http2_pool pool tcp upstream
 """
 """The modules that mypyc compiles: all that a usual request runs through, and the classes that inherit from those.
 An interpreted class cannot inherit from a compiled one.
@@ -190,12 +190,15 @@ with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
             Extension(
                 "balancer.protocols.http1._plain_heads", ["balancer/protocols/http1/_plain_heads.c"], optional=True
             ),
-            Extension(
-                "balancer.protocols.http2._session",
-                ["balancer/protocols/http2/_session.c"],
-                depends=sorted(map(str, Path("balancer/protocols/http2").glob("*.h"))),
-                libraries=["dl"] if sys.platform == "linux" else [],
-                optional=True,
+            *(
+                Extension(
+                    f"balancer.protocols.http2.{name}",
+                    [f"balancer/protocols/http2/{name}.c"],
+                    depends=sorted(map(str, Path("balancer/protocols/http2").glob("*.h"))),
+                    libraries=["dl"] if sys.platform == "linux" else [],
+                    optional=True,
+                )
+                for name in ("_session", "_client")
             ),
             Extension(
                 "balancer.routing.rate_limits._shared_counts",

@@ -133,7 +133,7 @@ def _backends_from(section: BackendsFrom | None) -> model.BackendsFrom | None:
 
 
 def _pool(name: str, pool: Pool, base: str) -> model.Pool:
-    return same(
+    made = same(
         pool,
         model.Pool,
         base,
@@ -142,6 +142,9 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
         backends_from=_backends_from(pool.backends_from),
         health_check=_health_check(pool, base),
     )
+    if made.protocol == "http2" and made.tls is not None:
+        return msgspec.structs.replace(made, tls=msgspec.structs.replace(made.tls, http2=True))
+    return made
 
 
 def _only_for_tcp(pool: model.Pool) -> model.Pool:

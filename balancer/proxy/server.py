@@ -32,6 +32,7 @@ from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
+from balancer.proxy.upstream.connections.http2_pool import Http2Connections
 from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
 from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
@@ -175,6 +176,15 @@ class ProxyServer(ConnectionServer):
                 plan.state.rebuild()
 
     def _new_connections(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:
+        if pool.protocol == "http2":
+            return Http2Connections(
+                backend,
+                keepalive=pool.keepalive,
+                tls=tls,
+                registry=self.registry,
+                wheel=self.wheel,
+                age_limit=self._age_limit,
+            )
         factory: Callable[[BackendConnections], Upstream] = self._new_upstream
         if pool.fastcgi is not None:
             factory = partial(self._new_fastcgi_upstream, Parameters(pool.fastcgi), ScriptErrors())
@@ -231,10 +241,7 @@ class ProxyServer(ConnectionServer):
             connections: BackendConnections | None = backend.connections
             if connections is None:  # the backend was removed during a pause
                 continue
-            for state, value in (
-                ("active", connections.active),
-                ("idle", len(connections.idle) + len(connections.private)),
-            ):
+            for state, value in zip(("active", "idle"), connections.counts(), strict=True):
                 self.registry.cells(metrics.UPSTREAM_CONNECTIONS, backend.pool, backend.name, state)[0] = value
             for direction, count in zip(("in", "out"), connections.take_bytes(), strict=True):
                 if count:

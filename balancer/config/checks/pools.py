@@ -43,6 +43,8 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
     yield from check_fair_by(pool, place, source)
     if pool.fastcgi is not None:
         yield from _fastcgi(pool, pool.fastcgi, place, source)
+    if pool.protocol == "http2":
+        yield from _http2(pool, place, source)
         if pool.health_check is not None and pool.health_check.type == "http":
             pool = pool.model_copy(update={"health_check": None})  # the problem of the health check is already reported
     yield from check_resilience(pool, place, source)
@@ -64,6 +66,17 @@ def check_scripts(file: File, source: Source) -> Iterator[Problem]:
                     f"the route {shown(route.name)} leads here without `files`, so the folder of the scripts is "
                     "unknown; write fastcgi: {root: /var/www/html}",
                 )
+
+
+def _http2(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
+    if pool.fastcgi is not None:
+        yield source.problem((*place, "protocol"), "a pool speaks either HTTP/2 or FastCGI; remove this or `fastcgi`")
+    if pool.proxy_protocol != "off":
+        yield source.problem(
+            (*place, "proxy_protocol"),
+            "does not work with http2, whose connections carry the requests of many clients; remove it, because the "
+            "backends get the client's address in X-Forwarded-For",
+        )
 
 
 def _fastcgi(pool: Pool, fastcgi: FastCgi, place: Path, source: Source) -> Iterator[Problem]:

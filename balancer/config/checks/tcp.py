@@ -119,6 +119,8 @@ def _pool_name(name: str, place: Path, file: File, source: Source) -> Iterator[P
         yield source.problem(place, no_such_pool(name, known))
     elif name in file.pools and file.pools[name].fastcgi is not None:
         yield source.problem(place, f"the pool {shown(name)} speaks FastCGI, which needs HTTP requests; name another")
+    elif name in file.pools and file.pools[name].protocol == "http2":
+        yield source.problem(place, f"the pool {shown(name)} has a `protocol`, which needs HTTP requests; remove that")
 
 
 def _is_address(name: str) -> bool:

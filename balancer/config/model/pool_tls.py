@@ -18,6 +18,7 @@ class PoolTls(Struct, frozen=True, kw_only=True):
     cert: str | None = None
     key: str | None = None
     http: bool = True  # whether TLS handshakes announce HTTP/1.1; False for pools that get TCP connections
+    http2: bool = False  # whether they announce HTTP/2 instead
 
     def name_for(self, host: str) -> str:
         """Return the server name for TLS connections to the backend `host`.

@@ -78,6 +78,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     strategy: StrategyName = "round_robin"
     hash_by: str = "{client}"
     sticky: Sticky | None = None  # None means off
+    protocol: Literal["http1", "http2"] = "http1"
     proxy_protocol: Literal["off", "v1", "v2"] = "off"
     host: str = "keep"  # keep, backend, or a host name
     tls: PoolTls | None = None

@@ -186,6 +186,18 @@ class Pool(Base):
             return {"keepalive": {"max_idle": "off"}, "buffer_requests": "64MiB", **value}
         return value
 
+    @model_validator(mode="before")
+    @classmethod
+    def _defaults_for_http2(cls, value: Any) -> Any:
+        """Keep shared connections for longer. Each replaced connection stays open until its last stream ends."""
+        if (
+            isinstance(value, dict)
+            and value.get("protocol") == "http2"
+            and isinstance(value.get("keepalive", {}), dict)
+        ):
+            return {**value, "keepalive": {"idle": "60s", "max_requests": 1_000_000, **value.get("keepalive", {})}}
+        return value
+
     strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
         description="How a backend is chosen. round_robin: each backend in turn, which is the simplest to predict. "
@@ -204,6 +216,12 @@ class Pool(Base):
         "off",
         description="Send all requests of a client to the same backend: cookie, address, off or a section. off: "
         "requests are spread evenly, and applications that keep their sessions in a database need no more.",
+    )
+    protocol: Annotated[str, choice("http1", "http2")] = key(
+        "http1",
+        description="The protocol of the backends: http1, or http2, which gRPC needs. With `tls`, ALPN announces "
+        "http2. Without, it is spoken at once (h2c). Clients can use either protocol. http1: all servers speak it, and "
+        "WebSockets need it.",
     )
     proxy_protocol: Annotated[str, choice("off", "v1", "v2")] = key(
         "off",
@@ -233,7 +251,8 @@ class Pool(Base):
     keepalive: Keepalive = key(
         Keepalive,
         description="Idle connections to backends. With `fastcgi`, none are kept unless this section is written, "
-        "because each would occupy a process of php-fpm.",
+        "because each would occupy a process of php-fpm. With `protocol: http2`, `idle` is 60s and `max_requests` "
+        "1000000, because a GOAWAY makes it safe to keep connections.",
     )
     tunnel_idle: Annotated[float | None, duration_or_off("1ms", "720h")] = key(
         "1h",

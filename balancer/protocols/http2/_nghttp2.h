@@ -1,8 +1,8 @@
-/* The part of libnghttp2 that `_session.c` uses, declared as in its documentation (https://nghttp2.org/documentation/).
+/* The part of libnghttp2 that `_session.c` and `_client.c` use, declared as in its documentation (https://nghttp2.org/documentation/).
  *
  * The library is loaded at run time. So the extension can be built without the header files of libnghttp2, and the
  * balancer starts without the library. All versions of libnghttp2.so.14 have these types and functions, except the
- * functions that are marked as optional.
+ * functions that are marked as optional. `Python.h` must be included first.
  */
 #include <dlfcn.h>
 #include <stddef.h>
@@ -14,7 +14,8 @@ enum { FRAME_DATA = 0, FRAME_HEADERS = 1, FRAME_PRIORITY = 2, FRAME_RST_STREAM =
        FRAME_GOAWAY = 7, FRAME_WINDOW_UPDATE = 8, FRAME_CONTINUATION = 9, FRAME_PRIORITY_UPDATE = 16 };
 enum { FLAG_NONE = 0, FLAG_END_STREAM = 1, FLAG_ACK = 1, FLAG_END_HEADERS = 4 };
 enum { DATA_FLAG_EOF = 1, DATA_FLAG_NO_END_STREAM = 2, DATA_FLAG_NO_COPY = 4 };
-enum { SETTING_MAX_CONCURRENT_STREAMS = 3, SETTING_INITIAL_WINDOW_SIZE = 4, SETTING_MAX_HEADER_LIST_SIZE = 6,
+enum { SETTING_ENABLE_PUSH = 2,
+       SETTING_MAX_CONCURRENT_STREAMS = 3, SETTING_INITIAL_WINDOW_SIZE = 4, SETTING_MAX_HEADER_LIST_SIZE = 6,
        SETTING_NO_RFC7540_PRIORITIES = 9 };
 enum { ERR_WOULDBLOCK = -504, ERR_DEFERRED = -508, ERR_TEMPORAL_CALLBACK_FAILURE = -521,
        ERR_CANCEL = -535, ERR_NOMEM = -901,
@@ -125,6 +126,13 @@ typedef struct {
                                             nghttp2_data_source *, void *)))                                            \
     F(int, session_server_new3,                                                                                         \
       (nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *, nghttp2_mem *))           \
+    F(int, session_client_new3,                                                                                         \
+      (nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *, nghttp2_mem *))           \
+    F(ssize_t, session_mem_send, (nghttp2_session *, const uint8_t **))                                                 \
+    F(int, session_consume_connection, (nghttp2_session *, size_t))                                                     \
+    F(int, session_consume_stream, (nghttp2_session *, int32_t, size_t))                                                \
+    F(int32_t, submit_request,                                                                                          \
+      (nghttp2_session *, const void *, const nghttp2_nv *, size_t, const nghttp2_data_provider *, void *))             \
     F(void, session_del, (nghttp2_session *))                                                                           \
     F(ssize_t, session_mem_recv, (nghttp2_session *, const uint8_t *, size_t))                                          \
     F(int, session_send, (nghttp2_session *))                                                                           \
@@ -191,4 +199,15 @@ static const char *load_nghttp2(const char *name) {
 #undef FIND
     nghttp2 = found;
     return NULL;
+}
+
+/* The function `load` of both extensions. */
+static PyObject *load(PyObject *Py_UNUSED(module), PyObject *name) {
+    const char *file = PyUnicode_AsUTF8(name);
+    if (file == NULL)
+        return NULL;
+    const char *reason = load_nghttp2(file);
+    if (reason != NULL)
+        return PyErr_Format(PyExc_OSError, "%s", reason);
+    return PyUnicode_FromString(nghttp2.version(0)->version_str);
 }

@@ -1,14 +1,14 @@
 /* The server's side of an HTTP/2 connection. libnghttp2 reads and writes the frames. This extension translates between
  * its streams and heads in the form of HTTP/1.1, so that the rest of the balancer needs only one form.
  *
- * balancer/protocols/http2/session.py describes the interface. This file has the methods of `Session`, and each header file beside
+ * session.py describes the interface. This file has the methods of `Session`, and each header file beside
  * it has one part:
  *
  *     _nghttp2.h          the functions of libnghttp2
  *     _frame_order.h      whether a client may still send a frame on its stream
  *     _priorities.h       the order of responses
  *     _request_head.h     heads of requests, as text of HTTP/1.1
- *     _response_fields.h  heads of responses, from text of HTTP/1.1
+ *     _fields.h           heads of responses, from text of HTTP/1.1
  *     _session_state.h    the state of a session and its streams
  *     _upload_credit.h    how much a client may upload before a backend takes it
  *     _callbacks.h        what libnghttp2 calls
@@ -25,7 +25,7 @@
 #include "_frame_order.h"
 #include "_priorities.h"
 #include "_request_head.h"
-#include "_response_fields.h"
+#include "_fields.h"
 #include "_session_state.h"
 #include "_upload_credit.h"
 #include "_callbacks.h"
@@ -605,16 +605,6 @@ static PyType_Spec type_spec = {
 };
 
 /* ---- the module */
-
-static PyObject *load(PyObject *Py_UNUSED(module), PyObject *name) {
-    const char *file = PyUnicode_AsUTF8(name);
-    if (file == NULL)
-        return NULL;
-    const char *reason = load_nghttp2(file);
-    if (reason != NULL)
-        return PyErr_Format(PyExc_OSError, "%s", reason);
-    return PyUnicode_FromString(nghttp2.version(0)->version_str);
-}
 
 static PyMethodDef functions[] = {{"load", load, METH_O, NULL}, {NULL, NULL, 0, NULL}};
 

@@ -120,6 +120,7 @@ VERSION: str = ""
 All other limits are ours, in the extension and in `misuse.py`, and do not depend on the version.
 """
 
+LIBRARY: str = ""  # the file or name under which it was found
 MISSING: str = ""  # why HTTP/2 is not available, and what helps; empty if it is available
 
 if TYPE_CHECKING:
@@ -128,22 +129,26 @@ else:
     Session = None
 
 
+def not_built(extension: str) -> str:
+    return (
+        f"the extension {__package__}.{extension} was not built; install a C compiler and the headers of Python, and "
+        "then install the balancer again"
+    )
+
+
 def _load() -> str:
     """Load the extension and the library. Return the reason if one is missing."""
-    global Session, VERSION
+    global Session, LIBRARY, VERSION
     try:
         from balancer.protocols.http2 import _session as compiled
     except ImportError:
-        return (
-            "the extension balancer.protocols.http2._session was not built; install a C compiler and the headers "
-            "of Python, and "
-            "then install the balancer again"
-        )
+        return not_built("_session")
     for name in _LIBRARIES:
         try:
             VERSION = compiled.load(name)
         except OSError:
             continue
+        LIBRARY = name
         Session = compiled.Session  # type: ignore[misc]
         return ""
     return "libnghttp2.so.14 was not found; install the package libnghttp2-14 (Debian, Ubuntu) or libnghttp2 (Fedora)"

@@ -425,7 +425,7 @@ class BackendUpdate:
 
     def apply(self) -> None:
         """Apply the settings. Current exchanges continue. Idle connections stay open, unless the settings for TLS,
-        FastCGI or the PROXY protocol changed.
+        the protocol or the PROXY header changed.
         """
         backend, entry = self._backend, self._entry
         backend.configure(
@@ -444,8 +444,14 @@ class BackendUpdate:
     def _other_protocol(self) -> bool:
         connections: BackendConnections = self._backend.connections
         tls = connections.tls, connections.server_hostname, connections.follows_host
-        known = *tls, connections.fastcgi, connections.proxy_protocol
-        return known != (*(self._tls or (None, None, False)), self._pool.fastcgi, self._pool.proxy_protocol)
+        known = *tls, connections.fastcgi, connections.proxy_protocol, connections.multiplexes
+        pool = self._pool
+        return known != (
+            *(self._tls or (None, None, False)),
+            pool.fastcgi,
+            pool.proxy_protocol,
+            pool.protocol == "http2",
+        )
 
 
 def _host_field(address: Address, host: str, *, tls: bool) -> bytes:

@@ -42,6 +42,7 @@ from balancer.errors import (
     ROLE_LOST_IN_RESPONSE,
     ROLE_LOST_IN_TUNNEL,
     STALE_CONNECTION,
+    STREAM_REFUSED,
     TUNNEL_IDLE,
     UPLOAD_NOT_STORED,
     UPSTREAM_RESET,
@@ -76,6 +77,7 @@ if TYPE_CHECKING:
 
 AWAY: Final = 0.5  # a client that sends or reads nothing for this number of seconds counts as away
 REPLAY_BYTES: Final = 64 * 1024  # of a body are kept for a retry; Pingora and Linkerd have the same limit
+RESENDS_MAX: Final = 2  # of a refused request to the same backend, which may only be replacing its connection
 INTERIM_MAX: Final = 20  # interim responses that one request may have
 TUNNEL: Final = 101  # the status of all tunnels, also of TCP
 _NUMBER_LINE: Final = re.compile(rb"\r\nX-Balancer-Attempt:[^\r]*", re.IGNORECASE)
@@ -152,7 +154,9 @@ class Attempt(ResponseReceiver):
         self.running = False  # a backend counts this attempt as in flight
         self.trial = False  # the result decides whether the backend is used again
         self.number = 0
-        self.resent = 0  # attempts that only replaced a stale connection: they do not count as retries
+        self.resent = (
+            0  # attempts that only replaced a stale connection or a refused stream: they do not count as retries
+        )
         self.session = b""
         self.started = self.asked = self.latency = self.slow_since = 0.0
         self.connect_s = self.first_byte_s = -1.0
@@ -176,7 +180,7 @@ class Attempt(ResponseReceiver):
         self._skips_health_report = False
         self._client_was_away = False  # the client once read nothing of the response for AWAY seconds
         self._dropped = False  # the backend had got the request on a stale connection, and it is sent again
-        self._keeps_place = False  # between a stale connection and the resend, for `max_connections`
+        self._keeps_place = False  # until the resend, for `max_connections`
 
     # Beginning.
 
@@ -408,7 +412,7 @@ class Attempt(ResponseReceiver):
         connections: BackendConnections = backend.connections
         name = connections.name_for(request) if connections.follows_host else None
         stream: BackendStream | None = None
-        if not fresh and not request.is_tcp:
+        if not fresh and not request.is_tcp and not (request.logs_in and connections.multiplexes):
             logins = requester.logins() if may_have_login else None
             if logins is not None:
                 stream = logins.take(backend, name)
@@ -460,6 +464,7 @@ class Attempt(ResponseReceiver):
                 server_name=server_name,
                 client=self.requester.client_ends() if is_private else None,
                 for_tcp=request.is_tcp,
+                alone=request.logs_in,
             )
         except ConnectError as error:
             self._task = None
@@ -892,6 +897,8 @@ class Attempt(ResponseReceiver):
             if action is not Next.RESEND and self._keeps_place and backend is not None:
                 self._keeps_place = False
                 self._loads[backend.slot] -= 1
+        elif self._keeps_place:  # a refused stream
+            action = Next.RESEND
         else:
             action = failover.after_failure(
                 outcome, now, kept=self.request is not None, asked=self.asked, status=status
@@ -1112,6 +1119,8 @@ class Attempt(ResponseReceiver):
     def _is_resent(self, outcome: Outcome) -> bool:
         if self._dropped:
             return True
+        if outcome is STREAM_REFUSED:
+            return self.request is not None and self.resent < RESENDS_MAX and not self.requester.is_gone()
         return outcome is STALE_CONNECTION and self.request is not None and self.requester.is_repeatable()
 
     def _count(self, counters: BackendCounters, outcome: Outcome, status: int, now: float) -> None:
@@ -1133,7 +1142,7 @@ class Attempt(ResponseReceiver):
         if outcome is COMPLETED and (self._client_is_away(now) or self.is_maintenance(status)):
             self._skips_health_report = True
         head_at = min(self.asked + self.first_byte_s, now)
-        was_stale = self._keeps_place and outcome is STALE_CONNECTION
+        was_stale = self._keeps_place and (outcome is STALE_CONNECTION or outcome is STREAM_REFUSED)
         counters.count_unusual(outcome, status, head_at, now, excused=self._skips_health_report or was_stale)
 
     def _wake_queue(self, now: float) -> None:

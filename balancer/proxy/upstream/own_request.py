@@ -65,6 +65,8 @@ class OwnRequest(Requester):
         assert self.destination is not None
         self.started = now = monotonic()
         self.limit_time(seconds)
+        if self._values.head.rare.login:
+            request.expect_login()
         self.attempt.start(self.destination, request, now)
         try:
             return await self._result

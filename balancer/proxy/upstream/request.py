@@ -38,6 +38,7 @@ class BackendRequest:
       fields: the protocol derives them from `length`, `upgrade` and `wants_trailers`.
     - `length` is NO_BODY, CHUNKED or a number of bytes. With `lacks_length`, `fields` have no Content-Length for it.
     - `body` has no framing. `ended` means that it is complete, and `trailers` too, each ended by CRLF.
+    - `logs_in` means that the request may log in its whole connection, as with NTLM.
     - `is_tcp` asks for a plain connection, on which nothing is sent first.
     """
 
@@ -49,6 +50,7 @@ class BackendRequest:
         "is_tcp",
         "lacks_length",
         "length",
+        "logs_in",
         "method",
         "proxy_fields",
         "script",
@@ -68,14 +70,14 @@ class BackendRequest:
         self.length = length
         self.body = self.trailers = b""
         self.ended = length == NO_BODY
-        self.lacks_length = self.upgrade = self.wants_trailers = self.is_tcp = False
+        self.lacks_length = self.upgrade = self.wants_trailers = self.is_tcp = self.logs_in = False
         self.script: ScriptFile | None = None
         self.client: ScriptClient | None = None
 
     def copy(self) -> "BackendRequest":
         other = BackendRequest(self.method, self.target, self.fields, self.proxy_fields, self.length)
         other.lacks_length, other.upgrade, other.wants_trailers = self.lacks_length, self.upgrade, self.wants_trailers
-        other.is_tcp, other.script, other.client = self.is_tcp, self.script, self.client
+        other.is_tcp, other.logs_in, other.script, other.client = self.is_tcp, self.logs_in, self.script, self.client
         other.add_body(self.body, self.ended, self.trailers)
         return other
 
@@ -102,6 +104,9 @@ class BackendRequest:
         """Give a chunked request the length that its body turned out to have."""
         self.length = length
         self.lacks_length = True
+
+    def expect_login(self) -> None:
+        self.logs_in = True
 
     def set_script(self, script: ScriptFile | None) -> None:
         self.script = script
@@ -146,6 +151,7 @@ def backend_request(
     if rare is not PLAIN:
         request.lacks_length = rare.rewritten_length
         request.upgrade = rare.upgrade
+        request.logs_in = rare.login
         request.wants_trailers = rare.te_trailers
     return request
 

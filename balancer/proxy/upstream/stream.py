@@ -77,6 +77,7 @@ class BackendStream:
     - `paused` is set by `pause`, and `congested` holds between `pause_upload` and `resume_upload`.
     - `failure` says during `on_head` what is wrong with the body, if that is already known. `on_error` follows.
     - `dropped` is set with the error STALE_CONNECTION if the backend had received the request.
+    - `reset_code` is the error code of HTTP/2 with which the backend has ended the stream, or -1.
     - `deadline` and `slot_at` belong to the timer wheel.
     """
 
@@ -90,6 +91,7 @@ class BackendStream:
         "failure",
         "paused",
         "receiver",
+        "reset_code",
         "slot_at",
     )
 
@@ -97,6 +99,7 @@ class BackendStream:
         self._wheel = wheel
         self.receiver: ResponseReceiver | None = None
         self.failure = ""
+        self.reset_code = -1
         self.closed = self.paused = self.congested = self.dropped = False
         self.deadline = self.slot_at = math.inf
         self._late_at = math.inf  # the last deadline that was set because the event loop was late

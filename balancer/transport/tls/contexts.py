@@ -160,7 +160,7 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     called. A response that ends with its connection is then incomplete (RFC 9112 section 9.8).
     """
     context = _ClientContext(ssl.PROTOCOL_TLS_CLIENT)
-    _set_up(context, "1.2", _PROTOCOLS if tls.http else ())
+    _set_up(context, "1.2", ("h2",) if tls.http2 else _PROTOCOLS if tls.http else ())
     if tls.ca is not None:
         load_authorities(context, tls.ca, files)
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN

@@ -173,6 +173,7 @@ class MultiplexedConnections(BackendConnections):
         server_name: str | None = None,
         client: ConnectionEnds | None = None,
         for_tcp: bool = False,
+        alone: bool = False,
     ) -> BackendStream:
         async with self._dialing:  # requests that arrive together wait for the same connection
             if self._shared is None or self._shared.transport.is_closing():

@@ -84,6 +84,7 @@ class BackendConnections:
         "max_age",
         "max_idle",
         "max_requests",
+        "multiplexes",
         "private",
         "proxy_protocol",
         "retired",
@@ -117,7 +118,7 @@ class BackendConnections:
         self.private: set[Upstream] = set()
         self.flushing: dict[Upstream, None] = {}  # closed connections that still send the last data of a tunnel
         self.closings = IdleClosings()
-        self.has_logins = False
+        self.has_logins = self.multiplexes = False
         self.active = 0
         self.answered = 0  # the number of response heads received since the start
         self.bytes_in = self.bytes_out = 0  # of requests and of responses, since the last `take_bytes`
@@ -210,6 +211,10 @@ class BackendConnections:
         """Whether connections are reserved for one client only because of the PROXY header. Logins do not count."""
         return self.proxy_protocol != "off" and not self.has_logins
 
+    def counts(self) -> tuple[int, int]:
+        """Return the numbers of active and of idle connections."""
+        return self.active, len(self.idle) + len(self.private)
+
     def take_bytes(self) -> tuple[int, int]:
         counts = self.bytes_in, self.bytes_out
         self.bytes_in = self.bytes_out = 0
@@ -262,9 +267,10 @@ class BackendConnections:
         server_name: str | None = None,
         client: ConnectionEnds | None = None,
         for_tcp: bool = False,
+        alone: bool = False,
     ) -> BackendStream:
-        """Return a stream on a new connection, which counts as active. Raises ConnectError. The other arguments are
-        those of `dial`.
+        """Return a stream on a new connection, which counts as active. Raises ConnectError. With `alone`, no other
+        stream may share the connection. The other arguments are those of `dial`.
         """
         make = partial(TcpUpstream if for_tcp else self.factory, self)
         self.active += 1

@@ -1,4 +1,4 @@
-/* The header and trailer fields of a response, read from lines of HTTP/1.1.
+/* The header and trailer fields that we send, read from lines of HTTP/1.1.
  *
  * `Python.h` and `_nghttp2.h` must be included first.
  */
