@@ -27,6 +27,7 @@ clock
 transport/scheduling: timers turns
 protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
        plain_heads proxy_fields request request_fields response trusted_proxies
+protocols: grpc
 routing: condition table
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store

@@ -285,6 +285,11 @@ CLIENT_GONE_IN_RESPONSE = _row(
     "client_gone_in_response", _D, Phase.RESPONSE_BODY, 499,
     cause="the client disconnects before it has the whole response",
 )
+DEADLINE_IN_RESPONSE = _row(
+    "deadline_in_response", _D, Phase.RESPONSE_BODY, 0,
+    cause="a call of gRPC reaches the deadline of its client during the response",
+    remedy="This is usual for streams that clients renew from time to time.",
+)
 CLIENT_STALLED = _row(
     "client_stalled", _D, Phase.RESPONSE_BODY, 0,
     cause="the client takes no byte of the response for `timeouts.send`",
@@ -396,6 +401,16 @@ EXCHANGE_TIMEOUT = _row(
     "exchange_timeout", _I, Phase.RESPONSE_HEAD, 504, proxy_status="http_response_timeout",
     cause="the backend does not answer within the `timeout` of the route, which includes all waits and attempts",
     remedy="Look for what the application waits for, such as a database. If it needs this time, raise the `timeout`.",
+)
+DEADLINE_EXCEEDED = _row(
+    "deadline_exceeded", _I, Phase.RESPONSE_HEAD, 504, proxy_status="http_response_timeout",
+    cause="the backend does not answer a call of gRPC before the deadline of its client",
+    remedy="Look for what the application waits for, such as a database. If it needs this time, raise the deadline.",
+)
+DRAINED = _row(
+    "drained", _I, Phase.RESPONSE_BODY, 503,
+    cause="the backend is drained with `--end-tunnels`, which also ends its streams of gRPC",
+    remedy="The client can open its stream again, and gets another backend.",
 )
 AUTH_UNAVAILABLE = _row(
     "auth_unavailable", _I, Phase.LOGIN, 503, proxy_status="destination_unavailable",

@@ -61,6 +61,7 @@ class GiveUp(Enum):
     BUDGET = "not repeated: the retry budget of the pool was used up"
     NO_BACKEND = "not repeated: no other backend could take the request"
     ANSWERED = "not repeated: the client had already received a part of the response"
+    BY_BACKEND = "not repeated: the backend had begun its response to the call, or has asked the client for a pause"
     NO_CLIENT = "not repeated: the client was gone"
 
 

@@ -50,7 +50,11 @@ class _Pools(msgspec.Struct):
     is_flag=True,
     help="Let clients with a sticky session at the backend stay there until their sessions end.",
 )
-@click.option("--end-tunnels", is_flag=True, help="Close this balancer's tunnels (WebSockets) to the backend now.")
+@click.option(
+    "--end-tunnels",
+    is_flag=True,
+    help="Close this balancer's tunnels (WebSockets) and streams of gRPC to the backend now.",
+)
 @click.option("--wait", is_flag=True, help="Wait until no requests and no tunnels are in flight at the backend.")
 @click.option(
     "--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="With --wait: the longest time to wait."

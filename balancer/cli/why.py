@@ -103,6 +103,9 @@ def _attempt(number: int, attempt: AttemptRecord, *, is_http: bool) -> list[str]
 
 def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
     got = f"the client got {record.status}" if record.status else "the client got no response"
+    if record.grpc_status and record.status:
+        got = f"the client got {record.grpc_status} of gRPC"
+        got += f", which counts as {record.status}" if record.status >= 400 else ""
     if not record.scheme:
         got = "the connection ended"
     if record.reason != COMPLETED.reason:
@@ -111,7 +114,7 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
     if record.status < 400:
         return [got]
     if record.attempts and record.attempts[-1].status == record.status:
-        hint = _ALL_ARE_BAD if record.status == 400 else ""
+        hint = _ALL_ARE_BAD if record.status == 400 and not record.grpc_status else ""
         return [got, "This status is the answer of the application. Look into its log.", hint]
     if record.cache:
         return [got, "This status is an answer from the cache."]

@@ -13,7 +13,7 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.queue_tables import QueueTables
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.errors import SHUTDOWN, TUNNEL_CLOSED
+from balancer.errors import DRAINED, SHUTDOWN, TUNNEL_CLOSED
 from balancer.health.standing import Standing
 from balancer.health.streak import Streak
 from balancer.protocols.http1.host_fields import host_fields
@@ -52,6 +52,7 @@ READ_AFTER_FIN_SECONDS: Final = 0.5  # at shutdown, we keep reading an idle conn
 LEAVING_PER_TURN: Final = 500
 # Per turn of the event loop, the worker moves the requests of this many client connections away from an unhealthy
 # backend. These moves are not urgent.
+CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
 MOVING_PER_TURN: Final = 50
 BACKENDS_PER_PAUSE: Final = 1000  # the number of backends that are processed between two pauses, in about 5 ms
 
@@ -268,12 +269,14 @@ class ProxyServer(ConnectionServer):
         return (exchange.attempt for exchange in _under_way(list(self.downstreams), slots))
 
     def end_tunnels(self, slots: Collection[int]) -> None:
-        """End all tunnels to these backends, because an operator wants no more traffic there. Data that has arrived is
-        still sent. O(clients).
+        """End all tunnels and streams of gRPC to these backends, because an operator wants no more traffic there. Data
+        that has arrived is still sent. O(clients).
         """
         for exchange in _under_way(list(self.downstreams), slots):
             if exchange.tunnel is not None:
                 exchange.tunnel.end(TUNNEL_CLOSED)
+            elif exchange.call is not None:
+                exchange.limit_time(CALL_SECONDS if exchange.head_s < 0.0 else 0.0, DRAINED)
 
     def apply_standings(self, changes: Sequence[Standing], down: Sequence[str]) -> None:
         """Apply the supervisor's decisions. If a backend has lost the role that its pool requires, also end all
@@ -339,6 +342,9 @@ class ProxyServer(ConnectionServer):
             exchanges_end, tunnels_end = self._finish_by
             for downstream in list(self.downstreams):
                 if now >= (tunnels_end if downstream.in_tunnel else exchanges_end):
+                    for exchange in downstream.under_way():
+                        if exchange.call is not None:
+                            exchange.fail(SHUTDOWN)  # a reset would tell its client not to try again
                     downstream.end_now(SHUTDOWN)
             left = [end for end in self._finish_by if end > now]
             if not left:

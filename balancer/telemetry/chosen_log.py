@@ -9,6 +9,7 @@ from balancer.config.model.access_log import Skipped
 from balancer.config.model.access_log_fields import ALL
 from balancer.config.model.effective_access_log import log_of
 from balancer.errors import ProtocolError
+from balancer.protocols.grpc import AS_HTTP
 from balancer.routing.table import RoutingTable
 from balancer.telemetry.access_line import escape
 from balancer.telemetry.line_formats import compile_format
@@ -22,7 +23,7 @@ class ChosenLog:
     fields of a LoggedRequest.
     """
 
-    __slots__ = ("_format", "_http2_format", "_skip", "listener", "path", "route")
+    __slots__ = ("_format", "_has_calls", "_http2_format", "_skip", "listener", "path", "route")
 
     def __init__(
         self, log: model.AccessLog, listener: str, route: str, captures: tuple[str, ...], *, cached: bool = False
@@ -42,6 +43,7 @@ class ChosenLog:
         if form in ("json", "logfmt") and ALL in names and "protocol" not in names:
             fields = (*(fields or ((ALL, ""),)), ("protocol", "{protocol}"))
             self._http2_format = compile_format(form, fields, captures)
+        self._has_calls = form in ("json", "logfmt") and ALL in names and "grpc_status" not in names
         self._skip = _compiled(log.skip or ())
 
     @classmethod
@@ -60,7 +62,12 @@ class ChosenLog:
         for skip in self._skip:
             if skip.holds(logged):
                 return b""
-        return (self._http2_format if logged.protocol == HTTP2 else self._format).line(logged)
+        line = (self._http2_format if logged.protocol == HTTP2 else self._format).line(logged)
+        if logged.grpc_status < 0 or not self._has_calls:
+            return line
+        if line.startswith(b"{"):
+            return b'%b,"grpc_status":%d}\n' % (line[:-2], logged.grpc_status)
+        return b"%b grpc_status=%d\n" % (line[:-1], logged.grpc_status)
 
 
 class _Skip:
@@ -79,7 +86,8 @@ class _Skip:
 
         An unreadable request can meet only the status and time conditions.
         """
-        if self._statuses and logged.status not in self._statuses:
+        status = AS_HTTP[logged.grpc_status] if logged.grpc_status > 0 else logged.status
+        if self._statuses and status not in self._statuses:
             return False
         if self._faster_than is not None and logged.total >= self._faster_than:
             return False

@@ -24,6 +24,7 @@ from balancer.telemetry.logged_request import (
     LoggedRequest,
     address,
     further,
+    grpc_status,
     local_time,
     span_id,
     trace_id,
@@ -94,7 +95,7 @@ _OWN: Final = {
 _NUMBERS: Final = "iurms"
 _COMPUTED: Final[dict[str, Further]] = {"backend_address": address, "time_local": local_time, "v": lambda _: b"1"}
 # A group of `path_regex` with one of these names wins, because released configurations may have such a group.
-_OF_TRACE: Final[dict[str, Further]] = {"trace_id": trace_id, "span_id": span_id}
+_ADDED_LATER: Final[dict[str, Further]] = {"trace_id": trace_id, "span_id": span_id, "grpc_status": grpc_status}
 
 
 class LineFormat:
@@ -305,8 +306,8 @@ class _Builder:
             gap = Gap(own.upper() if own in "rms" and missing == "-" else own, POSITIONS[source])
         elif name in _COMPUTED:
             gap = self._computed("b", _COMPUTED[name], b"")
-        elif name in _OF_TRACE and name not in self._captures:
-            gap = self._computed("b", _OF_TRACE[name], b"")
+        elif name in _ADDED_LATER and name not in self._captures:
+            gap = self._computed("b", _ADDED_LATER[name], b"")
         elif name == _REQUEST and kind == "t":
             gap = Gap("q", POSITIONS["method"], safe)
         elif name in ("id", "method", "target"):

@@ -61,6 +61,7 @@ class LoggedRequest(NamedTuple):
     cache: bytes = b"-"  # what the cache of the route did
     queued: float = 0.0  # the time in the queues of pools
     trace: Trace | None = None  # None if the balancer does not trace the request
+    grpc_status: int = -1  # -1 unless the request is a call of gRPC
 
 
 Further = Callable[[LoggedRequest], bytes]
@@ -126,6 +127,10 @@ def trace_id(logged: LoggedRequest) -> bytes:
 
 def span_id(logged: LoggedRequest) -> bytes:
     return b"-" if logged.trace is None else logged.trace.span_id.encode("ascii")
+
+
+def grpc_status(logged: LoggedRequest) -> bytes:
+    return b"-" if logged.grpc_status < 0 else b"%d" % logged.grpc_status
 
 
 def local_time(logged: LoggedRequest) -> bytes:

@@ -62,6 +62,14 @@ REQUESTS = _family(
 HTTP2_REQUESTS = _family(
     "balancer_http2_requests_total", Kind.COUNTER, "Requests that clients sent over HTTP/2.", "listener"
 )
+GRPC_CALLS = _family(
+    "balancer_grpc_calls_total",
+    Kind.COUNTER,
+    "Calls of gRPC that have ended, by their status, such as OK or UNAVAILABLE.",
+    "route",
+    "pool",
+    "grpc_code",
+)
 REQUEST_DURATION = _family(
     "balancer_request_duration_seconds",
     Kind.HISTOGRAM,

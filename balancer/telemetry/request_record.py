@@ -78,6 +78,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     kept_as: str = ""  # FAILED, REPEATED or WAS_SLOW; "" if the record is only for a trace
     left_pool: str = ""  # the first pool, if the request went on to the fallback pool
     cache: str = ""  # what the cache of the route did, as in the access log
+    grpc_status: str = ""  # its name, for a call of gRPC; `status` is then what the call counts as
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     trace: Trace | None = None

@@ -306,6 +306,10 @@ class ResponseHead:
         named = [(name[:3].lower() == b"x-s", value.strip(b" \t")) for name, value in _NAMED_FILE.findall(self.raw)]
         return next((one for one in named if one[1]), named[0])
 
+    def count_as(self, status: int) -> None:
+        """Let retries, ejection and metrics see another status. The line for the client stays."""
+        self.status = status
+
     def omit_body(self) -> None:
         """Convert this GET response into a HEAD response. The field Content-Length stays."""
         self.length, self.keep_alive, self.rewritten_length = NO_BODY, False, False

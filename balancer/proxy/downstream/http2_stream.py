@@ -230,8 +230,8 @@ class Http2Stream:
             connection.send_soon()
         elif self._stalled_size >= 0:
             self._watch_until(now + self.listener.timeouts.send)
-        # Once the response has begun, the client does not have to finish its upload.
-        elif self._upload and not self._paused and not self.exchange.status:
+        # Once the response has begun, the client does not have to finish its upload. A call may always be silent.
+        elif self._upload and not self._paused and not self.exchange.status and self.exchange.call is None:
             if self.deadline != self._late_at and self._connection.has_unread:
                 # The connection has unread data, which may belong to this stream. So restart the timeout, but only
                 # once.
@@ -375,7 +375,7 @@ class Http2Stream:
         self, head: ResponseHead, edit: Edit | None, content: bytes, last: bool, trailers: bytes = b""
     ) -> None:
         """Send a response's head, changed by `edit`, and the first part of its content."""
-        if trailers and not self.exchange.head.rare.te_trailers:
+        if trailers and not self._takes_trailers():
             trailers = b""
         if edit is None and head.has_date and not head.rewritten_length:
             # Pass the backend's head unchanged, because the session itself skips the parts in `cuts`. Making a changed
@@ -404,9 +404,12 @@ class Http2Stream:
     def end_body(self, content: bytes, trailers: bytes) -> None:
         """Send the last content of the response, and its trailer fields if the client wants them."""
         self._count_out(len(content))
-        if trailers and not self.exchange.head.rare.te_trailers:
+        if trailers and not self._takes_trailers():
             trailers = b""
         self._connection.session.send(self.number, content, True, trailers)
+
+    def _takes_trailers(self) -> bool:
+        return self.exchange.head.rare.te_trailers or self.exchange.call is not None
 
     def _count_out(self, size: int) -> None:
         self.bytes_out += size

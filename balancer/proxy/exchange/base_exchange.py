@@ -16,11 +16,14 @@ from balancer.errors import (
     CLIENT_GONE_IN_REQUEST,
     CLIENT_GONE_IN_RESPONSE,
     COMPLETED,
+    DEADLINE_EXCEEDED,
+    DEADLINE_IN_RESPONSE,
     INTERNAL_ERROR,
     TUNNEL_CLOSED,
     Outcome,
     ProtocolError,
 )
+from balancer.protocols import grpc
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.report import count_request, report
 from balancer.proxy.exchange.tunnel import Tunnel
@@ -281,6 +284,12 @@ class BaseExchange(Requester):
         if outcome is None:
             outcome = self._client_gone()
         self.stop_waiting()
+        call, now = self.call, monotonic()
+        if call is not None:
+            if outcome.status == 499 and call.is_due(now):  # the client cancels before our own timer runs
+                outcome = DEADLINE_IN_RESPONSE if self.status else DEADLINE_EXCEEDED
+                self.attempt.time_out(outcome, now)
+            call.end_with(grpc.own_status(outcome, outcome.status))
         self.attempt.give_up()
         self.ended(outcome)
 

@@ -92,7 +92,7 @@ class ResponseEncoding:
         Accept-Encoding.
         """
         response = self.response_for(exchange.head, head, exchange.edits.edit_response)
-        if response is None:
+        if response is None or exchange.call is not None:
             return False
         if exchange.cached is not None and _send_kept(exchange, response):
             return True

@@ -13,6 +13,7 @@ The code follows the life of an exchange:
 An exchange knows neither the protocol of its client (`ClientSide`) nor that of its backend (`BackendStream`).
 """
 
+import math
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
@@ -23,14 +24,16 @@ from balancer.errors import (
     CLIENT_CONNECTIONS,
     COMPLETED,
     CONNECTION_LOGIN,
+    DEADLINE_EXCEEDED,
     DESTINATION_ELSEWHERE,
     LOOP,
     Outcome,
     ProtocolError,
 )
+from balancer.protocols import grpc
 from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
-from balancer.proxy.exchange import local_replies, named_files, webdav
+from balancer.proxy.exchange import call_errors, local_replies, named_files, webdav
 from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.exchange.expectation import Expectation
 from balancer.proxy.exchange.local_replies import LocalReply
@@ -67,6 +70,7 @@ class Exchange(BaseExchange):
         "_chunked_bytes",
         "_early",
         "_expectation",
+        "_has_length",
         "_proxy_fields",
         "_relay",
         "_trailers",
@@ -82,6 +86,7 @@ class Exchange(BaseExchange):
         super().__init__(downstream, server)
         self.script: ScriptFile | None = None
         self.in_parts = False
+        self._has_length = False  # of a response in parts
         self._proxy_fields = b""
         self._body_limit: int | None = None  # `max_body`
         self._chunked_bytes = 0
@@ -116,6 +121,7 @@ class Exchange(BaseExchange):
         route = listener.table.find(head, downstream.peer) if view is None else self._find_route(view)
         self.route = route
         self.edits = listener.edits if route is None else route
+        self.call = grpc.call_of(head, now) if route is not None and route.carries_calls else None
 
         # Early answers.
         if view is not None and downstream.trusted and not downstream.may_connect(view.address):
@@ -125,7 +131,11 @@ class Exchange(BaseExchange):
             self.reply_at_once(self.refusal(CLIENT_CONNECTIONS))
             return
         if head.length:
-            self._expect_body(listener.limits.max_body if route is None or route.max_body is None else route.max_body)
+            limit = None if route is None else route.max_body
+            # A call may stream for days, so the limit of the listener applies only if the call has a length.
+            if limit is None and (self.call is None or head.length != CHUNKED):
+                limit = listener.limits.max_body
+            self._expect_body(limit)
         if route is None:
             downstream.forwarder.notice_proxy(head)
             self.reply_at_once(local_replies.without_route(self))
@@ -194,6 +204,8 @@ class Exchange(BaseExchange):
         # The code below must not raise an exception, or the attempt that starts now would never be ended.
         if route.timeout is not None:
             self.limit_time(route.timeout)
+        if self.call is not None and self.call.timeout < math.inf:
+            self.limit_time(self.call.timeout, DEADLINE_EXCEEDED)
         if head.rare.continues:
             self._expectation = Expectation(self.server.deadlines, self._send_continue, now)
         self.attempt.start(destination, request, now)
@@ -231,6 +243,8 @@ class Exchange(BaseExchange):
         request = backend_request(head, target, destination.pool.host, self._proxy_fields, self.edits.edit_request)
         if self.script is not None:
             request.set_script(self.script)
+        if self.call is not None:
+            request.ask_for_trailers()
         return request
 
     def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:
@@ -314,12 +328,20 @@ class Exchange(BaseExchange):
     def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
         """Answer with `reply`. No attempt is running."""
         unread = self.uploading
-        self.downstream.send_reply(reply)
         self.outcome = reply.outcome
         self.status = reply.status
+        if reply.status >= 300 and isinstance(reply, LocalReply):
+            if self.call is None and self.head.rare.te_trailers:  # a call without a route, or with the wrong pool
+                self.call = grpc.call_of(self.head, self.started)
+            if self.call is not None:
+                reply = call_errors.as_status(reply, self.call, self.head, self._reset_code())
+        self.downstream.send_reply(reply)
         now = monotonic()
         self._finish(now)
         self.downstream.exchange_ended(unread, now)
+
+    def _reset_code(self) -> int:
+        return self.attempt.reset_code if self.attempt.number else -1
 
     def _require_http1(self) -> None:
         """Let the client repeat the request over HTTP/1.1, where a login can apply to its whole connection."""
@@ -402,6 +424,7 @@ class Exchange(BaseExchange):
     def accept_body(self, head: ResponseHead, relay: ResponseReceiver | None, now: float) -> None:
         """Accept a response whose body follows. If there is a `relay`, it gets the body instead of the client."""
         self.in_parts = True
+        self._has_length = head.length >= 0
         self._relay = relay
         self.attempt.accept(now)
         self.watch_body(head)
@@ -431,7 +454,7 @@ class Exchange(BaseExchange):
         if status >= 400:
             if passed_on and attempt.replace_response(head, content, last, trailers):
                 return True
-            if self._show_page(route, head):
+            if self.call is None and self._show_page(route, head):
                 return True
         return head.names_file and self._send_named_file(route, head)
 
@@ -501,10 +524,20 @@ class Exchange(BaseExchange):
             self.tunnel.on_error(outcome, detail, status)
         elif self.status == 0:
             self.reply(outcome)
+        elif self.call is not None and not self._has_length and not self.downstream.closed:
+            self._end_call(self.call, outcome)
         else:
             self.outcome = outcome
             self._finish(monotonic())
             self.downstream.abort()
+
+    def _end_call(self, call: grpc.Call, outcome: Outcome) -> None:
+        """Send an error as the trailers of a response that has begun."""
+        now, unread = monotonic(), self.uploading
+        self.downstream.end_body(b"", call_errors.end(call, outcome, outcome.status, self._reset_code()))
+        self.outcome = outcome
+        self._finish(now)
+        self.downstream.exchange_ended(unread, now)
 
     def stop_timers(self) -> None:
         super().stop_timers()

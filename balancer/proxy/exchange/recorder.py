@@ -8,7 +8,8 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
-from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, Phase, Source
+from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, DEADLINE_IN_RESPONSE, Phase, Source
+from balancer.protocols import grpc
 from balancer.proxy.upstream.journal import TEXT_MAX, milliseconds, path_of
 from balancer.telemetry.logged_request import PROTOCOLS
 from balancer.telemetry.request_record import FAILED, REPEATED, SLOW, WAS_SLOW, Recorded, RequestRecord
@@ -90,7 +91,7 @@ def _reason_to_keep(exchange: "BaseExchange", seconds: float) -> str:
     if exchange.status >= 400:
         return FAILED
     is_stream = exchange.head_s >= 0.0
-    is_normal = outcome is COMPLETED or (is_stream and outcome is CLIENT_GONE_IN_RESPONSE)
+    is_normal = outcome is COMPLETED or (is_stream and outcome in (CLIENT_GONE_IN_RESPONSE, DEADLINE_IN_RESPONSE))
     if not is_normal and (outcome.phase is not Phase.TUNNEL or outcome.source is Source.UPSTREAM):
         return FAILED
     if exchange.attempt.number > 1 or (journal is not None and journal.left_pool):
@@ -124,6 +125,7 @@ def _record(exchange: "BaseExchange", seconds: float, kept_as: str, traced: bool
         head_ms=None if exchange.head_s < 0.0 else milliseconds(exchange.head_s),
         kept_as=kept_as,
         cache="" if exchange.cached is None else exchange.cached.word.decode("ascii"),
+        grpc_status="" if exchange.call is None or exchange.call.status < 0 else grpc.NAMES[exchange.call.status],
         left_pool=journal.left_pool,
         waits=tuple(journal.waits),
         attempts=journal.attempts(),

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import wall
 from balancer.errors import COMPLETED, Outcome
+from balancer.protocols import grpc
 from balancer.proxy.upstream.backend_counters import CODES_CELL
 from balancer.telemetry import metrics
 from balancer.telemetry.access_line import ENDINGS, format_line, with_protocol
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from balancer.proxy.worker_context import WorkerContext
 
 _SLOW: Final[float] = SLOW  # a local copy, because compiled code looks up constants of interpreted modules at each use
+_GRPC_FIELDS: Final = tuple([b',"grpc_status":%d}\n' % status for status in range(len(grpc.NAMES))])
 
 
 def count_request(exchange: "BaseExchange", seconds: float) -> None:
@@ -64,12 +66,16 @@ def report(exchange: "BaseExchange", seconds: float) -> None:
         if status >= 500:
             _count_failure(exchange)
         exchange.server.recorder.add(exchange, seconds)
+    call = exchange.call
+    if call is not None and call.status >= 0:
+        _count_call(exchange, call.status)
+        status = status and 200
     access_log = exchange.server.access_log
     if access_log is None:
         return
     log_head = _plan_of(exchange).log_head
     if log_head is None:
-        _log_as_chosen(exchange, seconds)
+        _log_as_chosen(exchange, status, seconds)
         return
     head = exchange.head
     line = format_line(
@@ -92,7 +98,15 @@ def report(exchange: "BaseExchange", seconds: float) -> None:
     cached = exchange.cached
     if cached is not None:
         line = line[:-2] + cached.field
+    if call is not None and call.status >= 0:
+        line = line[:-2] + _GRPC_FIELDS[call.status]
     access_log.append(with_protocol(line) if head.minor == 2 else line)
+
+
+def _count_call(exchange: "BaseExchange", status: int) -> None:
+    route = "-" if exchange.route is None else exchange.route.name
+    pool = "-" if exchange.destination is None else exchange.destination.pool.name
+    exchange.server.registry.cells(metrics.GRPC_CALLS, route, pool, grpc.NAMES[status])[0] += 1
 
 
 def _count_failure(exchange: "BaseExchange") -> None:
@@ -167,13 +181,13 @@ def report_refusal(
 # ---- logs that differ from the usual one
 
 
-def _log_as_chosen(exchange: "BaseExchange", seconds: float) -> None:
+def _log_as_chosen(exchange: "BaseExchange", status: int, seconds: float) -> None:
     """Log an exchange of a listener or route with a `chosen_log`."""
     downstream, attempt, outcome = exchange.downstream, exchange.attempt, exchange.outcome
     chosen = (exchange.route or downstream.listener).chosen_log
     if chosen is None:  # this log is off
         return
-    head, destination, status, journal = exchange.head, exchange.destination, exchange.status, exchange.journal
+    head, destination, journal = exchange.head, exchange.destination, exchange.journal
     backend = attempt.backend if attempt.number else None
     ended_by, phase, reason = WORDS[outcome.reason]
     # `head_out` is not valid in two cases. The head of a 101 response is not measured, because it counts as tunnel
@@ -212,6 +226,7 @@ def _log_as_chosen(exchange: "BaseExchange", seconds: float) -> None:
         b"-" if exchange.cached is None else exchange.cached.word,
         0.0 if journal is None else journal.queued,
         None if journal is None else journal.trace,
+        -1 if exchange.call is None else exchange.call.status,
     )
     # LoggedRequest(...) would copy the values four times, and take twice as long.
     _append(exchange.server, chosen, tuple.__new__(LoggedRequest, values))

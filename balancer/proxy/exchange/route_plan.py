@@ -58,6 +58,8 @@ class RoutePlan:
 
     - `varying` has the header changes that depend on the request. The attributes `edit_*` have only the other changes.
     - `special` means that the route does more than just forward every request to the same pool.
+    - `carries_calls` means that a pool of the route speaks HTTP/2. Only then do the rules for gRPC apply. Otherwise any
+      client could escape limits by its content type.
     - `client_limit` is set if the route is `special` only because of a rate limit per client.
     - `destination` is None unless the action is one pool. `read` and `write` are the pools of a split.
     - `on_uncached` shows the route's cache a response that has bypassed it.
@@ -70,6 +72,7 @@ class RoutePlan:
     __slots__ = (
         "answer",
         "capture",
+        "carries_calls",
         "chosen_log",
         "client_limit",
         "destination",
@@ -106,7 +109,7 @@ class RoutePlan:
         self.edit_request: RequestEdit | None = edits.edit_request
         self.edit_response: Edit | None = edits.edit_response
         self.edit_error: Edit | None = edits.edit_error
-        self.special = self.translates = False
+        self.special = self.translates = self.carries_calls = False
         self.timeout: float | None = None
         self.max_body: int | None = None
         self.gates: Sequence[Gate] = ()

@@ -24,7 +24,7 @@ from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_fo
 from balancer.proxy.plans.preflights import PreflightTable
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits, redirect_edits
 from balancer.proxy.upstream.hedge import HedgePlan
-from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
+from balancer.proxy.upstream.pool_plan import OF_CALLS, AttemptTimeouts, Destination, PoolPlan
 from balancer.proxy.upstream.queue_keys import key_text
 from balancer.routing.edits import RouteEdits, lets_caches_store
 from balancer.routing.error_pages import ErrorPages, Templates
@@ -89,6 +89,7 @@ class RoutePlanner:
             route.name, requests, registry.cells(metrics.REQUEST_DURATION, route.name), for_preflight or edits
         )
         plan.gates, plan.timeout, plan.max_body = gates, route.timeout, route.max_body
+        plan.carries_calls = any(pool.is_http2 for pool in pools)
         plan.translates = route.rewrite_responses != "off"
         plan.chosen_log = ChosenLog.of(listener, route, groups.names)
         plan.log_head = self._log_head(route, "-")
@@ -150,6 +151,7 @@ class RoutePlanner:
             self._registry.cells(metrics.REQUESTS, self._listener.name, route.name, name),
             self._log_head(route, name),
             route=route.name,
+            call_timeouts=AttemptTimeouts(pool.timeouts, {**OF_CALLS, **route.timeouts}) if pool.is_http2 else None,
             hedge=hedge,
             fallback=None if fallback is None or fallback.pool.state is pool.state else fallback,
             is_fallback=is_fallback,

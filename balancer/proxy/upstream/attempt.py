@@ -31,6 +31,8 @@ from balancer.errors import (
     BODY_IDLE_TIMEOUT,
     COMPLETED,
     CONNECT_TIMEOUT,
+    DEADLINE_EXCEEDED,
+    DEADLINE_IN_RESPONSE,
     EXCHANGE_TIMEOUT,
     OVERTAKEN,
     POOL_DOWN,
@@ -51,6 +53,7 @@ from balancer.errors import (
     Retryable,
 )
 from balancer.health.retry import IDEMPOTENT, SAFE
+from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.backend_counters import CODES_CELL, BackendCounters
 from balancer.proxy.upstream.buffered_upload import BufferedUpload, needs_buffer
@@ -79,6 +82,7 @@ AWAY: Final = 0.5  # a client that sends or reads nothing for this number of sec
 REPLAY_BYTES: Final = 64 * 1024  # of a body are kept for a retry; Pingora and Linkerd have the same limit
 RESENDS_MAX: Final = 2  # of a refused request to the same backend, which may only be replacing its connection
 INTERIM_MAX: Final = 20  # interim responses that one request may have
+HASTY: Final = 0.1  # a deadline of fewer seconds says nothing about a backend
 TUNNEL: Final = 101  # the status of all tunnels, also of TCP
 _NUMBER_LINE: Final = re.compile(rb"\r\nX-Balancer-Attempt:[^\r]*", re.IGNORECASE)
 _FORMER_ROLE: Final = "the backend has lost the role that its pool requires"
@@ -94,6 +98,7 @@ class Attempt(ResponseReceiver):
     - `connect_s` and `first_byte_s` are the seconds until the connection and the response head, or negative.
     - `latency` is the duration of the last attempt that ended, and `latency_cell` its cell in a histogram.
     - `session` is the valid code in the client's cookie. It is only set in pools with session cookies.
+    - `reset_code` is the code with which the backend has reset the stream of the last attempt, or -1. Only for calls.
     - `slow_since` is the time at which the client began to read too slowly, or 0.
     - `hedge` is set while a hedged request may be sent or is running, or while a response is held back.
     """
@@ -132,6 +137,7 @@ class Attempt(ResponseReceiver):
         "request",
         "requester",
         "resent",
+        "reset_code",
         "running",
         "session",
         "slow_since",
@@ -154,9 +160,8 @@ class Attempt(ResponseReceiver):
         self.running = False  # a backend counts this attempt as in flight
         self.trial = False  # the result decides whether the backend is used again
         self.number = 0
-        self.resent = (
-            0  # attempts that only replaced a stale connection or a refused stream: they do not count as retries
-        )
+        self.resent = 0  # attempts that only replaced a stale connection or a refused stream, and are no retries
+        self.reset_code = -1
         self.session = b""
         self.started = self.asked = self.latency = self.slow_since = 0.0
         self.connect_s = self.first_byte_s = -1.0
@@ -216,7 +221,9 @@ class Attempt(ResponseReceiver):
             if destination.pool.is_fastcgi and upload.lacks_length:
                 return POOL_DOWN
             upload.describe(request)
-        elif destination.pool.stores_bodies and needs_buffer(destination.pool, request):
+        elif destination.pool.stores_bodies and needs_buffer(
+            destination.pool, request, self.requester.call is not None
+        ):
             upload = self._upload = BufferedUpload(self._context.loop, request, self.requester)
             if not upload.is_complete:
                 self.requester.open_journal().begin_wait(UPLOAD, now)
@@ -246,7 +253,7 @@ class Attempt(ResponseReceiver):
 
     def _pick(self, destination: Destination, request: BackendRequest, now: float, again: bool) -> Outcome | None:
         self._pool = pool = destination.pool
-        self.timeouts = destination.timeouts
+        self.timeouts = destination.timeouts if self.requester.call is None else destination.call_timeouts
         self.request = request
         if self.number:
             self._write_number()
@@ -450,6 +457,13 @@ class Attempt(ResponseReceiver):
             request.name_backend(backend.host_field)
             if head.rare.destination:
                 requester.translate_urls(request, backend)
+        call = requester.call
+        if call is not None:
+            self.reset_code = -1
+            now = monotonic()
+            if call.timeout < math.inf and now - requester.started >= 0.001:
+                request = request.copy()
+                request.replace_lines(grpc.TIMEOUT_LINE, call.timeout_line(now))
         return request
 
     async def _connect(self, backend: BackendState, server_name: str | None) -> None:
@@ -580,7 +594,13 @@ class Attempt(ResponseReceiver):
         if not last:
             self._has_length = head.length >= 0
             self.limit_idle(self.timeouts.body_idle)
-        self.requester.on_head(head, content, last, trailers)
+        requester = self.requester
+        call = requester.call
+        if call is not None:
+            call.read_head(head, last, trailers)
+            if call.status == grpc.LATE and call.timeout < HASTY:
+                self._skips_health_report = True
+        requester.on_head(head, content, last, trailers)
 
     def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
         self._count_head()
@@ -597,9 +617,20 @@ class Attempt(ResponseReceiver):
         self.requester.on_data(content)
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
-        self.requester.on_end(content, trailers)
+        requester = self.requester
+        call = requester.call
+        if call is not None:
+            call.read_trailers(trailers)
+            if requester.status == 200 and not (call.status == grpc.LATE and call.is_due(monotonic())):
+                requester.count_as(grpc.AS_HTTP[call.status])
+        requester.on_end(content, trailers)
 
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        call = self.requester.call
+        if call is not None and self.stream is not None and self.stream.reset_code >= 0:
+            self.reset_code = self.stream.reset_code
+            if call.is_due(monotonic()):  # servers reset a stream at its deadline
+                outcome = DEADLINE_EXCEEDED
         if outcome is STALE_CONNECTION and self.stream is not None and self.stream.dropped:
             self._dropped = self.request is not None and self.requester.is_repeatable()
             if not self._dropped:
@@ -759,6 +790,10 @@ class Attempt(ResponseReceiver):
         in_backoff = self.back_off(head, now)
         if hedge is not None and hedge.takes_error(head, content, last, trailers):
             return True
+        if requester.call is not None and not grpc.may_repeat(head, trailers):
+            self._note(GiveUp.BY_BACKEND.value)
+            self.forget()
+            return False
         rule = destination.pool.policy.retry
         if (
             status < 500
@@ -822,6 +857,8 @@ class Attempt(ResponseReceiver):
         the requester. If a response cannot be passed on, the retry rule for its `status` applies.
         """
         requester = self.requester
+        if outcome is DEADLINE_EXCEEDED and requester.status:
+            outcome = DEADLINE_IN_RESPONSE
         if requester.status == TUNNEL or not self._recovers(outcome, detail, status, monotonic()):
             requester.on_error(outcome, detail, status)
 
@@ -856,18 +893,19 @@ class Attempt(ResponseReceiver):
         if blame is UPSTREAM_RESET:  # also if no retry follows, because a hedge still runs
             self.failover().note_drop()
         self.end(blame, status, now, hold=hold)
-        self._context.log_failure(requester.request_id, self.backend, outcome, detail)
+        if outcome is not DEADLINE_IN_RESPONSE:
+            self._context.log_failure(requester.request_id, self.backend, outcome, detail)
         requester.open_journal().end_attempt(self, outcome, status, detail)
 
     def _blamed(self, outcome: Outcome, elapsed: float, now: float) -> Outcome:
         """Return the outcome by which the backend is judged. `elapsed` is the time since the request began.
 
-        A stale connection counts against the backend only if it had received the request. The timeout of the route does
-        only if the request waited at least half of the time for this backend.
+        A stale connection counts against the backend only if it had received the request. The timeout of the route and
+        the deadline of a call do only if the request waited at least half of the time for this backend.
         """
         if outcome is STALE_CONNECTION and self._dropped:
             return UPSTREAM_RESET
-        if outcome is not EXCHANGE_TIMEOUT:
+        if outcome is not EXCHANGE_TIMEOUT and (outcome is not DEADLINE_EXCEEDED or elapsed < HASTY):
             return outcome
         if self._task is not None:
             return CONNECT_TIMEOUT if now - self.started >= elapsed / 2 else outcome
@@ -1024,6 +1062,11 @@ class Attempt(ResponseReceiver):
         self.give_up()
         self.end(outcome, self.requester.status, now)
 
+    def time_out(self, outcome: Outcome, now: float) -> None:
+        """End the attempt, because the client has reached its deadline. That can count against the backend."""
+        if self.running:
+            self._end_failed(outcome, "", now, hold=False)
+
     def give_up(self) -> None:
         """Cancel the stream, or stop waiting for one. A collected body stays, for another attempt."""
         stream = self.stream
@@ -1128,7 +1171,7 @@ class Attempt(ResponseReceiver):
         self.latency_cell = cell = bisect_left(BOUNDS, latency)
         if self._is_counted:
             self._is_counted = False
-            counters.stream_ended()
+            counters.stream_ended(status)
         elif status or outcome is not OVERTAKEN:
             counters.codes[CODES_CELL[status]] += 1
             duration = counters.duration

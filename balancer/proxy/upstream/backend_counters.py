@@ -105,8 +105,10 @@ class BackendCounters:
         observe(self.duration, seconds)
         self.open_streams += 1
 
-    def stream_ended(self) -> None:
+    def stream_ended(self, status: int) -> None:
         self.open_streams -= 1
+        if status >= 500:  # a call of gRPC has its status at the end
+            self.spoiled += 1
 
     def ended(self) -> int:
         return int(sum(self.codes)) + self.overtaken - self.open_streams

@@ -260,7 +260,7 @@ class Copy(Requester):
         super().__init__(original.context)
         self._original = original
         self._hedge = hedge
-        self.head, self.destination = original.head, original.destination
+        self.head, self.destination, self.call = original.head, original.destination, original.call
         self.request_id, self.started = original.request_id, original.started
         self.journal = original.open_journal().for_copy()
 

@@ -53,6 +53,8 @@ class AttemptTimeouts:
 
 LOCAL: Final = AttemptTimeouts(model.PoolTimeouts(), {})
 """The timeouts for responses that do not come from a backend."""
+OF_CALLS: Final[Mapping[str, float | None]] = {"first_byte": None, "body_idle": None}
+"""These replace the timeouts of a pool for calls of gRPC. Streams may be silent for days, and clients set deadlines."""
 
 
 class PoolPlan:
@@ -83,6 +85,7 @@ class PoolPlan:
         "hedge",
         "host",
         "is_fastcgi",
+        "is_http2",
         "name",
         "policy",
         "queue",
@@ -119,6 +122,7 @@ class PoolPlan:
         self.host = OF_BACKEND if self.backend_host else None if pool.host == "keep" else pool.host.encode("ascii")
         self.buffer_max = pool.buffer_requests or 0
         self.is_fastcgi = pool.fastcgi is not None
+        self.is_http2 = pool.protocol == "http2"
         self.reports_clients = pool.proxy_protocol != "off"
         self.stores_bodies = self.buffer_max > 0 or self.is_fastcgi
 
@@ -135,10 +139,12 @@ class Destination:
     - `log_head` has the names of the listener, the route and the pool for the default access log, or is None.
     - `fallback` takes the requests that this pool cannot serve. `is_fallback` marks that destination.
     - `repeatable` means that requests with any method may be repeated.
+    - `call_timeouts` replace `timeouts` for calls of gRPC.
     - `priority` is None if all requests have the priority 0.
     """
 
     __slots__ = (
+        "call_timeouts",
         "fallback",
         "hedge",
         "is_fallback",
@@ -159,6 +165,7 @@ class Destination:
         log_head: bytes | None,
         *,
         route: str = "",
+        call_timeouts: AttemptTimeouts | None = None,
         hedge: "HedgePlan | None" = None,
         fallback: "Destination | None" = None,
         is_fallback: bool = False,
@@ -167,6 +174,7 @@ class Destination:
     ) -> None:
         self.pool: Final = pool
         self.timeouts: Final = timeouts
+        self.call_timeouts: Final = call_timeouts or timeouts
         self.requests: Final = requests
         self.log_head: Final = log_head
         self.route: Final = route

@@ -105,6 +105,9 @@ class BackendRequest:
         self.length = length
         self.lacks_length = True
 
+    def ask_for_trailers(self) -> None:
+        self.wants_trailers = True
+
     def expect_login(self) -> None:
         self.logs_in = True
 

@@ -14,6 +14,7 @@ from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.errors import EXCHANGE_TIMEOUT, Outcome
 from balancer.health.retry import IDEMPOTENT
+from balancer.protocols.grpc import Call
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.upstream import long_responses
 from balancer.proxy.upstream.attempt import Attempt
@@ -36,6 +37,7 @@ class Requester(ResponseReceiver):
     - `head` is the request as the client sent it. `uploading` means that a part of its body is still missing.
     - `destination` is None while the request goes to no pool.
     - `status` is the status of the response that the requester has accepted, or 0. A tunnel has 101.
+    - `call` is None unless the request is a call of gRPC. `status` is then what the status of the call counts as.
     - `journal` has notes for `balancer why` and for traces. It is None for an ordinary request.
     """
 
@@ -43,6 +45,7 @@ class Requester(ResponseReceiver):
         "_body_timer",
         "_timer",
         "attempt",
+        "call",
         "context",
         "destination",
         "head",
@@ -60,6 +63,7 @@ class Requester(ResponseReceiver):
 
     def __init__(self, context: UpstreamContext) -> None:
         self.context = context
+        self.call: Call | None = None
         self.destination: Destination | None = None
         self.journal: Journal | None = None
         self.request_id = b""
@@ -95,6 +99,9 @@ class Requester(ResponseReceiver):
 
     def redirect(self, destination: "Destination") -> None:
         self.destination = destination
+
+    def count_as(self, status: int) -> None:
+        self.status = status
 
     def open_journal(self) -> Journal:
         if self.journal is None:
@@ -142,9 +149,14 @@ class Requester(ResponseReceiver):
 
     # Time.
 
-    def limit_time(self, seconds: float) -> None:
-        """Fail `seconds` after the beginning."""
-        self._timer = self.context.deadlines.at(self.started + seconds, self.fail, EXCHANGE_TIMEOUT)
+    def limit_time(self, seconds: float, outcome: Outcome = EXCHANGE_TIMEOUT) -> None:
+        """Fail `seconds` after the beginning, unless an earlier limit is set."""
+        when = self.started + seconds
+        if self._timer is not None:
+            if self._timer.when <= when:
+                return
+            self._timer.cancel()
+        self._timer = self.context.deadlines.at(when, self.fail, outcome)
 
     def fail(self, outcome: Outcome, detail: str = "") -> None:
         """End the attempt for a reason that its stream does not know. `on_error` follows, or a retry."""

@@ -1,0 +1,21 @@
+"""Our own errors for calls of gRPC. Their clients read only `grpc-status` and `grpc-message`, never a body."""
+
+from balancer.errors import COMPLETED, Outcome
+from balancer.protocols import grpc
+from balancer.protocols.http1.message import RequestHead
+from balancer.proxy.exchange.local_replies import LocalReply
+
+
+def as_status(reply: LocalReply, call: grpc.Call, request: RequestHead, reset_code: int) -> LocalReply:
+    """Return `reply` as trailers-only: one head with the status 200. After any other form, clients do not retry."""
+    kept = [line for line in reply.fields.splitlines(keepends=True) if not line.lower().startswith(b"content-type:")]
+    kind = request.field(b"content-type")[0] if call.is_web else b"application/grpc"
+    fields = b"Content-Type: %b\r\n%b%b" % (kind, end(call, reply.outcome, reply.status, reset_code), b"".join(kept))
+    return LocalReply(reply.outcome, 200, fields, b"", b"")
+
+
+def end(call: grpc.Call, outcome: Outcome, status: int, reset_code: int) -> bytes:
+    """Give `call` its status, and return the fields for it. `status` is what a client of HTTP would get."""
+    call.end_with(grpc.own_status(outcome, status, reset_code))
+    why = f"the route answers with the HTTP status {status}" if outcome is COMPLETED else outcome.cause
+    return grpc.status_lines(call.status, f"balancer: {why}" + ("" if outcome is COMPLETED else f" ({outcome.reason})"))
