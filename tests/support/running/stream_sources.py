@@ -27,6 +27,7 @@ from balancer.proxy.files.file_stream import FileStream
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
+from balancer.proxy.upstream.connections.http2_pool import Http2Connections
 from balancer.proxy.upstream.connections.pool import BackendConnections
 from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
@@ -39,6 +40,7 @@ from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 from balancer.transport.sockets.socket_state import RESET
 from tests.support.clients.raw_messages import read_request
 from tests.support.multiplexed.frames import Frame
+from tests.support.multiplexed.http2_origin import Http2Call, Http2Origin
 from tests.support.multiplexed.origin import Call, MultiplexedOrigin
 from tests.support.multiplexed.streams import MultiplexedConnections
 from tests.support.samples import cache_store
@@ -46,7 +48,7 @@ from tests.support.samples.cache_store import DEADLINE, until
 
 SHORT = b"5\r\nlooks\r\n0\r\n\r\n"  # like framing, so that decoding it twice shows as well as not decoding it
 LONG = SHORT + Random(1).randbytes(1024 * 1024)  # several reads, pieces and windows
-TRAILERS = b"X-Sum: 1\r\nX-Count: 2\r\n"
+TRAILERS = b"x-sum: 1\r\nx-count: 2\r\n"  # HTTP/2 has only lower case
 _BUFFER = 128 * 1024  # of sockets; left alone, the kernel could take all of LONG from a peer that should wait
 _EARLY_HINTS = b"HTTP/1.1 103 Early Hints\r\n\r\n"
 _OF_LENGTH = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n"
@@ -252,6 +254,59 @@ class Multiplexed(Backend):
 
     def cut(self) -> None:
         self._origin.cut()
+
+    def close(self) -> None:
+        self._origin.close()
+
+
+class Http2(Backend):
+    _call: Http2Call
+
+    async def open(self) -> BackendStream:
+        self._origin = Http2Origin()
+        await self._origin.start()
+        self.connections = Http2Connections(
+            _backend_at(self._origin.port),
+            keepalive=model.Keepalive(),
+            tls=None,
+            registry=Registry(),
+            wheel=self.wheel,
+            age_limit=lambda _: math.inf,
+        )
+        return await self.connections.connect(DEADLINE, None)
+
+    async def arrived(self) -> None:
+        await until(lambda: self._origin.calls)
+        self._call = self._origin.calls[0]
+
+    async def play(self) -> None:
+        call = self._call
+        if self.answer is Answer.LONG:
+            call.head(103)
+        call.head()
+        if self.answer is Answer.SHORT:
+            call.end(SHORT)
+        elif self.answer is Answer.LONG:
+            call.end(LONG, [(b"x-sum", b"1"), (b"x-count", b"2")])
+        else:
+            call.send(SHORT)
+        if self.answer is Answer.BROKEN:
+            call.abort(2)
+
+    def upload(self) -> tuple[bytes, bytes] | None:
+        return None if self._call.trailers is None else (bytes(self._call.body), self._call.trailers)
+
+    def set_reading(self, reads: bool) -> None:
+        if reads:
+            self._call.read_on()
+        else:
+            self._call.reads = False
+
+    def saw_cancel(self) -> bool:
+        return self._call.reset is not None
+
+    def cut(self) -> None:
+        self._call.peer.cut()
 
     def close(self) -> None:
         self._origin.close()

@@ -23,6 +23,7 @@ from balancer.proxy.cache.follower import Follower
 from balancer.proxy.files.file_stream import FileStream
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
+from balancer.proxy.upstream.connections.http2 import Http2Stream
 from balancer.proxy.upstream.connections.tcp import TcpUpstream
 from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.local_stream import LocalStream
@@ -58,6 +59,7 @@ class Kind(NamedTuple):
 # fmt: off
 KINDS = (
     Kind("http1",       Http1Upstream,     sources.Http1,       "head interim trailers parts backend deadline breaks"),
+    Kind("http2",       Http2Stream,       sources.Http2,       "head interim trailers parts backend deadline breaks"),
     Kind("multiplexed", MultiplexedStream, sources.Multiplexed, "head interim trailers parts backend deadline breaks"),
     Kind("fastcgi",     FastCgiUpstream,   sources.FastCgi,     "head                  parts backend deadline breaks"),
     Kind("websocket",   Http1Upstream,     sources.WebSocket,   "                      parts backend deadline breaks"),
