@@ -2,8 +2,11 @@
 
 `data_path` is true if the data path was compiled from its Python sources. The data path consists of the modules that
 every request runs through. In a clone of the repository, these modules are never compiled. Without `http2`, clients can
-only use HTTP/1.1. If another module is missing, Python code does the same work more slowly.
+only use HTTP/1.1. Without `http2_backends`, pools cannot use HTTP/2. If another module is missing, Python code does the
+same work more slowly.
 """
+
+from importlib.util import find_spec
 
 from balancer import clock
 from balancer.protocols.http1 import plain_heads
@@ -18,6 +21,8 @@ COMPILED_PARTS = {
     "access_line": access_line.COMPILED,
     "rate_limits": shared_counts.COMPILED,
     "http2": not session.MISSING,
+    # The extension is not loaded here, because most supervisors never need it.
+    "http2_backends": not session.MISSING and find_spec("balancer.protocols.http2._client") is not None,
 }
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from balancer.config.checks.headers import values
 from balancer.config.checks.queue import check_fair_by
 from balancer.config.checks.resilience import check_resilience, written
+from balancer.config.checks.role_advice import checks_own_port, pools_of_tcp
 from balancer.config.model import IGNORE_WEIGHTS
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema import addresses
@@ -43,10 +44,10 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
     yield from check_fair_by(pool, place, source)
     if pool.fastcgi is not None:
         yield from _fastcgi(pool, pool.fastcgi, place, source)
-    if pool.protocol == "http2":
-        yield from _http2(pool, place, source)
         if pool.health_check is not None and pool.health_check.type == "http":
             pool = pool.model_copy(update={"health_check": None})  # the problem of the health check is already reported
+    if pool.protocol == "http2":
+        yield from _http2(pool, place, source)
     yield from check_resilience(pool, place, source)
     if pool.tls is not None:
         yield from _pool_tls(pool.tls, (*place, "tls"), source)
@@ -66,6 +67,26 @@ def check_scripts(file: File, source: Source) -> Iterator[Problem]:
                     f"the route {shown(route.name)} leads here without `files`, so the folder of the scripts is "
                     "unknown; write fastcgi: {root: /var/www/html}",
                 )
+
+
+def check_grpc_health(file: File, source: Source) -> Iterator[Problem]:
+    """Warn if a gRPC check would pass at a port that cannot read the pool's requests."""
+    by_tcp = pools_of_tcp(file.listeners.values())
+    for name, pool in file.pools.items():
+        place: Path = ("pools", name)
+        if pool.health_check is None or pool.health_check.type != "grpc" or not checks_own_port(pool):
+            continue
+        if pool.fastcgi is not None:
+            yield source.problem(
+                (*place, "health_check"), "a FastCGI backend does not answer gRPC calls; write health_check: tcp"
+            )
+        elif name not in by_tcp and not source.given((*place, "protocol")):
+            yield source.problem(
+                (*place, "health_check"),
+                "the check speaks gRPC, but requests go to the same port with HTTP/1.1; write protocol: http2 in the "
+                "pool, or protocol: http1 if the backends speak both",
+                warning=True,
+            )
 
 
 def _http2(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:

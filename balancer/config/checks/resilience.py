@@ -8,7 +8,8 @@ from balancer.config.schema.pools import Pool
 from balancer.config.schema.resilience import HealthCheck, OutlierDetection, Retry
 from balancer.errors import Problem
 
-_HTTP_ONLY = ("path", "method", "host", "headers", "expect_status", "expect_text")
+_HTTP_ONLY = ("path", "method", "host", "headers", "expect_status", "expect_text", "protocol")
+_NOT_FOR_GRPC = ("path", "method", "expect_status", "expect_text")
 
 
 def check_resilience(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
@@ -63,6 +64,12 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
                     (*place, key, KEY),
                     f"a check of type tcp only connects, so {key} says nothing; remove one of the two",
                 )
+    if check.type == "grpc":
+        yield from _grpc(check, place, source)
+    elif source.given((*place, "service")) and _right(source, (*place, "type")):
+        yield source.problem(
+            (*place, "service", KEY), "only a check of type grpc asks about a service; write type: grpc, or remove it"
+        )
     if check.expect_text is not None and check.method == "HEAD":
         yield source.problem(
             (*place, "expect_text"), "an answer to HEAD has no content (RFC 9110 section 9.3.2); use the method GET"
@@ -75,6 +82,21 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
             yield from own_field(name, spot, source)
     yield from same_name(list(check.headers), (*place, "headers"), source)
     yield from _intervals(check, place, source)
+
+
+def _grpc(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
+    for key in _NOT_FOR_GRPC:
+        if source.given((*place, key)):
+            yield source.problem(
+                (*place, key, KEY),
+                f"a check of type grpc always calls grpc.health.v1 and expects SERVING, so {key} says nothing; remove "
+                "it; `service` names what to ask about",
+            )
+    if check.protocol == "http1":
+        yield source.problem((*place, "protocol"), "gRPC needs HTTP/2; remove this key")
+    for name in check.headers:
+        if name.lower() == "content-type" or name.lower().startswith("grpc-"):
+            yield source.problem((*place, "headers", name, KEY), f"{name} belongs to gRPC itself; remove it")
 
 
 def _intervals(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:

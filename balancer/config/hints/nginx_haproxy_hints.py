@@ -385,6 +385,8 @@ IN_SECTION = {
     },
     "health_check": {
         **dict.fromkeys(("uri", "url", "endpoint"), "write path"),
+        **dict.fromkeys(("grpc", "grpc_health_check", "mode"), "write type: http, tcp or grpc"),
+        **dict.fromkeys(("service_name", "grpc_service"), "write type: grpc and service"),
         **dict.fromkeys(("scheme", "https", "ssl", "check_ssl"), "write tls: {} or tls: off"),
         **dict.fromkeys(("sni", "check_sni", "server_name"), "write tls: {server_name: NAME}"),
         **dict.fromkeys(("status", "status_code", "codes", "match"), "write expect_status"),

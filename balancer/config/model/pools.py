@@ -111,7 +111,18 @@ class Pool(Struct, frozen=True, kw_only=True):
         check = self.health_check
         if check is None or check.tls is None:
             return None
-        return self.tls if check.tls == "pool" else msgspec.structs.replace(check.tls, http=check.type == "http")
+        return self.tls if check.tls == "pool" else msgspec.structs.replace(check.tls, http=check.type != "tcp")
+
+    def check_protocol(self, *, own_port: bool) -> Literal["http1", "http2"]:
+        """The protocol of health checks, at the port that gets the requests or at another one.
+
+        Another port usually belongs to a small server for operators, which speaks HTTP/1.1.
+        """
+        check = self.health_check
+        assert check is not None
+        if check.speaks_http2:
+            return "http2"
+        return check.protocol or (self.protocol if own_port else "http1")
 
     @property
     def tls_sections(self) -> dict[tuple[str, ...], PoolTls]:

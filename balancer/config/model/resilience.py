@@ -9,7 +9,9 @@ from balancer.config.model.pool_tls import PoolTls
 class HealthCheck(Struct, frozen=True, kw_only=True):
     """Active health checks. Times are in seconds. `expect_status` has ranges that include both ends."""
 
-    type: Literal["http", "tcp"] = "http"
+    type: Literal["http", "tcp", "grpc"] = "http"
+    service: str = ""  # for grpc; empty means the whole server
+    protocol: Literal["http1", "http2"] | None = None  # None means that `Pool.check_protocol` decides
     path: str = "/"
     method: str = "GET"
     host: str | None = None  # the Host field; None means the backend's host
@@ -32,7 +34,13 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
     def question(self) -> tuple[object, ...]:
         """All settings that decide whether a check passes. Two checks with equal settings give the same result."""
         answer = self.expect_status, self.expect_text
-        return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer
+        # Left out if unset, so that the checksum of a question stays the same across an upgrade.
+        further = (self.service, self.protocol) if self.service or self.protocol else ()
+        return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer, *further
+
+    @property
+    def speaks_http2(self) -> bool:
+        return self.type == "grpc" or self.protocol == "http2"
 
 
 class OutlierDetection(Struct, frozen=True, kw_only=True):

@@ -155,7 +155,8 @@ class Backend(Base):
     )
     check_port: Annotated[int, integer(1, 65535)] | None = key(
         None,
-        description="Port for health checks of this backend. Unset: `health_check.port`, or the port of the backend.",
+        description="Port for health checks of this backend. Unset: `health_check.port`, or the port of the backend. "
+        "At another port, the type http speaks HTTP/1.1, unless `health_check.protocol` is http2.",
     )
 
 

@@ -27,6 +27,7 @@ from balancer.config.schema.scalars import is_off, shown
 FAILURES = ("connect_failure", "reset", "timeout")
 _A_STATUS = "a status of 400 to 599"
 ROLE_MAX = 64  # characters; the name appears in each event about a backend
+SERVICE_MAX = 1024  # characters; the name is sent with each check
 _METHOD = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}", re.ASCII)
 _RANGE = re.compile(r"([0-9]{3})(?: ?- ?([0-9]{3}))?", re.ASCII)
 _STATUS_CLASS = re.compile(r"([2-5])xx", re.IGNORECASE)
@@ -110,6 +111,12 @@ def _expected_text(text: str) -> str:
     return str(text)
 
 
+def _service(text: str) -> str:
+    if len(text) > SERVICE_MAX or not text.isprintable():
+        raise ValueError(f"must be a name of at most {SERVICE_MAX:,} printable characters, such as shop.Orders")
+    return str(text)
+
+
 def _mode(text: str) -> str:
     if is_off(text):
         raise ValueError("`off` is not a mode; write outlier_detection: off, or mode: observe to count and do nothing")
@@ -129,13 +136,13 @@ Retried = Annotated[str, Kind("connect_failure, reset, timeout or status", retri
 
 
 class HealthCheck(Base):
-    """Active health checks of each backend. A single value is the path, or tcp; {} uses all defaults."""
+    """Active health checks of each backend. A single value is the path, tcp or grpc; {} uses all defaults."""
 
     short: ClassVar[str] = "path"
 
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:
-        if text == "tcp":
+        if text in ("tcp", "grpc"):
             return {"type": text}
         if text in ("true", "on", "yes"):
             raise ValueError(f"{shown(text)} does not say what to check; write the path, such as /healthz, or {{}}")
@@ -143,10 +150,10 @@ class HealthCheck(Base):
             raise ValueError(f"{shown(text)} is not possible; write off")
         return {cls.short: text}
 
-    type: Annotated[str, choice("http", "tcp")] = key(
+    type: Annotated[str, choice("http", "tcp", "grpc")] = key(
         "http",
-        description="http sends a request; tcp only opens a connection. http: a backend that hangs still accepts "
-        "connections.",
+        description="http sends a request; tcp only opens a connection; grpc calls the health service grpc.health.v1 "
+        "over HTTP/2, and expects SERVING. http: a backend that hangs still accepts connections.",
     )
     path: Annotated[str, of("path", check_target)] = key(
         "/",
@@ -171,10 +178,22 @@ class HealthCheck(Base):
         None,
         description="Text that the response must contain in its first 64 KiB. Unset: only the status counts.",
     )
+    service: Annotated[str, of("name of a service", _service)] = key(
+        "",
+        description="For the type grpc: the service to ask about, as the application has named it. Empty: the whole "
+        "server.",
+        example="shop.Orders",
+    )
+    protocol: Annotated[str, choice("http1", "http2")] | None = key(
+        None,
+        description="Protocol for the type http. Unset: `protocol` of the pool at the port of the backend, and http1 "
+        "at another port, which usually belongs to a separate server for operators.",
+    )
     port: Annotated[int, integer(1, 65535)] | None = key(
         None,
         description="Port to check. Unset: the port of the backend, so that the check tests what clients use. "
-        "`check_port` of a backend has precedence.",
+        "`check_port` of a backend has precedence. At another port, the type http speaks HTTP/1.1, unless "
+        "`health_check.protocol` is http2.",
     )
     tls: Annotated[PoolTls | None, OrOff()] = key(
         None,

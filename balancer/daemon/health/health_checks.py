@@ -40,8 +40,7 @@ class HealthChecks:
         """
         digests = Digests(files)
         for pool in config.pools:
-            if pool.check_tls is not None:
-                key = client_key(pool.check_tls, digests)
+            for key in _context_keys(pool, digests).values():
                 if key not in self._contexts:
                     self._contexts[key] = await asyncio.to_thread(client_context, key[0], files)
 
@@ -50,9 +49,8 @@ class HealthChecks:
         trackers = self._states.checks()
         pools = {pool.name: pool for pool in config.pools if pool.health_check is not None}
         digests = Digests(files)
-        keys = {name: client_key(pool.check_tls, digests) for name, pool in pools.items() if pool.check_tls is not None}
-        contexts = {name: self._contexts[key] for name, key in keys.items()}
-        self._contexts = {key: self._contexts[key] for key in keys.values()}
+        keys = {name: _context_keys(pool, digests) for name, pool in pools.items()}
+        self._contexts = {key: self._contexts[key] for of_pool in keys.values() for key in of_pool.values()}
         ports = {
             (name, backend.name): backend.check_port
             for name, pool in pools.items()
@@ -64,11 +62,15 @@ class HealthChecks:
             pool = pools.get(backend.pool)
             if pool is None or pool.health_check is None or backend.slot not in trackers:
                 continue
-            context = contexts.get(pool.name)
-            tls: Tls | None = None if context is None else (context, _server_name(pool, backend.host))
             check = pool.health_check
             if (pool.name, backend.name) in ports:
                 check = msgspec.structs.replace(check, port=ports[pool.name, backend.name])
+            _, port, socket_path = backend.address
+            protocol = pool.check_protocol(own_port=bool(socket_path) or check.port in (None, port))
+            if protocol == "http2":
+                check = msgspec.structs.replace(check, protocol=protocol)
+            key = keys[pool.name].get(protocol)
+            tls: Tls | None = None if key is None else (self._contexts[key], _server_name(pool, backend.host))
             # A separate port for health checks may belong to another server, which expects no PROXY header.
             other_port = check.port is not None
             target = Target(backend.address, backend.host, "off" if other_port else pool.proxy_protocol)
@@ -103,6 +105,15 @@ class HealthChecks:
         if not self._unable_logged:
             self._unable_logged = True
             log.error(events.LIBRARY_LOGGED, logger="health_check", message=f"no probe can be made: {evidence}")
+
+
+def _context_keys(pool: Pool, digests: Digests) -> dict[str, ClientKey]:
+    """Return the TLS context for each protocol that the checks of `pool` can speak. ALPN announces only that one."""
+    tls = pool.check_tls
+    if tls is None:
+        return {}
+    protocols = {pool.check_protocol(own_port=True), pool.check_protocol(own_port=False)}
+    return {each: client_key(msgspec.structs.replace(tls, http2=each == "http2"), digests) for each in protocols}
 
 
 def _server_name(pool: Pool, host: str) -> str:

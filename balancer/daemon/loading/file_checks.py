@@ -26,8 +26,8 @@ _FIRST_ERROR: Final = 400
 
 def check_named_files(loaded: Loaded) -> list[Problem]:
     """Return one problem for each unusable file or folder. This covers certificates, keys, authorities, error pages,
-    password files, tokens and log files. Also return a warning if a listener has HTTP/2 and the library for HTTP/2 is
-    missing.
+    password files, tokens and log files. If the library for HTTP/2 is missing, also return a warning for a listener
+    that offers HTTP/2, and an error for each pool that needs it.
     """
     return [loaded.source.problem(path, message, warning=warning) for path, message, warning in _findings(loaded)]
 
@@ -37,6 +37,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     offers = next((listener.name for listener in config.listeners if listener.http2 is not None), None)
     if http2.MISSING and offers is not None:
         yield ("listeners", offers, "http2"), f"clients can only use HTTP/1.1, because {http2.MISSING}", True
+    yield from _http2_to_backends(config)
     yield from check_tls_files(config, wall())
     yield from check_pages(loaded)
     yield from check_passwords(loaded)
@@ -59,6 +60,22 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
         impossible = "" if path in NO_FILES else probe(path, _no_log_file)
         if impossible:
             yield log_key(place, loaded), impossible, False
+
+
+def _http2_to_backends(config: model.Config) -> Iterator[Finding]:
+    for pool in config.pools:
+        check = pool.health_check
+        if pool.protocol == "http2":
+            keys: Path = ("protocol",)
+        elif check is not None and check.speaks_http2:
+            keys = ("health_check", "type" if check.type == "grpc" else "protocol")
+        else:
+            continue
+        # This import loads an extension that most daemons never need.
+        from balancer.protocols.http2.client_session import MISSING
+
+        if MISSING:
+            yield ("pools", pool.name, *keys), f"HTTP/2 to backends is not available, because {MISSING}", False
 
 
 def _bodies(loaded: Loaded) -> Iterator[Finding]:

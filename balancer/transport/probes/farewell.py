@@ -4,6 +4,8 @@ Many applications log an error if the connection is reset while they are still w
 drops the rest of the answer until the backend closes the connection. Waiting also saves ports, because the side that
 closes first keeps its port in TIME_WAIT. If we closed first, checking thousands of backends would occupy thousands of
 our ports.
+
+With HTTP/2, a GOAWAY asks for the close.
 """
 
 import asyncio
@@ -11,11 +13,14 @@ import contextlib
 import socket
 import ssl
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from balancer.clock import monotonic
 from balancer.protocols.http1.framing import LAST_CHUNK
+
+if TYPE_CHECKING:
+    from balancer.transport.probes.http2_check import Http2Check
 
 QUIET: Final = 1.0  # close the connection after this many seconds without data
 # After a complete answer, the backend has this many seconds to close the connection. The request has asked for the
@@ -36,8 +41,20 @@ _READ: Final = 64 * 1024
 class _Leaving:
     sock: socket.socket
     due: int  # the number of missing bytes of the answer, or negative if it is unknown
+    http2: "Http2Check | None"
     left: int = REST_BYTES
     until: float = 0.0
+
+    def close(self) -> None:
+        if self.http2 is not None:
+            with contextlib.suppress(OSError):  # the backend is gone, or does not read
+                self.send(self.http2.leave())
+        close(self.sock)
+
+    def send(self, frames: bytes) -> None:
+        """Raises OSError if the frames do not fit into the socket's buffer, which means that the backend reads none."""
+        if frames:
+            self.sock.sendall(frames)
 
 
 class Farewells:
@@ -53,14 +70,14 @@ class Farewells:
     def __len__(self) -> int:
         return len(self._open)
 
-    def take(self, sock: socket.socket, due: int) -> None:
+    def take(self, sock: socket.socket, due: int, http2: "Http2Check | None" = None) -> None:
         """End a connection, with or without TLS. Before this call, the event loop must stop watching the socket.
 
         `due` is the number of bytes of the answer that are missing, or negative if it is unknown.
         """
-        leaving = _Leaving(sock, due)
+        leaving = _Leaving(sock, due, http2)
         if self._is_over(leaving) or len(self._open) >= OPEN_MAX:
-            close(sock)
+            leaving.close()
             return
         fd = sock.fileno()
         self._open[fd] = leaving
@@ -85,7 +102,13 @@ class Farewells:
         except OSError:
             return True
         leaving.left -= len(data)
-        if leaving.due > 0:
+        if leaving.http2 is not None:
+            try:
+                leaving.send(leaving.http2.skip(data))
+            except OSError:
+                return True
+            leaving.due = -1 if leaving.http2.is_open else 0
+        elif leaving.due > 0:
             leaving.due = max(0, leaving.due - len(data))
         elif data.endswith(LAST_CHUNK):
             leaving.due = 0
@@ -94,7 +117,7 @@ class Farewells:
 
     def _end(self, fd: int) -> None:
         self._loop.remove_reader(fd)
-        close(self._open.pop(fd).sock)
+        self._open.pop(fd).close()
 
     def _sweep(self) -> None:
         now = monotonic()

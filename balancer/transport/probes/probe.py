@@ -1,4 +1,4 @@
-"""One health check of a backend: connect, make a TLS handshake if the check has TLS, and for HTTP send one request.
+"""One health check of a backend: connect, make a TLS handshake if the check has TLS, and for HTTP or gRPC ask once.
 
 Invariant: whatever the backend does, the check ends in time with a ProbeResult. A check keeps at most one head and 64
 KiB in memory. All checks together use at most about 10 ms in each turn of the event loop. Time in which this process
@@ -10,15 +10,15 @@ without reading the whole answer.
 """
 
 import asyncio
+import contextlib
 import errno
 import os
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from weakref import WeakKeyDictionary
 
-from balancer import __version__
 from balancer.clock import monotonic
 from balancer.config.model import HealthCheck
 from balancer.errors import ProtocolError
@@ -26,11 +26,14 @@ from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, UNTIL_CLOSE
 from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
 from balancer.transport.probes.farewell import close, farewells
+from balancer.transport.probes.question import FailedError, TextSearch, cut, fields_of, host_of, judge_status
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
 from balancer.transport.sockets.socket_state import RESET, machine_is_full
 
-CONTENT_BYTES: Final = 64 * 1024  # the expected text must be within this many bytes from the start of the content
+if TYPE_CHECKING:
+    from balancer.transport.probes.http2_check import Http2Check
+
 # All checks together may use this many seconds in one turn of the event loop. A handshake takes half a millisecond, and
 # hundreds of handshakes may be ready at the same time.
 TURN: Final = 0.01
@@ -38,10 +41,8 @@ TURN: Final = 0.01
 # record, the event loop would not report the rest.
 _READ: Final = 16 * 1024
 _HTTP: Final = b"HTTP/1."
-# Statuses with which servers refuse an unknown Host: 400 (Django, ASP.NET), 403 (Rails) and 421 (HTTP/2 servers).
-_HOST_UNKNOWN: Final = frozenset({400, 403, 421})
+_SETTINGS: Final = b"\4"  # the type of the frame with which a server begins HTTP/2
 _NO_WAY: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ETIMEDOUT})
-_BODY_METHODS: Final = frozenset({"POST", "PUT", "PATCH"})
 
 Tls = tuple[ssl.SSLContext, str | None]
 """The client context of the check, and the name that the backend's certificate must have."""
@@ -66,10 +67,6 @@ class ProbeResult(NamedTuple):
     seconds: float
     ours: bool = False
     unanswered: bool = False
-
-
-class _FailedError(Exception):
-    """The check failed. The message is the evidence."""
 
 
 async def probe(target: Target, check: HealthCheck, tls: Tls | None) -> ProbeResult:
@@ -115,19 +112,19 @@ class _Probe:
         "_began",
         "_buffer",
         "_check",
-        "_content",
         "_deadline",
         "_decoder",
         "_deferred",
         "_fd",
         "_head_bytes",
+        "_http2",
         "_left",
         "_loop",
         "_request",
+        "_search",
         "_sock",
         "_step",
         "_target",
-        "_text",
         "_timer",
         "_tls",
         "_turn",
@@ -155,10 +152,10 @@ class _Probe:
         self._request = b""
         self._buffer = bytearray()
         self._head_bytes = 0  # the size of all interim responses (1xx) so far
-        self._content: bytearray | None = None  # None until the head is complete
+        self._search: TextSearch | None = None  # None until the head is complete
         self._left = NO_BODY
         self._decoder: ChunkedDecoder | None = None
-        self._text = b""
+        self._http2: Http2Check | None = None
         self.waiting = "connection"
         self.done: asyncio.Future[ProbeResult] = loop.create_future()
 
@@ -213,7 +210,7 @@ class _Probe:
         elif self._check.type == "tcp":
             close(sock)
         else:
-            farewells(self._loop).take(sock, self._left)
+            farewells(self._loop).take(sock, self._left, self._http2)
         if not self.done.done():
             self.done.set_result(ProbeResult(passed, evidence, monotonic() - self._began, ours, unanswered))
 
@@ -251,7 +248,7 @@ class _Probe:
             return
         try:
             self._step(self, self._sock)
-        except _FailedError as failed:
+        except FailedError as failed:
             self._finish(False, str(failed), answered=True)
         except BlockingIOError:
             pass
@@ -299,7 +296,7 @@ class _Probe:
         try:
             secure = context.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
         except ValueError as error:  # the configured server name is not valid for a certificate
-            raise _FailedError(f"TLS: {error}") from None
+            raise FailedError(f"TLS: {error}") from None
         self._sock = secure
         self._step = _Probe._shake_hands
         self._shake_hands(secure)
@@ -314,12 +311,30 @@ class _Probe:
             self._pass("connected" if self._tls is None else "connected with TLS")
             return
         self.waiting = "answer"
-        self._request = _request_of(self._check, self._target.host)
+        if self._check.speaks_http2:
+            self._ask_http2(sock)
+        else:
+            self._begin_sending(sock, _request_of(self._check, self._target.host))
+
+    def _ask_http2(self, sock: socket.socket) -> None:
+        # These imports load an extension that most daemons never need.
+        from balancer.protocols.http2.client_session import MISSING
+        from balancer.transport.probes.http2_check import Http2Check
+
+        if MISSING:
+            self._finish(False, f"this machine cannot make the check: {MISSING}", ours=True)
+            return
+        self._http2 = Http2Check(self._check, self._target.host, secure=self._tls is not None)
+        self._begin_sending(sock, self._http2.start())
+
+    def _begin_sending(self, sock: socket.socket, data: bytes) -> None:
+        self._request = data
         self._step = _Probe._send
         self._send(sock)
 
     def _send(self, sock: socket.socket) -> None:
-        self._request = self._request[sock.send(self._request) :]
+        with contextlib.suppress(BlockingIOError):
+            self._request = self._request[sock.send(self._request) :]
         if self._request:
             self._watch(writing=True)
             return
@@ -329,21 +344,32 @@ class _Probe:
     def _receive(self, sock: socket.socket) -> None:
         data = sock.recv(_READ)
         if not data:
-            if self._content is not None and self._left == UNTIL_CLOSE:
-                raise self._without_text(self._content)
-            raise _FailedError(f"the connection ended, no {self.waiting}")
+            if self._search is not None and self._left == UNTIL_CLOSE:
+                raise self._search.failure()
+            raise FailedError(f"the connection ended, no {self.waiting}")
         self.waiting = "complete answer"
-        if self._content is None:
+        if self._http2 is not None:
+            self._read_frames(sock, self._http2, data)
+        elif self._search is None:
             self._read_head(data)
         else:
-            self._read_content(self._content, data)
+            self._read_content(self._search, data)
+
+    def _read_frames(self, sock: socket.socket, http2: "Http2Check", data: bytes) -> None:
+        out, passed = http2.receive(data)
+        if passed:
+            self._pass(passed)
+        elif out:
+            self._begin_sending(sock, out)
 
     def _read_head(self, data: bytes) -> None:
         buffer = self._buffer
         searched = max(0, len(buffer) - 3)
         buffer += data
         if not _HTTP.startswith(bytes(buffer[: len(_HTTP)])):
-            raise _FailedError(f"not HTTP: it begins with {ascii(bytes(buffer[:20]))[1:]}")
+            if buffer.startswith(b"\0\0") and buffer[3:4] == _SETTINGS:
+                raise FailedError("it answers with HTTP/2; write protocol: http2 in the pool, or in health_check")
+            raise FailedError(f"not HTTP: it begins with {ascii(bytes(buffer[:20]))[1:]}")
         while (end := buffer.find(b"\r\n\r\n", searched) + 4) > 3:
             head = parse_response_head(bytes(buffer[:end]), self._check.method.encode())
             del buffer[:end]
@@ -353,7 +379,7 @@ class _Probe:
             self._head_bytes += end
             searched = 0
         if self._head_bytes + len(buffer) > HEAD_BYTES:
-            raise _FailedError(f"no end of the head within {HEAD_BYTES // 1024} KiB")
+            raise FailedError(f"no end of the head within {HEAD_BYTES // 1024} KiB")
 
     def _judge(self, status: int, length: int) -> None:
         """Called when the head of the response is complete. Check the status. If a text is expected, go on to read the
@@ -364,25 +390,19 @@ class _Probe:
             self._left = max(0, length - len(self._buffer))
         else:
             self._left = length
-        if not any(low <= status <= high for low, high in check.expect_status):
-            evidence = f"status {status}, expected {_ranges(check.expect_status)}"
-            if status in _HOST_UNKNOWN and not check.host:
-                host = self._target.host
-                evidence += f"; it was asked for {host}: if it serves certain names only, write health_check.host"
-            raise _FailedError(evidence)
+        judge_status(check, status, self._target.host)
         if check.expect_text is None:
             self._pass(str(status))
             return
-        self._text = check.expect_text.encode("utf-8", "replace")
-        self._content = bytearray()
+        self._search = TextSearch(check.expect_text)
         self._left = length
         if length == CHUNKED:
             self._decoder = ChunkedDecoder()
         data, self._buffer = bytes(self._buffer), bytearray()
         if data or length == NO_BODY:
-            self._read_content(self._content, data)
+            self._read_content(self._search, data)
 
-    def _read_content(self, content: bytearray, data: bytes) -> None:
+    def _read_content(self, search: TextSearch, data: bytes) -> None:
         """Search the received content. The check passes as soon as the text is found."""
         broken: ProtocolError | None = None
         ended = False
@@ -397,18 +417,12 @@ class _Probe:
             data = data[: self._left]
             self._left -= len(data)
             ended = not self._left
-        searched = max(0, len(content) - len(self._text) + 1)
-        content += data
-        if content.find(self._text, searched, CONTENT_BYTES) >= 0:
+        if search.finds(data):
             self._pass("text found")
         elif broken is not None:
             raise broken
-        elif ended or len(content) >= CONTENT_BYTES:
-            raise self._without_text(content)
-
-    def _without_text(self, content: bytearray) -> _FailedError:
-        where = f"{len(content)} bytes of content" if len(content) < CONTENT_BYTES else "first 64 KiB"
-        return _FailedError(f"text {_cut(repr(self._check.expect_text))} not in the {where}")
+        elif ended or search.is_full:
+            raise search.failure()
 
 
 def _ends(sock: socket.socket) -> ConnectionEnds | None:
@@ -423,28 +437,16 @@ def _ends(sock: socket.socket) -> ConnectionEnds | None:
 
 
 def _request_of(check: HealthCheck, host: str) -> bytes:
-    lines = [f"{check.method} {check.path} HTTP/1.1", f"Host: {check.host or host}", "Connection: close"]
-    if not any(name.lower() == "user-agent" for name in check.headers):
-        lines.append(f"User-Agent: balancer/{__version__} health check")
-    lines += [f"{name}: {value}" for name, value in check.headers.items()]
-    if check.method in _BODY_METHODS:
-        lines.append("Content-Length: 0")
+    lines = [f"{check.method} {check.path} HTTP/1.1", f"Host: {host_of(check, host)}", "Connection: close"]
+    lines += fields_of(check)
     return ("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "replace")
 
 
 def _tls_evidence(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"TLS: certificate verify failed: {_cut(error.verify_message.rstrip('.'))}"
+        return f"TLS: certificate verify failed: {cut(error.verify_message.rstrip('.'))}"
     return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
-
-
-def _ranges(statuses: tuple[tuple[int, int], ...]) -> str:
-    return ", ".join(str(low) if low == high else f"{low}-{high}" for low, high in statuses)
 
 
 def _shown(seconds: float) -> str:
     return f"{seconds:g} s" if seconds >= 1 and seconds == round(seconds, 1) else f"{seconds * 1000:.0f} ms"
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= 80 else f"{text[:77]}..."

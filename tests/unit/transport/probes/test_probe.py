@@ -19,7 +19,8 @@ from balancer import __version__
 from balancer.config.model import HealthCheck, PoolTls
 from balancer.transport.probes import farewell
 from balancer.transport.probes import probe as probing
-from balancer.transport.probes.probe import CONTENT_BYTES, ProbeResult, Target, Tls, probe
+from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
+from balancer.transport.probes.question import CONTENT_BYTES
 from balancer.transport.tls.contexts import client_context
 from tests.support.network.certificates import authority, issued
 
