@@ -125,6 +125,16 @@ class Pool(Struct, frozen=True, kw_only=True):
         return check.protocol or (self.protocol if own_port else "http1")
 
     @property
+    def http2_key(self) -> tuple[str, ...]:
+        """The path of the first key that needs HTTP/2 to backends, or () if there is none."""
+        check = self.health_check
+        if self.protocol == "http2":
+            return ("protocol",)
+        if check is None or not check.speaks_http2:
+            return ()
+        return "health_check", "type" if check.type == "grpc" else "protocol"
+
+    @property
     def tls_sections(self) -> dict[tuple[str, ...], PoolTls]:
         """All sections `tls` of the pool, by the keys that lead to them."""
         of_check = None if self.health_check is None else self.health_check.tls

@@ -63,19 +63,14 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
 
 
 def _http2_to_backends(config: model.Config) -> Iterator[Finding]:
-    for pool in config.pools:
-        check = pool.health_check
-        if pool.protocol == "http2":
-            keys: Path = ("protocol",)
-        elif check is not None and check.speaks_http2:
-            keys = ("health_check", "type" if check.type == "grpc" else "protocol")
-        else:
-            continue
-        # This import loads an extension that most daemons never need.
-        from balancer.protocols.http2.client_session import MISSING
+    places = [("pools", pool.name, *pool.http2_key) for pool in config.pools if pool.http2_key]
+    if not places:
+        return
+    # This import loads an extension that most supervisors never need.
+    from balancer.protocols.http2.client_session import MISSING
 
-        if MISSING:
-            yield ("pools", pool.name, *keys), f"HTTP/2 to backends is not available, because {MISSING}", False
+    for place in places if MISSING else ():
+        yield place, f"HTTP/2 to backends is not available, because {MISSING}", False
 
 
 def _bodies(loaded: Loaded) -> Iterator[Finding]:

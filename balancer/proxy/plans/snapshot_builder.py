@@ -24,6 +24,7 @@ from balancer.config import model
 from balancer.config.model.errors import page_files
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
+from balancer.protocols.http2 import client_session
 from balancer.protocols.http2.session import MISSING
 from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
@@ -124,6 +125,12 @@ class SnapshotBuilder:
         before = {} if self._old is None else {pool.name: pool for pool in self._old.config.pools}
         former = self._former_names()
         for pool in self._config.pools:
+            # The check of the file has passed if the missing part was installed after this process had started.
+            if client_session.MISSING and pool.http2_key:
+                raise ValueError(
+                    f"pools.{pool.name}.{'.'.join(pool.http2_key)}: HTTP/2 to backends is not available, because "
+                    f"{client_session.MISSING}; after that, run `balancer upgrade`, or restart the daemon"
+                )
             context = None
             if pool.tls is not None:
                 context = yield from self._client_context(pool.tls)

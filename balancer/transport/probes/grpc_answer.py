@@ -4,16 +4,12 @@ from typing import Final
 from urllib.parse import unquote
 
 from balancer.protocols import grpc_health
+from balancer.protocols.grpc import NAMES
 from balancer.transport.probes.question import FailedError, cut
 
 _NOT_FOUND: Final = 5
 _UNIMPLEMENTED: Final = 12
 _REFUSED: Final = (7, 16)  # PERMISSION_DENIED and UNAUTHENTICATED
-_NAMES: Final = (
-    *("OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"),
-    *("PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED"),
-    *("INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"),
-)
 
 
 class GrpcAnswer:
@@ -57,7 +53,7 @@ class GrpcAnswer:
         return "SERVING"
 
     def _of_error(self, code: int, message: str) -> str:
-        status = f"gRPC status {code}" + (f" ({_NAMES[code]})" if code < len(_NAMES) else "")
+        status = f"gRPC status {code}" + (f" ({NAMES[code]})" if code < len(NAMES) else "")
         if code == _NOT_FOUND:
             return f"{status}: {self._unknown()}"
         if code == _UNIMPLEMENTED:

@@ -215,7 +215,14 @@ def test_the_answer_for_pools_contains_the_generation() -> None:
     known = json.loads(ask("/api/v1/pools")[1])
     assert known["generation"] == 7
     assert known["version"] == __version__
-    assert known["compiled_parts"].keys() == {"data_path", "plain_heads", "access_line", "rate_limits", "http2"}
+    assert known["compiled_parts"].keys() == {
+        "data_path",
+        "plain_heads",
+        "access_line",
+        "rate_limits",
+        "http2",
+        "http2_backends",
+    }
     assert known["pools"][0]["backends"][0]["name"] == "a"
     assert {"state", "weight", "file_weight", "in_flight", "requests", "latency"} <= set(
         known["pools"][0]["backends"][0]

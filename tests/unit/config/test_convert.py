@@ -92,6 +92,7 @@ pools:
       expect_status: [200-299, 404]
       expect_text: ready
       port: 8081
+      protocol: http2
       interval: 10s
       fast_interval: 2s
       timeout: 1s
@@ -233,6 +234,7 @@ def test_pools_are_converted(config: model.Config) -> None:
             expect_status=((200, 299), (404, 404)),
             expect_text="ready",
             port=8081,
+            protocol="http2",
             interval=10.0,
             fast_interval=2.0,
             timeout=1.0,
@@ -286,6 +288,7 @@ def test_sections_without_keys_have_the_defaults_of_the_model() -> None:
     assert found.health_check == model.HealthCheck()
     assert (found.outlier_detection, found.retry) == (model.OutlierDetection(), model.Retry())
     assert pool("health_check: {type: tcp}").health_check == model.HealthCheck(type="tcp")
+    assert pool("health_check: grpc").health_check == model.HealthCheck(type="grpc")
 
 
 def test_a_bare_string_is_the_path_of_a_health_check() -> None:

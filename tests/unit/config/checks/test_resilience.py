@@ -38,6 +38,15 @@ def only(keys: str, backends: str = '"a:1"') -> Problem:
         ("no", "", "write off"),
         ("[/a]", "", "its keys are type, path"),
         ("{pth: /}", ".pth", "did you mean path?"),
+        ("{service: a}", ".service", "write type: grpc"),
+        ("{type: tcp, service: a}", ".service", "write type: grpc"),
+        ("{type: grcp, service: a}", ".type", "did you mean grpc?"),
+        ("{type: tcp, protocol: http2}", ".protocol", "only connects"),
+        ("{type: grpc, port: 1, path: /}", ".path", "`service` names what to ask about"),
+        ("{type: grpc, port: 1, expect_text: a}", ".expect_text", "expects SERVING"),
+        ("{type: grpc, port: 1, protocol: http1}", ".protocol", "gRPC needs HTTP/2"),
+        ("{type: grpc, port: 1, headers: {Content-Type: a}}", ".headers.Content-Type", "belongs to gRPC itself"),
+        (f"{{type: grpc, port: 1, service: {'x' * 1025}}}", ".service", "at most 1,024"),
         ("{type: htp}", ".type", "did you mean http?"),
         ("{path: healthz}", ".path", "write `/healthz`"),
         ("{path: /a b}", ".path", "percent-encoded"),
@@ -87,6 +96,18 @@ def test_the_error_for_a_wrong_health_check_shows_its_position(written: str, pat
     problem = only(f"health_check: {written}")
     assert (problem.path, problem.warning) == (f"pools.app.health_check{path}", False)
     assert right in problem.message
+
+
+def test_a_grpc_check_at_the_port_of_the_requests_needs_a_protocol() -> None:
+    assert only("health_check: grpc").warning
+    assert "write protocol: http2" in only("health_check: grpc").message
+    assert not only("health_check: grpc, fastcgi: {root: /a}").warning
+    assert problems("health_check: grpc, protocol: http2") == problems("health_check: grpc, protocol: http1") == []
+    assert problems("health_check: {type: grpc, port: 2, host: a, headers: {Authorization: b}}") == []
+
+
+def test_the_http_check_of_a_pool_with_http2_is_validated() -> None:
+    assert "use the method GET" in only("protocol: http2, health_check: {method: HEAD, expect_text: a}").message
 
 
 @pytest.mark.parametrize(

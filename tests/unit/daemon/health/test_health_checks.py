@@ -58,6 +58,10 @@ def test_other_tls_of_a_check_is_another_question() -> None:
     assert HealthCheck().question != HealthCheck(tls=None).question != HealthCheck(tls=PoolTls()).question
 
 
+def test_another_service_or_protocol_is_another_question() -> None:
+    assert HealthCheck(service="a").question != HealthCheck().question != HealthCheck(protocol="http2").question
+
+
 def test_only_an_http_check_announces_http_in_its_own_handshake() -> None:
     assert pool_of("a", HealthCheck(tls=PoolTls())).check_tls == PoolTls(http=True)
     assert pool_of("a", HealthCheck(type="tcp", tls=PoolTls())).check_tls == PoolTls(http=False)

@@ -120,6 +120,13 @@ def test_the_request_names_the_health_check_and_closes_the_connection() -> None:
     ]
 
 
+def test_a_backend_with_the_other_version_of_http_fails_with_a_remedy() -> None:
+    assert "write protocol: http2" in ask(bytes.fromhex("000000 04 00 00000000"), hold=True).evidence
+    assert ask(b"HTTP/1.1 400 Bad Request\r\n\r\n", hold=True, protocol="http2").evidence == (
+        "not HTTP/2: it begins with 'HTTP/1.1 400 Bad Req'; for HTTP/1.1, write health_check.protocol: http1"
+    )
+
+
 def test_the_method_and_the_host_and_the_user_agent_can_be_configured() -> None:
     check = HealthCheck(method="POST", host="other.test", headers={"user-agent": "mine"})
     assert request_seen(check) == [
