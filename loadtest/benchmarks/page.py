@@ -148,7 +148,7 @@ def _table(
 
 def _idle(record: Record) -> str:
     lines = [[one.measure.title, *_medians(one, NAMES)] for one in compared(record, rows.IDLE).values()]
-    return _markdown(["Bytes per idle connection", *(PRODUCTS[name] for name in NAMES)], lines)
+    return _markdown(["Bytes while idle", *(PRODUCTS[name] for name in NAMES)], lines)
 
 
 def _workers(record: Record) -> str:

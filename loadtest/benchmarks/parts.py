@@ -63,7 +63,7 @@ class Order:
 
 
 _CPU_SECONDS = 1  # many short rounds: what disturbs the machine for seconds is in few of them
-_CPU_WORKLOADS = ("get64", "tls", "connect", "get10k", "get64_log", "http2_tls", "get1m", "put1m")
+_CPU_WORKLOADS = ("get64", "tls", "connect", "get10k", "get64_log", "http2_tls", "grpc", "get1m", "put1m")
 _HEADLINES = ("get64", "tls", "connect")  # they get twice the rounds, because the proxies are close in them
 _FILES = ("cached, 10 KB", "not cached, 10 KB", "large, 2 MB")
 
@@ -79,7 +79,7 @@ def _cpu(order: Order) -> Samples:
                     samples.add(name, row.proxy, *row.costs)
                 if workload.peers_also and (row.mode == "buffers" or row.proxy == OURS):
                     samples.add(f"{name} buffers", row.proxy, *row.costs)
-        for name in order.some(("idle", "http2_idle")):
+        for name in order.some(("idle", "http2_idle", "grpc_idle")):
             for row in _valid_rows(WORKLOADS[name], min(order.rounds, 2), site):  # memory hardly varies
                 samples.add(name, row.proxy, *row.costs)
     for name, (ours, theirs) in files.measured(order.balancer, order.some(_FILES), order.rounds, _CPU_SECONDS).items():
@@ -281,7 +281,7 @@ class Part:
 
 
 PARTS = {
-    "cpu": Part(_cpu, PEERS, 6, 80, 52),
+    "cpu": Part(_cpu, PEERS, 6, 110, 56),
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),
     "faults": Part(_faults, PEERS, 3, 10, 60),

@@ -20,6 +20,7 @@ CPU = {
         "connect": "GET, 64 B, new connection",
         "get64_log": "GET, 64 B, access log",
         "http2_tls": "GET, 64 B, HTTP/2 and TLS",
+        "grpc": "Unary call of gRPC, 64 B",
         "get10k": "GET, 10 KiB",
         "get1m": "GET, 1 MiB",
         "get1m buffers": "GET, 1 MiB, peers tuned",
@@ -31,7 +32,11 @@ CPU = {
         "large, 2 MB": "File, 2 MiB",
     }.items()
 }
-IDLE = {"idle": Measure("HTTP/1.1", "B"), "http2_idle": Measure("HTTP/2", "B")}
+IDLE = {
+    "idle": Measure("Connection of HTTP/1.1", "B"),
+    "http2_idle": Measure("Connection of HTTP/2", "B"),
+    "grpc_idle": Measure("Stream of gRPC", "B"),
+}
 LATENCY = {figure: Measure(f"Added to {figure}", "µs", margin=10) for figure in ("p50", "p99")}
 
 FAULTS = {

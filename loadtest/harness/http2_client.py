@@ -1,11 +1,11 @@
-"""A client of HTTP/2 that sends GET requests, several at a time, and waits for all responses."""
+"""A client of HTTP/2 that sends GET requests or calls of gRPC, several at a time, and waits for all responses."""
 
 import socket
 from collections.abc import Sequence
 
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from h2.events import DataReceived, ResponseReceived, StreamEnded, StreamReset
+from h2.events import DataReceived, ResponseReceived, StreamEnded, StreamReset, TrailersReceived
 
 from loadtest.harness.processes import RunError
 
@@ -20,6 +20,7 @@ class Http2Client:
 
     def __init__(self, connected: socket.socket, fields: Fields) -> None:
         self.socket = connected
+        self.trailers: list[tuple[bytes, bytes]] = []  # of the last response that had some
         self._fields = fields
         self._state = H2Connection(H2Configuration(client_side=True))
         self._state.initiate_connection()
@@ -31,6 +32,12 @@ class Http2Client:
         for _ in range(requests):
             stream = self._state.get_next_available_stream_id()
             self._state.send_headers(stream, [(":method", "GET"), (":path", target), *self._fields], end_stream=True)
+        self.socket.sendall(self._state.data_to_send())
+
+    def call(self, target: str, message: bytes, *, end: bool = True) -> None:
+        stream = self._state.get_next_available_stream_id()
+        self._state.send_headers(stream, [(":method", "POST"), (":path", target), *self._fields])
+        self._state.send_data(stream, message, end_stream=end)
         self.socket.sendall(self._state.data_to_send())
 
     def receive(self, responses: int = 1) -> bytes:
@@ -47,6 +54,8 @@ class Http2Client:
                     raise RunError(f"a stream was reset with code {event.error_code}")
                 if isinstance(event, DataReceived):
                     pieces.append(event.data)
+                elif isinstance(event, TrailersReceived):
+                    self.trailers = [(bytes(name), bytes(value)) for name, value in event.headers]
                 elif isinstance(event, StreamEnded):
                     responses -= 1
         return b"".join(pieces)

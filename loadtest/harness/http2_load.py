@@ -18,6 +18,14 @@ FIELDS: Fields = (
     ("sec-fetch-dest", "document"),
     ("sec-fetch-mode", "navigate"),
 )
+# The fields of a call of grpc-go.
+CALL_FIELDS: Fields = (
+    ("content-type", "application/grpc"),
+    ("user-agent", "grpc-go/1.70.0"),
+    ("te", "trailers"),
+    ("grpc-accept-encoding", "gzip"),
+)
+DEADLINE: Fields = (("grpc-timeout", "29999876u"),)
 _FINISHED = re.compile(r"^finished in ([\d.]+)(us|ms|s),", re.MULTILINE)
 _REQUESTS = re.compile(r"(\d+) succeeded, (\d+) failed, (\d+) errored, (\d+) timeout$", re.MULTILINE)
 _STATUS = re.compile(r"^status codes: \d+ 2xx, (\d+) 3xx, (\d+) 4xx, (\d+) 5xx", re.MULTILINE)
@@ -25,13 +33,16 @@ _CONTENT = re.compile(r"\((\d+)\) data$", re.MULTILINE)
 _MICROSECONDS = {"us": 1.0, "ms": 1e3, "s": 1e6}
 
 
-def h2load_argv(url: str, streams: int, connections: int, requests: int, log: Path) -> list[str]:
+def h2load_argv(url: str, streams: int, connections: int, requests: int, log: Path, call: Path | None) -> list[str]:
     """h2load's command line. Each connection has `streams` requests in flight. `log` gets a line for each request.
+    With `call`, the requests are calls of gRPC, and this file is their body.
 
     The number of requests is fixed: if the time is, h2load 1.52 sometimes does not end over TLS.
     """
     options = ["-t1", f"-c{connections}", f"-m{streams}", f"-n{requests}", f"--log-file={log}"]
-    return ["h2load", *options, *(f"-H{name}: {value}" for name, value in FIELDS), url]
+    fields = FIELDS if call is None else (*CALL_FIELDS, *DEADLINE)
+    body = [] if call is None else [f"-d{call}"]
+    return ["h2load", *options, *body, *(f"-H{name}: {value}" for name, value in fields), url]
 
 
 def h2load_result(printed: str, log: Path) -> dict[str, int] | None:

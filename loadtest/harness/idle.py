@@ -1,4 +1,4 @@
-"""Idle client connections: how much memory each one adds to a proxy."""
+"""Idle client connections and streams: how much memory each one adds to a proxy."""
 
 import socket
 import time
@@ -6,13 +6,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from loadtest.harness.http2_client import Http2Client
-from loadtest.harness.http2_load import FIELDS
-from loadtest.harness.origin import FILES, Origin
+from loadtest.harness.http2_load import CALL_FIELDS, FIELDS
+from loadtest.harness.origin import CALL, FILES, MESSAGE, Origin
 from loadtest.harness.processes import RunError, resident_bytes
 from loadtest.harness.proxies import RunningProxy
 
 IDLE_CONNECTIONS = 1000
 _FIRST_REQUESTS = 200
+_STREAMS = 100  # on one connection, as all three proxies allow
 _PAUSE, _MOST_PAUSES = 1.5, 20  # seconds between two looks at memory that grows, and their number
 _GROWS = 256 * 1024  # bytes that memory may still grow in such a pause
 REQUEST = (
@@ -58,6 +59,28 @@ def run_idle(
     elif gone:
         void = f"{gone} of {connections} connections were closed by the proxy"
     return IdleRun(grown / connections, base, connections, void)
+
+
+def run_idle_streams(proxy: RunningProxy, origin: Origin, streams: int = IDLE_CONNECTIONS) -> IdleRun:
+    """Resident memory that `streams` calls of gRPC add, each of which has sent one message and stays open."""
+    held: list[socket.socket] = []
+    fields = (":authority", "127.0.0.1"), (":scheme", "http"), *CALL_FIELDS
+    try:
+        clients = [Http2Client(_connect(proxy.grpc_port, held), fields) for _ in range(streams // _STREAMS)]
+        for client in clients * (_FIRST_REQUESTS // len(clients)):
+            client.call(CALL, MESSAGE)
+            client.receive()
+        served, base = origin.settled(), _settled_bytes(proxy.pid)
+        for client in clients * _STREAMS:
+            client.call(CALL, MESSAGE, end=False)
+            time.sleep(0.001)  # a burst would measure buffers that the next burst uses again
+        grown = _settled_bytes(proxy.pid) - base
+        served = origin.settled() - served
+    finally:
+        for each in held:
+            each.close()
+    void = None if served == streams else f"{streams} calls were sent, the origin got {served}"
+    return IdleRun(grown / streams, base, streams, void)
 
 
 def _settled_bytes(root: int) -> int:

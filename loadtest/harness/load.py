@@ -10,8 +10,8 @@ from pathlib import Path
 
 from loadtest.harness.certificate import trusting
 from loadtest.harness.http2_client import Http2Client
-from loadtest.harness.http2_load import FIELDS, h2load_argv, h2load_result
-from loadtest.harness.origin import FILES, Origin
+from loadtest.harness.http2_load import CALL_FIELDS, FIELDS, h2load_argv, h2load_result
+from loadtest.harness.origin import CALL, FILES, MESSAGE, Origin
 from loadtest.harness.processes import RunError, core_busy_seconds, cpu_seconds, environment, on_core
 from loadtest.harness.proxies import RunningProxy
 
@@ -96,7 +96,11 @@ def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: int, mod
 
 def _h2load_argv(request: Request, proxy: RunningProxy, seconds: int, log: Path) -> list[str]:
     url = f"https://127.0.0.1:{proxy.tls_port}" if request.tls else f"http://127.0.0.1:{proxy.http2_port}"
-    return h2load_argv(url + request.target, request.streams, CONNECTIONS, seconds * request.per_second, log)
+    call = None
+    if request.target == CALL:
+        url, call = f"http://127.0.0.1:{proxy.grpc_port}", proxy.folder / "message"
+        call.write_bytes(MESSAGE)
+    return h2load_argv(url + request.target, request.streams, CONNECTIONS, seconds * request.per_second, log, call)
 
 
 def wrk_result(printed: str) -> dict[str, int] | None:
@@ -114,9 +118,9 @@ def _why_void(result: dict[str, int], served: int, request: Request) -> str | No
         return "errors: " + ", ".join(f"{name} {count}" for name, count in errors.items())
     if completed == 0:
         return "no request completed"
-    if result["bytes"] < completed * FILES.get(request.target, 0):
+    if result["bytes"] < completed * (FILES | {CALL: len(MESSAGE)}).get(request.target, 0):
         return f"{result['bytes']} bytes are too few for {completed} answers"
-    each = 2 if request.target == UPLOAD else 1  # the origin counts an upload and its own inner request
+    each = 2 if request.target in (UPLOAD, CALL) else 1  # the origin counts an upload and its own inner request
     in_flight = 0 if request.streams else CONNECTIONS
     if not completed * each <= served <= (completed + in_flight) * each:
         return f"the client completed {completed} requests, the origin got {served} (x{each} due)"
@@ -144,7 +148,7 @@ def _why_log_void(log: Path | None, due: int) -> str | None:
 
 def verify(proxy: RunningProxy) -> None:
     """Each kind of answer is checked whole once, over plain TCP and TLS, before anything is measured. HTTP/2 is checked
-    for downloads.
+    for downloads and a call of gRPC.
 
     Raises RunError: what answers wrongly or does not add the six fields is not measured.
     """
@@ -169,6 +173,11 @@ def verify(proxy: RunningProxy) -> None:
                     raise RunError(f"{proxy.name}: {target} over HTTP/2 gave another content than the origin")
             client.send("/fields")
             _expect_fields(proxy, client.receive())
+    with socket.create_connection(("127.0.0.1", proxy.grpc_port), timeout=10) as plain:
+        client = Http2Client(plain, ((":scheme", "http"), (":authority", "127.0.0.1"), *CALL_FIELDS))
+        client.call(CALL, MESSAGE)
+        if client.receive() != MESSAGE or client.trailers != [(b"grpc-status", b"0")]:
+            raise RunError(f"{proxy.name}: a call of gRPC gave another message or status than the origin")
 
 
 def _expect_fields(proxy: RunningProxy, content: bytes) -> None:

@@ -13,16 +13,24 @@ from loadtest.harness.processes import RunError, free_port, running, wait_listen
 from loadtest.harness.templates import fill
 
 FILES = {"/64": 64, "/10k": 10 * 1024, "/1m": 1024 * 1024}  # target -> bytes
+CALL = "/bench.Echo/Say"
+MESSAGE = b"\0\0\0\0\x40" + b"d" * 64  # of gRPC, in both directions
 _SETTLE_SECONDS = 10.0
 
 
 @dataclass(slots=True)
 class Origin:
-    """A running origin: its three service ports and the port of its counters."""
+    """A running origin: its three service ports, the port of its counters, and three ports for gRPC."""
 
     ports: tuple[int, int, int]
     status_port: int
+    grpc_ports: tuple[int, int, int]
     _asked: int = 0
+
+    def values(self) -> dict[str, object]:
+        """The names of its ports in configurations."""
+        values: dict[str, object] = {f"PORT{number}": port for number, port in enumerate(self.ports, 1)}
+        return values | {f"GRPC{number}": port for number, port in enumerate(self.grpc_ports, 1)}
 
     def served(self) -> int:
         """Requests received so far, without those that asked for this figure."""
@@ -63,9 +71,9 @@ def running_origin(folder: Path, core: int | None) -> Iterator[Origin]:
     www.mkdir()
     for target, size in FILES.items():
         (www / target[1:]).write_bytes(b"d" * size)
-    origin = Origin((free_port(), free_port(), free_port()), free_port())
-    values: dict[str, object] = {f"PORT{number + 1}": port for number, port in enumerate(origin.ports)}
-    values |= {"STATUS": origin.status_port, "USER": nginx_user()}
+    (www / "message").write_bytes(MESSAGE)
+    origin = Origin((free_port(), free_port(), free_port()), free_port(), (free_port(), free_port(), free_port()))
+    values = origin.values() | {"STATUS": origin.status_port, "USER": nginx_user()}
     config = fill("harness/origin.conf", folder / "origin.conf", values)
     argv = ["nginx", "-p", str(folder), "-e", "stderr", "-c", str(config)]
     with running(argv, core=core, folder=folder, stdout=folder / "origin.out") as process:

@@ -46,14 +46,13 @@ class Site:
 
     def values(self) -> dict[str, object]:
         """The names that all configurations share."""
-        ports: dict[str, object] = {f"PORT{number + 1}": port for number, port in enumerate(self.origin.ports)}
-        return ports | {"CERT": self.cert, "KEY": self.key, "USER": nginx_user()}
+        return self.origin.values() | {"CERT": self.cert, "KEY": self.key, "USER": nginx_user()}
 
 
 @dataclass(frozen=True, slots=True)
 class RunningProxy:
     """A started proxy: the pid whose whole family is measured, its ports, its folder, and the file that it logs to, if
-    any. `http2_port` is for HTTP/2 without TLS.
+    any. `http2_port` is for HTTP/2 without TLS, and `grpc_port` also speaks it to the origin.
     """
 
     name: str
@@ -61,33 +60,36 @@ class RunningProxy:
     plain_port: int
     tls_port: int
     http2_port: int
+    grpc_port: int
     folder: Path
     access_log: Path | None
 
 
 @contextmanager
 def _nginx(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
-    plain, tls, http2 = free_port(), free_port(), free_port()
+    plain, tls, http2, grpc = free_port(), free_port(), free_port(), free_port()
     access = f"access_log {folder}/access.log combined buffer=64k flush=1s;" if variant == "log" else "access_log off;"
     buffers = _NGINX_BUFFERS if variant == "buffers" else ""
-    values = site.values() | {"PLAIN": plain, "TLS": tls, "HTTP2": http2, "ACCESS": access, "BUFFERS": buffers}
+    ports = {"PLAIN": plain, "TLS": tls, "HTTP2": http2, "GRPC": grpc}
+    values = site.values() | ports | {"ACCESS": access, "BUFFERS": buffers}
     config = fill("peers/bench_nginx.conf", folder / "nginx.conf", values)
     argv = ["nginx", "-p", str(folder), "-e", "stderr", "-c", str(config)]
     with running(argv, core=site.core, folder=folder, stdout=folder / "nginx.out") as process:
         wait_listening(plain, process, folder)
         log = folder / "access.log" if variant == "log" else None
-        yield RunningProxy("nginx", process.pid, plain, tls, http2, folder, log)
+        yield RunningProxy("nginx", process.pid, plain, tls, http2, grpc, folder, log)
 
 
 @contextmanager
 def _haproxy(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
-    plain, tls, http2 = free_port(), free_port(), free_port()
+    plain, tls, http2, grpc = free_port(), free_port(), free_port(), free_port()
     pem = folder / "both.pem"
     pem.write_bytes(site.cert.read_bytes() + site.key.read_bytes())
     values = site.values() | {
         "PLAIN": plain,
         "TLS": tls,
         "HTTP2": http2,
+        "GRPC": grpc,
         "PEM": pem,
         "BUFFERS": "tune.bufsize 65536" if variant == "buffers" else "",
         "LOG": "log stdout format raw local0" if variant == "log" else "",
@@ -98,7 +100,7 @@ def _haproxy(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
     with running(argv, core=site.core, folder=folder, stdout=folder / "access.log") as process:
         wait_listening(plain, process, folder)
         log = folder / "access.log" if variant == "log" else None
-        yield RunningProxy("haproxy", process.pid, plain, tls, http2, folder, log)
+        yield RunningProxy("haproxy", process.pid, plain, tls, http2, grpc, folder, log)
 
 
 @contextmanager
@@ -114,9 +116,11 @@ def _balancer(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
     config = fill("peers/bench_balancer.yaml", folder / "balancer.yaml", values)
     argv = [*site.balancer, "run", str(config)]
     with running(argv, core=site.core, folder=folder, stdout=subprocess.PIPE) as process:
-        ports = announced_ports(process, folder, listeners=3)
+        ports = announced_ports(process, folder, listeners=4)
         log = folder / "access.log" if variant == "log" else None
-        yield RunningProxy(OURS, process.pid, ports["plain"], ports["secure"], ports["http2"], folder, log)
+        yield RunningProxy(
+            OURS, process.pid, ports["plain"], ports["secure"], ports["http2"], ports["grpc"], folder, log
+        )
 
 
 def announced_ports(process: subprocess.Popen[bytes], folder: Path, listeners: int) -> dict[str, int]:

@@ -9,19 +9,32 @@ listeners:
   plain:
     bind: "127.0.0.1:0"
     limits: {max_requests_per_connection: 1000000000}   # no proxy closes a client's connection by count
+    routes: [all]
     timeouts: {keepalive_idle: 600s}                     # nor by time
   secure:
     bind: "127.0.0.1:0"
     tls: {certificates: [{cert: "@CERT@", key: "@KEY@"}], min_version: "1.3"}
     limits: {max_requests_per_connection: 1000000000}
+    routes: [all]
     timeouts: {keepalive_idle: 600s}
   http2:                                                 # HTTP/2 without TLS; `secure` speaks it by default
     bind: "127.0.0.1:0"
     http2: true
     limits: {max_requests_per_connection: 1000000000}
+    routes: [all]
     timeouts: {keepalive_idle: 600s}
-routes: [{name: all, pool: origin}]
+  grpc:
+    bind: "127.0.0.1:0"
+    http2: true
+    limits: {max_requests_per_connection: 1000000000}
+    routes: [calls]
+    timeouts: {keepalive_idle: 600s}
+routes: [{name: all, pool: origin}, {name: calls, pool: calls}]
 pools:
+  calls:
+    protocol: http2
+    backends: ["127.0.0.1:@GRPC1@", "127.0.0.1:@GRPC2@", "127.0.0.1:@GRPC3@"]
+    keepalive: {idle: 600s, max_requests: 1000000000}
   origin:
     strategy: @STRATEGY@                 # round_robin, as the others
     backends: ["127.0.0.1:@PORT1@", "127.0.0.1:@PORT2@", "127.0.0.1:@PORT3@"]

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from loadtest.harness.idle import IdleRun, run_idle
+from loadtest.harness.idle import IdleRun, run_idle, run_idle_streams
 from loadtest.harness.load import Run, run, verify
 from loadtest.harness.proxies import OURS, VARIANTS, RunningProxy, Site, running_proxy
 from loadtest.harness.statistics import in_turn
@@ -52,7 +52,7 @@ def measure(workload: Workload, plan: Plan, site: Site, progress: Progress) -> l
     """The rows of `workload`: one per proxy and mode, each with `plan.rounds` runs."""
     rows = [Row(proxy, mode) for proxy in plan.proxies for mode in modes(workload, proxy)]
     if workload.request is None:
-        _measure_idle(rows, plan, site, progress, http2=workload.name == "http2_idle")
+        _measure_idle(rows, plan, site, progress, workload.name)
         return rows
     with ExitStack() as stack:
         started: dict[tuple[str, str], RunningProxy] = {}
@@ -81,10 +81,13 @@ def _variant(row: Row) -> str:
     return row.mode if row.mode in VARIANTS else ""
 
 
-def _measure_idle(rows: Sequence[Row], plan: Plan, site: Site, progress: Progress, *, http2: bool) -> None:
+def _measure_idle(rows: Sequence[Row], plan: Plan, site: Site, progress: Progress, name: str) -> None:
     """Memory grows only once in a process's life, so that every run has a proxy of its own."""
     for number in range(plan.rounds):
         for row in in_turn(rows, number):
             progress(f"idle: round {number + 1} of {plan.rounds}, {row.label}")
             with running_proxy(row.proxy, site) as proxy:
-                row.idle.append(run_idle(proxy, site.origin, http2=http2))
+                if name == "grpc_idle":
+                    row.idle.append(run_idle_streams(proxy, site.origin))
+                else:
+                    row.idle.append(run_idle(proxy, site.origin, http2=name == "http2_idle"))

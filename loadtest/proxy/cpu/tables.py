@@ -24,7 +24,7 @@ def print_workload(console: Console, workload: Workload, rows: Sequence[Row]) ->
     idle = workload.request is None
     table = Table(title=f"{workload.name}: {workload.what}", title_justify="left")
     table.add_column("proxy")
-    table.add_column("bytes / connection [95 %]" if idle else "CPU us / request [95 %]", justify="right")
+    table.add_column("bytes each [95 %]" if idle else "CPU us / request [95 %]", justify="right")
     table.add_column("to the better peer [95 %]", justify="right")
     for name in ("resident before, MiB",) if idle else ("requests/s", "p50 ms", "p99 ms"):
         table.add_column(name, justify="right")

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from loadtest.harness.load import UPLOAD, UPLOAD_BYTES, Request
+from loadtest.harness.origin import CALL
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +56,9 @@ _ALL = (
         "GET of 1 MiB over HTTP/2, one stream on each connection",
         Request("/1m", streams=1, per_second=400),
     ),
+    Workload("grpc", "Unary call of gRPC with 64 B each way and a deadline, 10 streams", Request(CALL, streams=10)),
     Workload("idle", "1,000 idle keep-alive clients after one request each", None),
     Workload("http2_idle", "1,000 idle clients of HTTP/2 after one request each", None),
+    Workload("grpc_idle", "1,000 idle streams of gRPC on 10 connections", None),
 )
 WORKLOADS: dict[str, Workload] = {workload.name: workload for workload in _ALL}
