@@ -1,21 +1,28 @@
-"""Sets the key `http2` of listeners from the HTTP/2 settings of other products.
+"""Sets `http2` of listeners and `protocol` of pools from the HTTP/2 settings of other products.
 
-By default, our listeners accept HTTP/2 with TLS, and refuse it without TLS. HAProxy, Caddy and Traefik have the same
-default. So the imported configuration has the key `http2` only if the original differs from this default or sets
-limits.
+By default, our listeners accept HTTP/2 with TLS, and refuse it without TLS. The imported configuration has the key
+`http2` only if the original sets something else, or if gRPC needs it.
+
+A pool speaks one protocol. If the original lets its backends choose by ALPN, the pool gets HTTP/1.1, which also works
+for old servers and for WebSockets. Only routes for gRPC get HTTP/2 then.
 """
 
+from copy import deepcopy
 from typing import Any, Final
 
-from balancer.migration.plan import Listener
+from balancer.migration.names import unique
+from balancer.migration.plan import Listener, Match, Plan, Rule
 from balancer.migration.units import duration, seconds
 
-HTTP1_BACKENDS: Final = (
-    "backends must also speak HTTP/1.1; for gRPC, write a listener of its own with `tcp: {pool: NAME, alpn: h2}`"
+NO_PROXY_HEADER: Final = (
+    "clients share the connections for HTTP/2, so these have no PROXY header; let the backends read X-Forwarded-For"
 )
-"""The advice if the original uses only HTTP/2 with its backends."""
-
 _STREAMS_MAX: Final = 1000
+_OF_CALLS: Final = (
+    "Silent or long gRPC calls are not ended, except by the client's deadline. `timeouts.first_byte`, "
+    "`timeouts.body_idle` and `max_body` apply to them only if their route has these keys."
+)
+_NO_UPGRADES: Final = "Pools with `protocol: http2` pass no WebSockets on. These need a route to a pool without it."
 
 
 def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", age: str = "") -> None:
@@ -35,3 +42,51 @@ def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", 
         listener.settings["http2"] = limits
     elif is_on is not listener.secure:
         listener.settings["http2"] = "on" if is_on else "off"
+    listener.http2_for_grpc = "" if wanted is False else limits or "on"
+
+
+def speaks_http2(rule: Rule, plan: Plan) -> bool:
+    pool = plan.pools.get(rule.action.get("pool", ""))
+    return pool is not None and pool.settings.get("protocol") == "http2"
+
+
+def carry_grpc(plan: Plan) -> None:
+    """Give HTTP/2 to the pools and listeners that need it for gRPC, and note what differs from the original."""
+    for listener in plan.listeners:
+        for rule in listener.rules:
+            _choose_protocol(rule, plan)
+        if any(speaks_http2(rule, plan) for rule in listener.rules):
+            accept_grpc(listener)
+            plan.remark(_OF_CALLS)
+            plan.remark(_NO_UPGRADES)
+
+
+def accept_grpc(listener: Listener) -> None:
+    """Switch HTTP/2 on at a listener without TLS, unless the original switches it off."""
+    if not listener.secure and "http2" not in listener.settings and listener.http2_for_grpc:
+        listener.settings["http2"] = listener.http2_for_grpc
+        listener.notes.append("http2: clients of gRPC need it. Other clients use HTTP/1.1 at the same port.")
+
+
+def _choose_protocol(rule: Rule, plan: Plan) -> None:
+    name = rule.action.get("pool", "")
+    pool = plan.pools.get(name)
+    if pool is None or not pool.negotiates:
+        return
+    if not _is_for_grpc(rule.match):
+        plan.remark(
+            f"{plan.product} lets backends with TLS choose HTTP/2. Here they get HTTP/1.1. For gRPC, add "
+            "`protocol: http2` to the pool."
+        )
+        return
+    made = deepcopy(pool)
+    made.negotiates, made.settings["protocol"] = False, "http2"
+    rule.action["pool"] = name = unique(f"{name}-grpc", {key for key, other in plan.pools.items() if other != made})
+    plan.pools[name] = made
+
+
+def _is_for_grpc(match: Match) -> bool:
+    fields = (*match.headers.items(), *match.headers_regex.items())
+    types = [value.replace("\\", "").lower() for name, value in fields if name.lower() == "content-type"]
+    is_named = any("application/grpc" in each and "grpc-web" not in each for each in types)
+    return is_named or (bool(match.any) and all(map(_is_for_grpc, match.any)))

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from balancer.migration.http2 import carry_grpc
 from balancer.migration.logins import refusal
 from balancer.migration.matching import NO_PATH, apart, at_path, both, covers, given, without_repetitions
 from balancer.migration.plan import Listener, Loss, Match, Place, Plan, Rule
@@ -33,6 +34,7 @@ def arrange(plan: Plan) -> list[Rule]:
     # A listener without routes may still get routes later, from the labels of containers.
     if "containers" not in plan.settings:
         plan.listeners = [each for each in plan.listeners if each.rules or each.settings.get("redirect_to_https")]
+    carry_grpc(plan)
     routes = _merged(plan.listeners)
     share_settings(plan, routes)
     settings = [listener.settings for listener in (*plan.listeners, *plan.streams)]

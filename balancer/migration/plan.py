@@ -132,14 +132,17 @@ class Part(Struct):
 
 
 class Pool(Part):
-    """A pool."""
+    """A pool. `negotiates`: the original lets the backends choose between HTTP/2 and HTTP/1.1 by ALPN."""
+
+    negotiates: bool = False
 
 
 class Listener(Struct):
     """A listener with its rules in order of priority.
 
     If `secure` is set, and `tls` has neither `certificates` nor `acme`, the listener has no certificates yet. Then
-    `hosts` has the names for which it needs them.
+    `hosts` has the names for which it needs them. `http2_for_grpc` is the value of `http2` if gRPC needs this key, or
+    "" if the original forbids HTTP/2.
     """
 
     name: str
@@ -152,6 +155,7 @@ class Listener(Struct):
     hosts: list[str] = field(default_factory=list)
     place: Place | None = None
     notes: list[str] = field(default_factory=list)
+    http2_for_grpc: dict[str, Any] | str = "on"
 
 
 def accept_proxy_protocol(listener: Listener, proxies: list[str]) -> None:

@@ -1,10 +1,12 @@
 """If several routes have the same setting, this module moves it to their pool or listener. It then appears only once.
 
-The Host field and timeouts belong to pools in our configuration, but readers store them in each rule.
+The Host field and timeouts belong to pools in our configuration, but readers store them in each rule. Timeouts and
+`max_body` stay in routes to backends with HTTP/2, because gRPC calls have only the limits of their route.
 """
 
 from typing import Any, Final
 
+from balancer.migration.http2 import speaks_http2
 from balancer.migration.plan import Listener, Plan, Rule
 from balancer.migration.units import byte_size, duration, seconds
 
@@ -34,7 +36,8 @@ def share_settings(plan: Plan, routes: list[Rule]) -> None:
     for rule in routes:
         rule.settings.pop("host", None)
     for key in _AT_LISTENERS:
-        _at_listeners(plan.listeners, routes, key)
+        movable = [rule for rule in routes if key != "max_body" or not speaks_http2(rule, plan)]
+        _at_listeners(plan.listeners, movable, key)
     for rule in routes:
         if size := rule.settings.pop("max_body", 0):  # 0 means that there is no limit
             rule.settings["max_body"] = byte_size(size)
@@ -78,7 +81,7 @@ def _timeouts(users: list[Rule], settings: dict[str, Any]) -> None:
     longest = max(seconds(rule.settings.get("timeouts", {}).get("body_idle", "")) or 0 for rule in users)
     if longest > _TUNNEL_IDLE:
         settings.setdefault("tunnel_idle", duration(longest))
-    if first and all(rule.settings.get("timeouts") == first for rule in users):
+    if first and settings.get("protocol") != "http2" and all(rule.settings.get("timeouts") == first for rule in users):
         settings["timeouts"] = {**settings.get("timeouts", {}), **first}
         for rule in users:
             del rule.settings["timeouts"]

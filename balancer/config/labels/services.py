@@ -17,19 +17,27 @@ _STRATEGIES: Final = {"": "", "wrr": "", "p2c": "least_connections", "hrw": "con
 
 def of_all_servers(settings: Mapping[str, str]) -> dict[str, str]:
     """Return the settings that are equal for all containers of a service."""
-    return {key: value for key, value in settings.items() if not key.startswith(_SERVER) or key.endswith(".scheme")}
+    shared = {key: value for key, value in settings.items() if not key.startswith(_SERVER) or key.endswith(".scheme")}
+    return shared | ({_SERVER + "scheme": _scheme(settings)} if _scheme(settings) != "http" else {})
+
+
+def _scheme(settings: Mapping[str, str]) -> str:
+    of_url, is_url, _ = settings.get(_SERVER + "url", "").partition("://")
+    return (of_url if is_url else settings.get(_SERVER + "scheme", "")).strip().lower() or "http"
 
 
 def pool_of(settings: Mapping[str, str]) -> dict[str, Any]:
     """Return the settings of the pool, as in the configuration file."""
     options = Options(settings)
-    options.ignore(*(_SERVER + key for key in ("port", "url", "weight")))
+    options.ignore(*(_SERVER + key for key in ("port", "scheme", "url", "weight")))
     pool: dict[str, Any] = {}
-    scheme = options.text(_SERVER + "scheme").lower() or "http"
+    scheme = _scheme(settings)
     if scheme == "https":
         pool["tls"] = {}
+    elif scheme == "h2c":
+        pool["protocol"] = "http2"
     elif scheme != "http":
-        raise LabelError(f"server.scheme: {shown(scheme)} is not possible; write http or https")
+        raise LabelError(f"server.scheme: {shown(scheme)} is not possible; write http, https, or h2c for gRPC")
     if not options.boolean("loadbalancer.passhostheader", default=True):
         pool["host"] = "backend"
     strategy = options.text("loadbalancer.strategy").lower()
@@ -54,11 +62,11 @@ def _health_check(options: Options, scheme: str) -> dict[str, Any]:
     if options.text("mode").lower() not in ("", "http"):
         raise LabelError("healthcheck.mode can only be http here")
     own = options.text("scheme").lower() or scheme
-    if own not in ("http", "https"):
+    if own not in ("http", "https", scheme):
         raise LabelError(f"healthcheck.scheme: {shown(own)} is not possible; write http or https")
     options.ignore("followredirects")  # a redirect counts as healthy
     check: dict[str, Any] = {"path": options.text("path")}
-    if own != scheme:
+    if (own == "https") is not (scheme == "https"):
         check["tls"] = {} if own == "https" else "off"
     for option, key in (("interval", "interval"), ("timeout", "timeout"), ("unhealthyinterval", "fast_interval")):
         if duration := options.duration(option):

@@ -6,7 +6,6 @@ from typing import Final
 
 from balancer.migration.caddy.blocks import Directive
 from balancer.migration.directives import Directives, with_one_reason
-from balancer.migration.http2 import HTTP1_BACKENDS
 from balancer.migration.plan import Loss, Plan
 from balancer.migration.words import flag, use
 
@@ -129,7 +128,7 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         """
         dial_timeout env keepalive keepalive_idle_conns_per_host max_conns_per_host proxy_protocol read_timeout
         resolvers response_header_timeout root tls tls_client_auth tls_except_ports tls_insecure_skip_verify
-        tls_server_name tls_trust_pool tls_trusted_ca_certs
+        tls_server_name tls_trust_pool tls_trusted_ca_certs versions
         """,
         needless={
             **with_one_reason("read_buffer write_buffer dial_fallback_delay", "the balancer chooses it"),
@@ -145,7 +144,6 @@ BLOCKS: Final[Mapping[str, Directives]] = {
             "max_response_header": "the limit cannot be chosen",
             "resolve_root_symlink": "PHP gets the path with the link",
             "split": "scripts end with .php",
-            "versions": HTTP1_BACKENDS,
             "tls_timeout": "`timeouts.connect` of the pool includes the handshake",
             "write_timeout": _WRITE_TIMEOUT,
         },

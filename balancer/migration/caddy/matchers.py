@@ -108,6 +108,8 @@ def _condition(each: Directive, *, secure: bool) -> Condition:
         return Match(client=networks(args))
     if name == "protocol" and args[:1] in (["http"], ["https"]):
         return secure is (args[0] == "https")
+    if name == "protocol" and args[:1] == ["grpc"]:
+        return having("headers_regex", "Content-Type", glob("application/grpc*"))
     if name == "expression":
         return _expression(" ".join(args), each, secure=secure)
     if name == "header" and args and not (args[0].startswith("!") and args[1:]):

@@ -8,7 +8,7 @@ from balancer.migration.caddy.blocks import Directive, inside, use_all, with_val
 from balancer.migration.caddy.directives import POOL_SETTINGS, STRATEGIES
 from balancer.migration.caddy.headers import edited
 from balancer.migration.caddy.leftovers import leave_out
-from balancer.migration.http2 import HTTP1_BACKENDS
+from balancer.migration.http2 import NO_PROXY_HEADER
 from balancer.migration.names import of_backend, unique
 from balancer.migration.plan import Loss, Plan, Pool, Rule
 from balancer.migration.stickiness import of_caddy
@@ -43,8 +43,8 @@ class Proxies:
             addresses.append(_address(use(target), 80 if fastcgi is None else 9000))
             if filled(target).startswith("https://"):
                 settings["tls"] = {}
-            elif target.startswith(("h2c://", "unix+h2c/")):
-                self._plan.omit(each.place, HTTP1_BACKENDS, Loss.BROKEN)
+            elif filled(target).startswith(("h2c://", "unix+h2c/")):
+                settings["protocol"] = "http2"
         transports = [line for line in each.block if line.name == "transport"]
         lines = [*each.block, *(option for line in transports for option in line.block)]
         for line in lines:
@@ -53,17 +53,30 @@ class Proxies:
             rule.settings.setdefault("host", "backend")
         self._health_check(lines, settings)
         self._except_ports(lines, addresses, settings)
+        negotiates = self._versions(each, lines, settings)
         backends = self._backends(lines, addresses, settings)
         if fastcgi is not None:
             root = fastcgi if has_reference(fastcgi) else os.path.normpath(os.path.join(self._folder, fastcgi))
             settings["fastcgi"] = {"root": root, **settings["fastcgi"]} if "fastcgi" in settings else root
         made: dict[str, Any] = {"backends": backends, **settings}
-        name = next((name for name, pool in self._plan.pools.items() if pool.settings == made), "")
+        known = self._plan.pools.items()
+        name = next((name for name, pool in known if (pool.settings, pool.negotiates) == (made, negotiates)), "")
         if not name:
             first = addresses[0] if addresses else "backends"
             name = unique(of_backend(first, self.hosts) if fastcgi is None else "php", self._plan.pools)
-            self._plan.pools[name] = Pool(made, each.place)
+            self._plan.pools[name] = Pool(made, each.place, negotiates=negotiates)
         rule.action = {"pool": name}
+
+    def _versions(self, proxy: Directive, lines: list[Directive], settings: dict[str, Any]) -> bool:
+        """Apply `versions` of the transport. Returns whether the backends choose between HTTP/2 and HTTP/1.1."""
+        named = [word for line in lines if line.name == "versions" for word in line.args]
+        flag(named, "1.1", "2", "h2c")
+        versions, has_tls = set(named or ("1.1", "2")), "tls" in settings
+        if ("2" in versions and "1.1" not in versions) if has_tls else "h2c" in versions:
+            settings["protocol"] = "http2"
+        if "protocol" in settings and settings.pop("proxy_protocol", None):
+            self._plan.omit(proxy.place, NO_PROXY_HEADER, Loss.BROKEN)
+        return has_tls and "2" in versions and "protocol" not in settings
 
     def _backends(self, lines: list[Directive], addresses: list[str], settings: dict[str, Any]) -> list[Any]:
         """Return `backends` of the pool, and add the strategy to `settings`."""

@@ -9,9 +9,9 @@ from balancer.migration.haproxy.checks import OF_SERVERS, health_check
 from balancer.migration.haproxy.options import Options, number
 from balancer.migration.haproxy.sections import Line, Section, milliseconds
 from balancer.migration.haproxy.tls import TlsReader
-from balancer.migration.http2 import HTTP1_BACKENDS
+from balancer.migration.http2 import NO_PROXY_HEADER
 from balancer.migration.names import clean
-from balancer.migration.plan import Plan, Pool
+from balancer.migration.plan import Loss, Plan, Pool
 from balancer.migration.stickiness import of_haproxy
 from balancer.migration.units import duration, present
 from balancer.migration.variables import filled, has_reference, with_port
@@ -36,6 +36,9 @@ _FAILURES: Final[dict[str, list[str | int]]] = {
 _ONE_BACKUP: Final = (
     "HAProxy uses one backup at a time, and the balancer would use all at once; so this one has `weight: 0`; give it a "
     "weight if it may serve beside the others"
+)
+_NO_ALPN: Final = (
+    "a pool for TCP offers no protocol by ALPN; if the servers need h2, write a route to a pool with `protocol: http2`"
 )
 
 
@@ -73,13 +76,19 @@ def pools(section: Section, tls: TlsReader, port: int, plan: Plan, *, tcp: bool,
     if len(backends) == 1 and len(backends[0]) == 2:
         settings["backends"] = [backends[0]["address"]]
     settings |= _connections(section, servers, tls, plan, tcp=tcp)
+    protocol = _http_version(section, servers, plan, tcp=tcp)
+    if protocol == "h2":
+        settings["protocol"] = "http2"
+        if settings.pop("proxy_protocol", None):
+            plan.omit(section.place, NO_PROXY_HEADER, Loss.BROKEN)
     settings |= _timeouts(section, backends, plan, tcp=tcp) | _retry(section, plan, tcp=tcp)
     place = section.place
     if section.kind == "listen":  # the section also becomes a listener
         place = replace(place, text=f"servers of {place.text}")
         for line in section.all(*_OF_POOLS):
             plan.blocks[line.place.file, line.place.line] = [place]
-    return [Pool(each, place) for each in (settings, *([settings | {"backends": spares}] if spares else []))]
+    made = (settings, *([settings | {"backends": spares}] if spares else []))
+    return [Pool(each, place, negotiates=protocol == "either") for each in made]
 
 
 def _backend(line: Line, words: Options, port: int) -> dict[str, Any]:
@@ -188,10 +197,6 @@ def _connections(
                 plan.omit(line.place, "all backends of a pool get its health check, also this one")
         elif words is not checked[0]:
             words.agree(checked[0], *OF_SERVERS)
-        if not tcp and "h2" in (words.get("proto"), words.get("alpn")):
-            plan.omit(line.place, HTTP1_BACKENDS)
-        if not tcp or "ssl" not in words:
-            words.take("proto", "alpn")
         words.agree(servers[0][1], *(("slowstart", "error-limit") if words is not servers[0][1] else ()))
     for _, words in servers[:1]:
         if (time := words.parsed("slowstart", milliseconds)) is not None:
@@ -201,6 +206,27 @@ def _connections(
     if section.choice(["http-reuse"], "never", "safe", "aggressive", "always") == "never" and not tcp:
         made["keepalive"] = {"max_idle": "off"}
     return made
+
+
+def _http_version(section: Section, servers: list[tuple[Line, Options]], plan: Plan, *, tcp: bool) -> str:
+    """Return what the servers get: `h1`, `h2`, or `either` if they choose. Without `ssl`, `alpn` has no effect."""
+    found = set()
+    for line, words in servers:
+        forced, offered = words.take("proto"), set(words.take("alpn").split(",")) - {""}
+        offered = offered if "ssl" in words else set()
+        if tcp and offered:
+            plan.omit(line.place, _NO_ALPN, Loss.BROKEN if offered == {"h2"} else Loss.DETAIL)
+        elif not tcp and forced not in ("", "h1", "h2"):
+            plan.omit(
+                line.place, f"`proto {forced}` is left out; for FastCGI, write `fastcgi` of the pool", Loss.BROKEN
+            )
+        chosen = "h2" if offered == {"h2"} else "either" if "h2" in offered else "h1"
+        found.add("h1" if tcp else "h2" if forced == "h2" else "h1" if forced else chosen)
+    if {"h1", "h2"} <= found:
+        advice = "all servers of a pool get HTTP/1.1; write those for HTTP/2 into a pool with `protocol: http2`"
+        plan.omit(section.place, advice, Loss.BROKEN)
+        return "h1"
+    return "h2" if "h2" in found else "either" if "either" in found else "h1"
 
 
 def _protocols(words: Options, tls: TlsReader) -> dict[str, Any]:

@@ -37,7 +37,7 @@ _ADDRESS: Final = re.compile(rf"(?:(\[[^\]]+\]|[^:]+):)?(\d+|{REFERENCE})$")
 _WITH_WORDS: Final = ("alias", "error_page", "if", "limit_req_zone", "location", "map")
 _UNQUOTED: Final = (
     *("listen", "server_name", "server", "proxy_pass", "fastcgi_pass", "root", "alias", "ssl_certificate", "include"),
-    *("ssl_certificate_key", "client_max_body_size", "proxy_read_timeout", "index", "try_files"),
+    *("ssl_certificate_key", "client_max_body_size", "proxy_read_timeout", "grpc_pass", "index", "try_files"),
 )
 
 _Value = TypeVar("_Value")

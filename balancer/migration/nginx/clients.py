@@ -87,7 +87,7 @@ def trust_proxies(listener: Listener, servers: list[Scope], context: Context, *,
     first = next((server for server in servers if server.one("set_real_ip_from")), servers[0])
     if not proxies:
         own = [each for server in servers for each in server.directives]
-        used = inside([*context.maps.values(), *first.all("proxy_set_header"), *own])
+        used = inside([*context.maps.values(), *first.all("proxy_set_header"), *first.all("grpc_set_header"), *own])
         if place := next((each.place for each in used if any(map(_OF_PROXIES.search, each.args))), None):
             note_proxy(listener, place, plan)
         elif not proxy_protocol and any(rule.settings.get("passes_chain") for rule in listener.rules):

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from balancer.migration.directives import Directives, names, with_one_reason
-from balancer.migration.http2 import HTTP1_BACKENDS
 from balancer.migration.nginx.blocks import MISSING_LOGIN, UNUSED_WORDS, Directive, Scope
 from balancer.migration.plan import Place, Plan
 
@@ -16,7 +15,7 @@ HANDLERS: Final = {
     **with_one_reason(
         "js_content perl content_by_lua content_by_lua_block content_by_lua_file echo", "there are no scripts"
     ),
-    **with_one_reason("memcached_pass tunnel_pass", "backends must speak HTTP/1.1 or FastCGI"),
+    **with_one_reason("memcached_pass tunnel_pass", "backends must speak HTTP or FastCGI"),
     **with_one_reason("hls f4f empty_gif random_index", "the balancer does not make such content"),
     **with_one_reason("api status upstream_conf stub_status", "the admin API has the metrics: `admin` of the file"),
 }
@@ -24,7 +23,7 @@ HANDLERS: Final = {
 
 _PARTS: Final = "they belong to other directives, which are listed if they are left out"
 _PROTOCOLS: Final = "proxy fastcgi scgi uwsgi grpc memcached tunnel"
-_OTHER_PROTOCOLS: Final = "scgi uwsgi grpc memcached tunnel"
+_OTHER_PROTOCOLS: Final = "scgi uwsgi memcached tunnel"
 _OF_CACHE: Final = "cache_bypass cache_key cache_lock_timeout cache_use_stale cache_valid no_cache"
 
 
@@ -38,15 +37,15 @@ _TRANSLATED: Final = f"""
     client_max_body_size default_type deny disable_symlinks error_page expires fastcgi_param
     geo gzip http http2 http2_max_concurrent_streams if include index internal keepalive_time
     limit_except limit_req limit_req_zone listen
-    location log_format map more_set_headers proxy_set_header proxy_ssl_certificate
-    proxy_ssl_certificate_key proxy_ssl_name proxy_ssl_trusted_certificate proxy_ssl_verify return rewrite root satisfy
+    location log_format map more_set_headers return rewrite root satisfy
     server server_name set set_real_ip_from ssl ssl_certificate ssl_certificate_key ssl_client_certificate
     ssl_protocols ssl_reject_handshake stream try_files upstream user valid_referers
     brotli client_body_timeout client_header_timeout fastcgi_index health_check keepalive_requests keepalive_timeout
     large_client_header_buffers limit_req_dry_run more_clear_headers more_clear_input_headers more_set_input_headers
     resolver send_timeout underscores_in_headers worker_processes zstd {_each("gzip brotli zstd", "min_length types")}
-    {_each("proxy fastcgi", "ignore_headers next_upstream next_upstream_tries request_buffering send_timeout")}
-    {" ".join(HANDLERS)} {_each("proxy fastcgi scgi uwsgi", "pass")}
+    {_each("proxy fastcgi grpc", "ignore_headers next_upstream next_upstream_tries send_timeout")}
+    {_each("proxy grpc", "set_header ssl_certificate ssl_certificate_key ssl_name ssl_trusted_certificate ssl_verify")}
+    {" ".join(HANDLERS)} {_each("proxy fastcgi scgi uwsgi grpc", "pass")} {_each("proxy fastcgi", "request_buffering")}
     {_each("proxy fastcgi scgi uwsgi grpc", "hide_header intercept_errors")}
     {_each("proxy fastcgi scgi uwsgi grpc", "connect_timeout read_timeout")}
     {_each("proxy fastcgi", f"cache {_OF_CACHE}")}
@@ -88,8 +87,8 @@ _NEEDLESS: Final = {
         "the balancer has its own log of events",
     ),
     **with_one_reason(
-        """proxy_ssl_certificate_cache proxy_ssl_ciphers proxy_ssl_conf_command proxy_ssl_protocols
-        proxy_ssl_server_name proxy_ssl_session_reuse ssl_certificate_cache
+        f"""{_each("proxy grpc", "ssl_certificate_cache ssl_ciphers ssl_conf_command ssl_protocols")}
+        {_each("proxy grpc", "ssl_server_name ssl_session_reuse")} ssl_certificate_cache
         ssl_certificate_compression ssl_ciphers ssl_conf_command ssl_dhparam ssl_early_data ssl_ecdh_curve ssl_ech_file
         ssl_prefer_server_ciphers ssl_session_cache ssl_session_ticket_key ssl_session_tickets ssl_session_timeout
         ssl_trusted_certificate""",
@@ -118,7 +117,7 @@ _NEEDLESS: Final = {
         ),
         "the cache has no such settings",
     ),
-    **with_one_reason(_each("proxy fastcgi", "pass_header"), "clients get the fields of backends"),
+    **with_one_reason(_each("proxy fastcgi grpc", "pass_header"), "clients get the fields of backends"),
     **with_one_reason(
         f"""acme_shared_zone addition_types auth_jwt_claim_set auth_jwt_header_set auth_jwt_key_cache auth_jwt_key_file
         auth_jwt_key_request auth_jwt_leeway auth_jwt_type autoindex_exact_size autoindex_format autoindex_localtime
@@ -176,32 +175,35 @@ _MISSING: Final = {
         "its variables have no value",
     ),
     **with_one_reason(
-        "proxy_bind proxy_bind_dynamic fastcgi_bind fastcgi_bind_dynamic",
+        _each("proxy fastcgi grpc", "bind bind_dynamic"),
         "backends see another address of the balancer",
     ),
     **with_one_reason(
         """fastcgi_pass_request_body fastcgi_pass_request_headers fastcgi_request_dynamic proxy_method
-        proxy_pass_request_body proxy_request_dynamic proxy_set_body""",
+        proxy_pass_request_body proxy_request_dynamic proxy_set_body grpc_request_dynamic""",
         "backends get the requests as clients send them",
     ),
     **with_one_reason("proxy_force_ranges fastcgi_force_ranges", "only backends that offer parts of a file send them"),
-    **with_one_reason("proxy_ssl_password_file ssl_password_file ssl_engine", "keys must be files without a password"),
-    **with_one_reason("proxy_ssl_key_log ssl_key_log", "the keys of connections are not written"),
-    "proxy_ssl_crl": "certificates of backends that were revoked are accepted",
+    **with_one_reason(
+        "grpc_ssl_password_file proxy_ssl_password_file ssl_password_file ssl_engine",
+        "keys must be files without a password",
+    ),
+    **with_one_reason("grpc_ssl_key_log proxy_ssl_key_log ssl_key_log", "the keys of connections are not written"),
+    **with_one_reason("grpc_ssl_crl proxy_ssl_crl", "certificates of backends that were revoked are accepted"),
     **with_one_reason("acme_issuer acme_certificate", "write `tls: {acme: ...}` at the listener"),
     **with_one_reason("add_trailer add_trailer_inherit add_header_inherit", "write the fields at each route"),
     **with_one_reason("proxy_cookie_path proxy_cookie_domain proxy_cookie_flags", "backends must set this themselves"),
     **with_one_reason("proxy_ignore_client_abort fastcgi_ignore_client_abort", "requests end if their client leaves"),
     **with_one_reason(
-        "fastcgi_next_upstream_timeout proxy_next_upstream_timeout",
+        _each("proxy fastcgi grpc", "next_upstream_timeout"),
         "retries have no time limit of their own; `timeout` of a route limits the whole request",
     ),
     **with_one_reason("proxy_cache_min_uses fastcgi_cache_min_uses", "responses are stored at the first request"),
     **with_one_reason("etag if_modified_since max_ranges", "files always have ETag, conditions and ranges"),
     "autoindex": "folders without an index file are not listed",
     "fastcgi_catch_stderr": "messages of scripts do not count as failures",
-    "proxy_http_version": HTTP1_BACKENDS,
-    "proxy_ssl_verify_depth": "chains of certificates can have any length",
+    "proxy_http_version": "backends get HTTP/1.1, or HTTP/2 with `protocol: http2` of the pool",
+    **with_one_reason("grpc_ssl_verify_depth proxy_ssl_verify_depth", "chains of certificates can have any length"),
     "real_ip_recursive": "all trusted proxies in X-Forwarded-For are skipped",
     "ssl_stapling": "clients get no OCSP responses",
     "client_body_in_file_only": "bodies are not kept as files",
@@ -209,7 +211,6 @@ _MISSING: Final = {
     "early_hints": "clients get no early hints",
     "fastcgi_keep_conn": "each idle connection occupies a process of php-fpm; `keepalive` of the pool can keep some",
     "fastcgi_split_path_info": "paths are split behind `.php`",
-    "grpc_pass": HTTP1_BACKENDS,
     "gunzip": "content is never uncompressed",
     "auth_delay": "wrong passwords get their answer at once; `rate_limits` can limit them",
     "ignore_invalid_headers": "requests with invalid fields are refused",
@@ -363,9 +364,9 @@ _USUAL: Final = {
     "ignore_invalid_headers": "on",
     **dict.fromkeys(("etag", "proxy_pass_request_body", "real_ip_recursive"), "on"),
     **dict.fromkeys(("proxy_cache_min_uses", "fastcgi_cache_min_uses"), "1"),
-    **dict.fromkeys(("proxy_next_upstream_timeout", "fastcgi_next_upstream_timeout"), "0"),
+    **dict.fromkeys(_each("proxy fastcgi grpc", "next_upstream_timeout").split(), "0"),
     "if_modified_since": "exact|before",
-    "proxy_http_version": r"1\.[01]",
+    "proxy_http_version": r"1\.[01]|2",
     "limit_rate": "0",
     "limit_req_status": "429",
     "merge_slashes": "on",

@@ -33,15 +33,18 @@ _NOT_PASSED: Final = ("server", "date")  # nginx hides these fields of backends
 _FIELD: Final = re.compile(r"([\w-]+)(?::(.*))?", re.DOTALL)
 
 
-def headers(scope: Scope, context: Context, *, proxied: bool) -> Edits:
-    """Return the changes of header fields that apply in a block, except Host (see `host_field`)."""
+def headers(scope: Scope, context: Context, module: str = "") -> Edits:
+    """Return the changes of header fields that apply in a block, except Host (see `host_field`).
+
+    `module` is that of the block's `Target`, or "" if it has no backends.
+    """
     edits = Edits()
-    if proxied:
+    if module:
         for each, name, value in _more(scope, "more_set_input_headers", "more_clear_input_headers"):
             _request_field(Directive(each.name, [name, value], each.place), scope, context, edits)
-        for each in scope.all("proxy_set_header"):
+        for each in scope.all(f"{module}_set_header"):
             _request_field(each, scope, context, edits)
-        for protocol in PROTOCOLS:
+        for protocol in [each for each in PROTOCOLS if (each == "grpc") is (module == "grpc")]:
             edits.response |= {use(each.args[0]): "" for each in scope.all(f"{protocol}_hide_header") if each.args}
     for each in [each for each in scope.all("add_header") if len(each.args) > 1]:
         _add_header(each, scope, context, edits)
@@ -92,29 +95,28 @@ def has_backends(rule: Rule) -> bool:
     return "pool" in rule.action or "php" in rule.action.get("files", {})
 
 
-def passes_chain(scope: Scope) -> bool:
+def passes_chain(scope: Scope, module: str) -> bool:
     """Whether the block asks to pass on the X-Forwarded-For that clients send."""
-    return any("forwarded_for" in value for value in _values(scope, "x-forwarded-for"))
+    return any("forwarded_for" in value for value in _values(scope, module, "x-forwarded-for"))
 
 
-def note_passed_fields(scope: Scope, context: Context) -> None:
+def note_passed_fields(scope: Scope, context: Context, module: str) -> None:
     """Note the fields of clients that a block keeps from its backends on purpose, and not only by nginx's defaults."""
-    for each in scope.all("proxy_set_header"):
+    for each in scope.all("proxy_set_header") if module == "proxy" else ():
         if [word.lower() for word in each.args] == ["upgrade", ""]:
             context.plan.omit(each.place, "all routes pass WebSocket upgrades on")
     if scope.choice("underscores_in_headers", "on", "off") == "off":
         context.plan.omit(scope.all("underscores_in_headers")[0].place, "backends get fields with `_` in their names")
 
 
-def _values(scope: Scope, name: str) -> list[str]:
-    return [
-        each.args[1] for each in scope.all("proxy_set_header") if len(each.args) > 1 and each.args[0].lower() == name
-    ]
+def _values(scope: Scope, module: str, name: str) -> list[str]:
+    fields = scope.all(f"{module}_set_header")
+    return [each.args[1] for each in fields if len(each.args) > 1 and each.args[0].lower() == name]
 
 
-def host_field(scope: Scope, context: Context) -> str:
+def host_field(scope: Scope, context: Context, module: str) -> str:
     """Return the Host for backends: a fixed value, `keep` (the client's Host), or `backend` (the backend's address)."""
-    for each in scope.all("proxy_set_header"):
+    for each in scope.all(f"{module}_set_header"):
         if len(each.args) > 1 and each.args[0].lower() == "host":
             value = each.args[1]
             if value in ("$host", "$host:$server_port") and not context.usual_port:

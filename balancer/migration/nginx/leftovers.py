@@ -74,7 +74,7 @@ _LEFTOVERS: Final = Leftovers(
         "limit_req_zone sync": "write `share: cluster` into the limit",
         "listen ipv6only": "add an IPv4 address to `bind`",
         "log_format escape": "values are escaped as `\\xNN`; write `format: json` for JSON",
-        "proxy_ssl_name *": "write `tls.server_name` of the pool",
+        **_keys("grpc_ssl_name proxy_ssl_name", "*", "write `tls.server_name` of the pool"),
         "try_files *": "only the requested file, an extension, index files and a last page are tried",
     },
 )
@@ -86,7 +86,8 @@ _SETTINGS: Final = names(
     proxy_no_cache proxy_set_header proxy_ssl proxy_ssl_certificate proxy_ssl_certificate_key proxy_ssl_name
     proxy_ssl_trusted_certificate proxy_ssl_verify resolver root satisfy ssl_alpn ssl_certificate ssl_certificate_key
     ssl_client_certificate ssl_protocols ssl_reject_handshake underscores_in_headers upstream valid_referers
-    {_OF_BACKENDS} {_OF_COMPRESSION}"""
+    grpc_set_header grpc_ssl_certificate grpc_ssl_certificate_key grpc_ssl_name grpc_ssl_trusted_certificate
+    grpc_ssl_verify {_OF_BACKENDS} {_OF_COMPRESSION}"""
 )
 """These directives have an effect only where another directive needs them."""
 _INHERITED: Final = names("allow auth_basic auth_request deny limit_req set_real_ip_from try_files")

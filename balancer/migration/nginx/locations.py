@@ -155,8 +155,8 @@ class Locations:
     def _lost(self, place: Place, advice: str) -> None:
         self.context.plan.omit(place, advice, Loss.BROKEN)
 
-    def _rule(self, match: Match, action: dict[str, Any], place: Place, scope: Scope, *, proxied: bool = False) -> Rule:
-        edits = headers(scope, self.context, proxied=proxied)
+    def _rule(self, match: Match, action: dict[str, Any], place: Place, scope: Scope, *, module: str = "") -> Rule:
+        edits = headers(scope, self.context, module)
         settings = present(
             access_log=access_log(scope, self.context),
             error_pages=self._error_pages(scope),
@@ -396,12 +396,14 @@ class Locations:
         prefix = proxy.name.removesuffix("_pass")
         if prefix in ("uwsgi", "scgi"):
             self._lost(proxy.place, f"backends must speak HTTP/1.1 instead of {prefix} (uWSGI: `http-socket`)")
+        to.module = "grpc" if prefix == "grpc" else "proxy"
+        to.http2 = prefix == "grpc" or (prefix == "proxy" and scope.value("proxy_http_version") == "2")
         scripts = fastcgi(scope, self._root(scope), self.context) if prefix == "fastcgi" else None
         pool = self.upstreams.pool(to, self.context, proxy.place, scope=scope, fastcgi=scripts)
         self.upstreams.configure(pool, scope, proxy, self.context.plan)
         if "$" in proxy.args[0] and not self.upstreams.host(to) and re.search("[a-z]", to.authority):
             note_resolver(scope, self.context.plan)
-        rule = self._rule(match, {"pool": pool}, place, scope, proxied=True)
+        rule = self._rule(match, {"pool": pool}, place, scope, module=to.module)
         query = re.search(r"\?(?!\$).*", proxy.args[0])
         ignored = scope.all(f"{prefix}_ignore_headers")
         ignored_fields(ignored, *_WITHOUT_EFFECT)
@@ -411,7 +413,8 @@ class Locations:
             retry_non_idempotent=repeats_all_methods(scope, prefix),
             ignores_redirects=ignored_fields(ignored, "x-accel-redirect"),
         )
-        rule.settings["max_body"] = max_body(scope)
+        # The default of nginx counts all messages of a call together, so it would end long streams.
+        rule.settings["max_body"] = max_body(scope) if prefix != "grpc" or scope.one("client_max_body_size") else 0
         if (caching := cache(scope, prefix, self.context)) is not None:
             rule.settings["cache"] = caching
         if prefix == "fastcgi":
@@ -419,7 +422,7 @@ class Locations:
             rule.settings["scripts"] = True
             for each in scope.own("try_files"):  # php-fpm answers with 404 itself if a script is missing
                 use(*(word for word in each.args if _SAME_FILE.fullmatch(word) or word == "=404"))
-        elif prefix == "proxy":
+        elif prefix in ("proxy", "grpc"):
             self._path(rule, to, path, proxy, match)
             self._http(rule, to, scope)
         self._backup(rule, scope)
@@ -427,12 +430,17 @@ class Locations:
 
     def _http(self, rule: Rule, to: Target, scope: Scope) -> None:
         """Set the Host for backends, and how their redirects are translated."""
-        host, usual = host_field(scope, self.context), self.upstreams.host(to)
+        host, usual = host_field(scope, self.context, to.module), self.upstreams.host(to)
         rule.settings["host"] = (usual or "backend") if host == "backend" else host
         # The setting `host` would read `keep` and `backend` as keywords. So set such a host name as a header field.
         if usual in ("keep", "backend") and host == "backend":
             rule.settings["host"], rule.headers.request["Host"] = "keep", to.authority
             rule.settings["rewrite_responses"] = "on"
+        if scope.one("internal") is None:
+            note_passed_fields(scope, self.context, to.module)
+            rule.settings |= present(passes_chain=passes_chain(scope, to.module))
+        if to.module == "grpc":  # calls have no redirects
+            return
         redirects = [" ".join(each.args) for each in scope.all("proxy_redirect")]
         if any(re.fullmatch(TO_HTTPS, each) for each in redirects):
             rule.settings["rewrite_responses"] = "https"
@@ -442,9 +450,6 @@ class Locations:
         elif host == "keep" and not usual and "rewrite" not in rule.settings and redirects in ([], ["default"]):
             # nginx rewrites redirects that contain the address of the backend, so that clients can follow them.
             rule.settings["rewrite_responses"] = "on"
-        if scope.one("internal") is None:
-            note_passed_fields(scope, self.context)
-            rule.settings |= present(passes_chain=passes_chain(scope))
 
     def _backup(self, rule: Rule, scope: Scope) -> None:
         """Translate `error_page 502 = @other` into `fallback`. It is left out if the other location has more checks."""

@@ -22,6 +22,7 @@ _URL: Final = re.compile(
 )
 PROTOCOLS: Final = ("proxy", "fastcgi", "uwsgi", "scgi", "grpc")
 """The protocols for backends. Their names are the beginnings of directives, such as `proxy_pass`."""
+_TRANSLATED: Final = ("proxy", "fastcgi", "grpc")  # the protocols that the balancer speaks
 _STICKY: Final = ("ip_hash", "hash", "sticky")
 _OF_COOKIES: Final = ("name", "expires", "domain", "path", "samesite")
 _BUFFER: Final = "1GiB"  # nginx collects bodies of any size; here larger ones are sent as they arrive
@@ -34,11 +35,16 @@ _LEAST_TIME: Final = (
 
 
 class Target(Struct):
-    """The destination of a location. `authority` is an address or an `upstream`. `path` is the path in `proxy_pass`."""
+    """The destination of a location. `authority` is an address or an `upstream`. `path` is the path in `proxy_pass`.
+
+    `module` is the beginning of the directives for header fields and TLS, such as `grpc` in `grpc_set_header`.
+    """
 
     scheme: str
     authority: str
     path: str | None
+    module: str = "proxy"
+    http2: bool = False
 
 
 def target(text: str) -> Target | None:
@@ -62,8 +68,8 @@ class Upstreams:
         self, to: Target, context: Context, place: Place, *, scope: Scope, fastcgi: dict[str, Any] | None = None
     ) -> str:
         """Return the name of the pool for `to`. `fastcgi` has the settings for PHP, or is None for HTTP."""
-        tls = _tls(scope, context.folder) if to.scheme in ("https", "grpcs") else None
-        key = (to.authority.lower(), str(fastcgi), str(tls))
+        tls = _tls(scope, to.module, context.folder) if to.scheme in ("https", "grpcs") else None
+        key = (to.authority.lower(), str(fastcgi), str(tls), str(to.http2))
         if key in self._names:
             return self._names[key]
         block = self._blocks.get(to.authority)
@@ -74,6 +80,8 @@ class Upstreams:
             use(block.args[0])
             _name_servers(Scope(block.block or [], self._http), made["backends"], context.plan)
         notes = [_LEAST_TIME] if made.get("strategy") == "adaptive" else []
+        if to.http2:
+            made["protocol"] = "http2"
         if tls is not None:
             made["tls"] = tls
             if "verify" in tls:
@@ -88,7 +96,7 @@ class Upstreams:
     def configure(self, name: str, scope: Scope, proxy: Directive, plan: Plan, *, tcp: bool = False) -> None:
         """Give the pool `name` the settings that nginx has in a location. The first location with a setting wins."""
         prefix = proxy.name.removesuffix("_pass")
-        if prefix not in ("proxy", "fastcgi"):
+        if prefix not in _TRANSLATED:
             return
         settings = plan.pools[name].settings
         wanted = {"retry": retry(scope, prefix), "buffer_requests": _buffer(scope, prefix)}
@@ -212,12 +220,12 @@ def _server_name(text: str) -> str | None:
     return "{host}" if text in _REQUESTED else "" if text == "$proxy_host" else None if "$" in text else text
 
 
-def _tls(scope: Scope, folder: str) -> dict[str, Any]:
-    verifies = scope.is_on("proxy_ssl_verify")
-    name = scope.parsed("proxy_ssl_name", _server_name)
-    cert = scope.value("proxy_ssl_certificate")
-    authority = scope.value("proxy_ssl_trusted_certificate") if verifies else ""
-    files = {"ca": authority, "cert": cert, "key": cert and (scope.value("proxy_ssl_certificate_key") or cert)}
+def _tls(scope: Scope, module: str, folder: str) -> dict[str, Any]:
+    verifies = scope.is_on(f"{module}_ssl_verify")
+    name = scope.parsed(f"{module}_ssl_name", _server_name)
+    cert = scope.value(f"{module}_ssl_certificate")
+    authority = scope.value(f"{module}_ssl_trusted_certificate") if verifies else ""
+    files = {"ca": authority, "cert": cert, "key": cert and (scope.value(f"{module}_ssl_certificate_key") or cert)}
     return {
         **({} if verifies else {"verify": False}),
         **present(server_name=name),
@@ -226,13 +234,17 @@ def _tls(scope: Scope, folder: str) -> dict[str, Any]:
 
 
 def timeouts(scope: Scope, prefix: str, plan: Plan) -> dict[str, str]:
-    """Return `timeouts` for a route. Defaults of nginx are left out, because our defaults are the same."""
+    """Return `timeouts` for a route. Defaults of nginx are left out, because our defaults are the same.
+
+    Only gRPC calls have no such defaults here. They get each timeout that the original names.
+    """
     connect, read = (scope.parsed(f"{prefix}_{part}_timeout", seconds) for part in ("connect", "read"))
+    is_named = prefix == "grpc" and bool(read)
     read = read or _TIMEOUT
-    send = scope.parsed(f"{prefix}_send_timeout", seconds) if prefix in ("proxy", "fastcgi") else None
+    send = scope.parsed(f"{prefix}_send_timeout", seconds) if prefix in _TRANSLATED else None
     if send and send != read:
         plan.remark(
             f"`{prefix}_send_timeout` has no key of its own. `timeouts.first_byte` also limits pauses in sending."
         )
-    idle = duration(read) if read != _TIMEOUT else ""
+    idle = duration(read) if read != _TIMEOUT or is_named else ""
     return present(connect=connect and duration(connect, most=600), first_byte=idle, body_idle=idle)

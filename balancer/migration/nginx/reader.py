@@ -269,7 +269,7 @@ def _slashes(places: list[tuple[Directive, str, str]], scope: Scope, outer: Matc
     known = {"", *(path for _, _, path in places)}
     slashed = [(each, path[:-1]) for each, _, path in places if path.endswith("/") and path[:-1] not in known]
     slashed = [(each, path) for each, path in slashed if Scope(each.block or []).own(*PROXIES)]
-    edits = {path: headers(Scope(each.block or [], scope), context, proxied=False) for each, path in reversed(slashed)}
+    edits = {path: headers(Scope(each.block or [], scope), context) for each, path in reversed(slashed)}
     made: list[Rule] = []
     for _, path in slashed:
         if all(rule.headers != edits[path] for rule in made):

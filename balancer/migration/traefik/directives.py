@@ -198,13 +198,14 @@ OF_POOLS: Final = {
 }
 """Both tables map an option to the key of our pool, and to the default unit of its numbers."""
 
+_NO_PINGS: Final = "the keep-alive of TCP finds dead connections, instead of PINGs"
 TRANSPORTS: Final = Table(
     translated=frozenset(OF_TRANSPORTS)
     | names("servername insecureskipverify rootcas certificates.certfile certificates.keyfile"),
     needless={
-        "disablehttp2": "backends get HTTP/1.1",
-        "forwardingtimeouts.readidletimeout": "backends get HTTP/1.1",
-        "forwardingtimeouts.pingtimeout": "backends get HTTP/1.1",
+        "disablehttp2": "backends with TLS get HTTP/1.1, unless their pool has `protocol: http2`",
+        "forwardingtimeouts.readidletimeout": _NO_PINGS,
+        "forwardingtimeouts.pingtimeout": _NO_PINGS,
     },
     missing={
         **with_one_reason(
@@ -395,7 +396,7 @@ OWN: Final = Table(
         ),
         **{f"providers.{name}.*": f"routers from {name} are not read" for name in _PROVIDERS.split()},
         **with_one_reason("spiffe.* serverstransport.spiffe.*", "certificates of backends are checked by their names"),
-        "serverstransport.forwardingtimeouts.*": "backends get HTTP/1.1",
+        "serverstransport.forwardingtimeouts.*": _NO_PINGS,
         "tcpserverstransport.*": "write `timeouts` and `tls` of the pools for TCP",
         **with_one_reason("tracing tracing.*", _NO_TRACES),
     },

@@ -16,6 +16,7 @@ from balancer.config.labels.options import LabelError
 from balancer.config.labels.services import pool_of
 from balancer.config.labels.translation import EntryPoint, Surroundings, translate, written_routers
 from balancer.config.model.containers import Containers
+from balancer.migration.http2 import accept_grpc
 from balancer.migration.logins import COUNTS_ALL, close, closed
 from balancer.migration.matching import apart
 from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Pool, Rule
@@ -169,7 +170,11 @@ class Routers:
             texts = {label: example(label, each.text) for label, each in labels.items() if not STREAM.match(label)}
             containers += [Container(id=name, name=name, labels=texts, state="starting")] if texts else []
         settings = Containers(**self._plan.settings["containers"])
-        for each in translate(containers, self._around(settings), self._checker).problems:
+        made = translate(containers, self._around(settings), self._checker)
+        multiplexed = {pool.name for pool in made.pools if pool.protocol == "http2"}
+        for name in {name for router in made.routers if router.pool in multiplexed for name in router.listeners}:
+            accept_grpc(next(point.listener for point in self._points.values() if point.listener.name == name))
+        for each in made.problems:
             line = min(value.line for value in service.labels[each.container].values())
             advice = f"{str(each).partition(': ')[2]}, so it answers with 403"
             self._plan.omit(Place(file, line, each.container), advice, Loss.CLOSED)

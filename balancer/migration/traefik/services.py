@@ -6,7 +6,6 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from balancer.config.labels.definitions import Settings
-from balancer.migration.http2 import HTTP1_BACKENDS
 from balancer.migration.plan import Loss, Plan, Pool
 from balancer.migration.traefik.directives import OF_POOLS, OF_TRANSPORTS, TLS_OF_POOLS
 from balancer.migration.traefik.files import Entry, TraefikFiles
@@ -78,9 +77,14 @@ def _weights(members: list[tuple[int, list[Settings]]]) -> dict[str, int]:
 def common_settings(settings: Settings) -> Settings:
     """Return the settings of a service without its servers, in the form of labels."""
     shared = {key: value for key, value in settings.items() if not key.startswith(_SERVER)}
-    if any(server.get("url", "").startswith("https:") for server in _listed(settings, _SERVER)):
-        shared["loadbalancer.server.scheme"] = "https"
+    schemes = _schemes(settings)
+    if "https" in schemes or schemes == {"h2c"}:
+        shared["loadbalancer.server.scheme"] = "https" if "https" in schemes else "h2c"
     return shared
+
+
+def _schemes(settings: Settings) -> set[str]:
+    return {server.get("url", "").partition(":")[0].lower() for server in _listed(settings, _SERVER)}
 
 
 def add_pool(name: str, settings: dict[str, Any], found: TraefikFiles, plan: Plan) -> None:
@@ -89,12 +93,14 @@ def add_pool(name: str, settings: dict[str, Any], found: TraefikFiles, plan: Pla
     backends: list[Any] = []
     for server in _listed(entry.settings, _SERVER):
         url = urlsplit(server.get("url", ""))
-        if url.scheme == "h2c":
-            plan.omit(entry.place, HTTP1_BACKENDS)
         address = with_port(url.netloc, 443 if url.scheme == "https" else 80)
         backend = {"address": address, "weight": _weight(server)} if "weight" in server else address
         backends += [backend] if backend not in backends else []
-    if len({urlsplit(server.get("url", "")).scheme == "https" for server in _listed(entry.settings, _SERVER)}) > 1:
+    schemes = _schemes(entry.settings)
+    if "h2c" in schemes and len(schemes) > 1:
+        advice = "all backends get HTTP/1.1; write the servers for h2c into a pool with `protocol: http2`"
+        plan.omit(entry.place, advice, Loss.BROKEN)
+    if "https" in schemes and len(schemes) > 1:
         plan.omit(entry.place, "all backends get TLS; write the servers for http into another pool", Loss.BROKEN)
     if any(key.endswith(("cookie.secure", "cookie.httponly")) for key in entry.settings):
         plan.skip("sticky.cookie.secure and httponly", "the cookie is always HttpOnly, and with https also Secure")
@@ -105,7 +111,8 @@ def add_pool(name: str, settings: dict[str, Any], found: TraefikFiles, plan: Pla
     check = settings.get("health_check", {})
     if check.get("tls") == {}:  # the checks of Traefik use the transport of their service
         tls["health_check"] = {**check, "tls": _tls(transport)}
-    plan.pools[name] = Pool({**settings, "backends": backends, **strategy, **tls}, entry.place)
+    negotiates = not switch(transport, "disablehttp2") and "tls" in settings
+    plan.pools[name] = Pool({**settings, "backends": backends, **strategy, **tls}, entry.place, negotiates=negotiates)
 
 
 def _transport(entry: Entry, found: TraefikFiles, plan: Plan) -> Settings:

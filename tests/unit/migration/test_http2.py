@@ -152,35 +152,6 @@ def test_http2_settings_of_traefik_are_imported(tmp_path: Path, point: str, tls:
     assert http2(imported(TRAEFIK.format(point=point), tmp_path, "traefik.yml")) == written
 
 
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [
-        ("haproxy.cfg", "backend app\n  server a a:1 check proto h2\n"),
-        ("haproxy.cfg", "backend app\n  server a a:1 ssl verify none alpn h2\n"),
-        ("Caddyfile", "http://a.example {\n reverse_proxy h2c://a:1\n}\n"),
-        ("Caddyfile", "http://a.example {\n reverse_proxy a:1 {\n transport http {\n versions h2c 2\n }\n }\n}\n"),
-        ("app.yml", ROUTER.replace("http://a:1", "h2c://a:1")),
-    ],
-)
-def test_backends_that_only_speak_http_2_cause_a_note(tmp_path: Path, name: str, text: str) -> None:
-    if name == "haproxy.cfg":
-        text = "frontend web\n  bind :80\n  default_backend app\n" + text
-    assert "backends must also speak HTTP/1.1" in imported(text, tmp_path, name).omissions
-
-
-@pytest.mark.parametrize("options", ["alpn h2,http/1.1", "", "proto h1"])
-def test_backends_that_also_speak_http_1_cause_no_note(tmp_path: Path, options: str) -> None:
-    text = ALL.format(bind=":80").replace("a:1", f"a:1 {options}")
-    assert imported(text, tmp_path, "haproxy.cfg").omissions == ""
-
-
 def test_the_limit_for_requests_of_a_connection_is_written(tmp_path: Path) -> None:
     text = NGINX.format(http="keepalive_requests 500;", listen="443 ssl http2", site=TLS, more="")
     assert imported(text, tmp_path, "nginx.conf").listeners["https"]["limits"]["max_requests_per_connection"] == "500"
-
-
-def test_grpc_needs_a_listener_for_tcp(tmp_path: Path) -> None:
-    text = NGINX.format(http="", listen="443 ssl http2", site=TLS, more="").replace(
-        "proxy_pass http:", "grpc_pass grpc:"
-    )
-    assert "`tcp: {pool: NAME, alpn: h2}`" in imported(text, tmp_path, "nginx.conf").omissions

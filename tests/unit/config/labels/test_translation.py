@@ -220,7 +220,7 @@ def test_a_container_that_cannot_be_reached_is_reported(fields: dict[str, object
         ("routers.web.tls.options=strict@file", "tls.options is not read from labels"),
         ("routers.web.unknown=1", "`unknown` is not supported here"),
         ("services.a.loadbalancer.serverstransport=x@file", "`loadbalancer.serverstransport` is not supported here"),
-        ("services.a.loadbalancer.server.scheme=h2c", "`h2c` is not possible"),
+        ("services.a.loadbalancer.server.scheme=grpc", "write http, https, or h2c for gRPC"),
         ("services.a.loadbalancer.healthcheck.mode=grpc", "`mode` is not supported here"),
         ("services.a.weighted.services[0].name=x", "is not supported here"),
     ],
