@@ -21,7 +21,7 @@ _INSTEAD: Final = {
     "half_close": "a client that closes its side always gets the rest of the answer; remove it",
     "ambiguous_path": "remove it",
     "http10_keepalive": "remove it",
-    "http2": "remove it, and write tcp.alpn: h2 if the backends speak HTTP/2 without TLS",
+    "http2": "remove it; to balance each request or gRPC call, replace tcp by a route to a pool with protocol: http2",
     "forwarded": "write proxy_protocol in the pool, if its backends read it",
     "headers": "remove it",
     "cors": "remove it",

@@ -75,8 +75,14 @@ NGINX = {
     "proxy_read_timeout": "timeouts.first_byte of a pool or a route, and timeouts.body_idle of a pool or a route",
     "proxy_next_upstream": "retry of a pool",
     "proxy_next_upstream_tries": "retry.attempts of a pool",
-    "grpc_pass": "tcp of a listener, as tcp: {pool: NAME, alpn: h2}",
-    "proxy_http_version": "not needed: backends get HTTP/1.1",
+    "grpc_pass": "pool of a route, with protocol of a pool, as protocol: http2",
+    "grpc_set_header": "headers.request.set of a route",
+    "grpc_connect_timeout": "timeouts.connect of a pool or a route",
+    "grpc_read_timeout": "timeouts.first_byte of a route, and timeouts.body_idle of a route",
+    "grpc_next_upstream": "retry of a pool",
+    "grpc_ssl_verify": "tls.verify of a pool",
+    "grpc_ssl_trusted_certificate": "tls.ca of a pool",
+    "proxy_http_version": "protocol of a pool",
     "proxy_buffering": _BUFFERS,
     "proxy_buffers": _BUFFERS,
     "proxy_buffer_size": _BUFFERS,
@@ -208,7 +214,7 @@ TRAEFIK = {
     "keepalivemaxtime": _AGE,
     "keepalivemaxrequests": "limits.max_requests_per_connection of a listener",
     "alpnprotocols": _HTTP2,
-    "disablehttp2": "not needed: backends get HTTP/1.1",
+    "disablehttp2": "not needed: backends get HTTP/1.1, unless their pool has protocol: http2",
     "trustedips": "trusted_proxies of a listener, or proxy_protocol of a listener",
     **dict.fromkeys(("certresolver", "certificatesresolvers"), _ACME),
     "stickiness": "sticky of a pool",
@@ -265,13 +271,14 @@ CADDY = {
     **dict.fromkeys(("acme", "letsencrypt", "lets_encrypt", "certbot", "autocert"), _ACME),
 }
 ABSENT = {  # README.md lists these features as missing
-    **dict.fromkeys(("http3", "quic", "grpc"), "HTTP/3 and gRPC"),
+    **dict.fromkeys(("http3", "quic"), "HTTP/3"),
     "autoindex": "lists of files",
     **dict.fromkeys(("uwsgi_pass", "scgi_pass"), "uwsgi or SCGI"),
     **dict.fromkeys(("sub_filter", "mirror"), "changes to bodies or mirroring of requests"),
 }
 
 _WEBSOCKET = "WebSocket works without a key; tunnel_idle of a pool is the time for quiet connections"
+_GRPC = "write protocol: http2 in the pool, and http2: on in a listener without tls; gRPC needs no other key"
 _NEEDLESS = "not needed"
 _TABLES = (("nginx", NGINX), ("HAProxy", HAPROXY), ("Traefik", TRAEFIK), ("Caddy", CADDY))
 
@@ -315,10 +322,9 @@ IN_SECTION = {
         **_NAMED,
         "websocket": _WEBSOCKET,
         **dict.fromkeys(
-            ("http2", "h2", "h2c", "proto", "alpn", "http_version"),
-            "backends get HTTP/1.1; http2 of a listener is for clients",
+            ("http2", "h2", "h2c", "proto", "alpn", "http_version", "versions"),
+            "write protocol: http2; http2 of a listener is for clients",
         ),
-        "protocol": "backends get HTTP/1.1; write tls for HTTPS, or fastcgi for PHP",
         "rate_limits": f"write {_RATES}",
         **dict.fromkeys(("affinity", "session_affinity", "persistence", "stick_on"), "write sticky: cookie or address"),
     },
@@ -459,7 +465,7 @@ IN_SECTION = {
         **dict.fromkeys(("protocols", "versions", "version"), "write min_version"),
         **dict.fromkeys(
             ("alpn", "alpn_protocols", "alpnprotocols", "http2", "h2"),
-            "write http2 of the listener; backends get HTTP/1.1",
+            "write http2 of the listener for clients, or protocol: http2 in the pool for backends",
         ),
         **dict.fromkeys(("ciphers", "cipher_suites"), "OpenSSL's own choice of ciphers applies"),
         **dict.fromkeys(("hsts", "strict_transport_security"), "write headers.response.set of the listener"),
@@ -514,6 +520,8 @@ def key_here(word: str) -> str:
             if table[plain].startswith(_NEEDLESS):
                 return f"{whose}'s {word} is {_NEEDLESS} here{table[plain].removeprefix(_NEEDLESS)}"
             return f"{whose}'s {word} is {table[plain]} here"
+    if plain == "grpc":
+        return _GRPC
     if plain not in ABSENT:
         return ""
     return f"this balancer has no {ABSENT[plain]}"
@@ -532,6 +540,16 @@ _STRATEGIES = {
         "write weighted, or round_robin to ignore weights",
     ),
 }
+_PROTOCOLS = {
+    **dict.fromkeys(("h2c", "2", "2.0", "http2", "http2.0"), "write http2"),
+    "h2": "write http2, and give the pool `tls: {}` if its backends use TLS",
+    "grpc": "write http2, which is all that gRPC needs",
+    "grpcs": "write http2, and give the pool `tls: {}`",
+    **dict.fromkeys(("http", "h1", "1.1", "http1.1"), "write http1"),
+    "https": "remove it, and give the pool `tls: {}`",
+    **dict.fromkeys(("fastcgi", "fcgi"), "remove it, and write `fastcgi` of the pool"),
+    "tcp": "remove it, and name the pool in `tcp` of a listener",
+}
 _BY_KEY = "write consistent_hash, with hash_by: "
 _STICKY = {
     **dict.fromkeys(("ip_hash", "source", "client_ip_hash"), "remove it, and write sticky: address"),
@@ -540,6 +558,11 @@ _STICKY = {
     **dict.fromkeys(("hdr", "header"), f'{_BY_KEY}"{{header.NAME}}"'),
     **dict.fromkeys(("url_param", "query"), f'{_BY_KEY}"{{query.NAME}}"'),
 }
+
+
+def protocol_here(text: str) -> str:
+    """Return a hint for an unknown value of `protocol` of a pool, or ""."""
+    return _PROTOCOLS.get(re.sub(r"[-_/ ]", "", text.lower()), "")
 
 
 def strategy_here(text: str) -> str:

@@ -36,6 +36,12 @@ METHODS = (
 # fmt: on
 METHOD_BYTES = 20  # the same as METHOD_MAX in http1/partial.py, which refuses a longer method in an incomplete head
 _OTHER_METHOD = re.compile(rf"[!#$%&'*+.^_`|~0-9A-Za-z-]{{1,{METHOD_BYTES}}}", re.ASCII)
+SCHEMES = {
+    "https": (443, ("tls: {}",)),
+    **dict.fromkeys(("h2c", "grpc"), (80, ("protocol: http2",))),
+    **dict.fromkeys(("h2", "grpcs"), (443, ("protocol: http2", "tls: {}"))),
+}
+"""The schemes that other products have in the URLs of backends, each with its port and the keys of a pool for it."""
 
 
 def split_port(text: str, example: str, *, zero: bool) -> tuple[str, int]:

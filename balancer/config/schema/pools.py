@@ -4,7 +4,7 @@ from typing import Annotated, Any, ClassVar
 
 from pydantic import model_validator
 
-from balancer.config.hints.nginx_haproxy_hints import strategy_here
+from balancer.config.hints.nginx_haproxy_hints import protocol_here, strategy_here
 from balancer.config.model import SERVICE, STRATEGY_NAMES
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, OrOff, key
@@ -31,6 +31,7 @@ from balancer.config.schema.scalars import shown
 from balancer.config.schema.sticky import Sticky
 
 PREFIX_MAX = 256
+_PROTOCOLS = ("http1", "http2")
 
 
 def _strategy(text: str) -> str:
@@ -40,17 +41,25 @@ def _strategy(text: str) -> str:
     raise ValueError(f"{shown(text)} is not a strategy; {hint}")
 
 
+def _protocol(text: str) -> str:
+    if text.lower() in _PROTOCOLS:
+        return text.lower()
+    raise ValueError(f"{shown(text)} is not possible; {protocol_here(text) or did_you_mean(text, _PROTOCOLS)}")
+
+
 def _host(text: str) -> str:
     return text if text in ("keep", "backend") else addresses.authority(text)
 
 
 def _backend_address(text: str) -> str:
+    scheme, is_url, rest = text.partition("://")
     if text.startswith(SERVICE):
         addresses.service(text.removeprefix(SERVICE))
-    elif text.startswith("https://"):
-        rest = text.removeprefix("https://").partition("/")[0]
-        example = rest if ":" in rest.rpartition("]")[2] else f"{rest}:443"
-        raise ValueError(f"{shown(text)} is a URL; write host:port, such as {example}, and give the pool `tls: {{}}`")
+    elif is_url and scheme.lower() in addresses.SCHEMES:
+        (port, keys), rest = addresses.SCHEMES[scheme.lower()], rest.partition("/")[0]
+        example = rest if ":" in rest.rpartition("]")[2] else f"{rest}:{port}"
+        needed = " and ".join(f"`{each}`" for each in keys)
+        raise ValueError(f"{shown(text)} is a URL; write host:port, such as {example}, and give the pool {needed}")
     elif not text.startswith("unix:"):
         addresses.backend_address(text)
     return text
@@ -218,7 +227,7 @@ class Pool(Base):
         description="Send all requests of a client to the same backend: cookie, address, off or a section. off: "
         "requests are spread evenly, and applications that keep their sessions in a database need no more.",
     )
-    protocol: Annotated[str, choice("http1", "http2")] = key(
+    protocol: Annotated[str, Kind(" or ".join(_PROTOCOLS), _protocol, {"enum": list(_PROTOCOLS)})] = key(
         "http1",
         description="The protocol of the backends: http1, or http2, which gRPC needs. With `tls`, ALPN announces "
         "http2. Without, it is spoken at once (h2c). Clients can use either protocol. http1: all servers speak it, and "
