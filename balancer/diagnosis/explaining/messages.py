@@ -19,6 +19,7 @@ from balancer.protocols.http1.message import ALLOW
 from balancer.proxy.exchange.local_replies import NO_CACHE, edited, for_outcome
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits
 from balancer.proxy.upstream.connections.http1 import request_head
+from balancer.proxy.upstream.connections.http2 import field_lines
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.destinations import PathFor, with_backend_urls
 from balancer.routing.edits import lines_of, without_lines
@@ -73,7 +74,8 @@ class Messages:
 
     def request_changes(self, forwarded: BackendRequest, pool: model.Pool, path_for: PathFor) -> list[FieldChange]:
         """Return the changes that lead to `forwarded`. `path_for` translates the paths in fields of WebDAV."""
-        request, sent = self._request, request_head(forwarded)
+        request = self._request
+        sent = _http2_head(forwarded) if pool.protocol == "http2" else request_head(forwarded)
         if request.head.rare.destination and self._translates:
             backend = (b"http://" if pool.tls is None else b"https://") + forwarded.host
             sent = with_backend_urls(sent, request.view.authority, backend, path_for)
@@ -107,6 +109,11 @@ def unread_refusal(case: Case, outcome: Outcome) -> list[FieldChange]:
     page = _page(listener.error_pages, outcome.status, None)
     fields = for_outcome(outcome, None, edits_of(listener).edit_error, page=page).fields
     return FieldChanges(listener, None, b"", case.secrecy).of_own_response(fields)
+
+
+def _http2_head(request: BackendRequest) -> bytes:
+    """Return what a backend gets with HTTP/2, in the form of HTTP/1.1."""
+    return b"%b %b HTTP/1.1%b\r\n" % (request.method, request.target, field_lines(request))
 
 
 def _page(settings: model.ErrorPages | None, status: int, request: RequestValues | None) -> ErrorPage | None:

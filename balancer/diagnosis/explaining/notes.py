@@ -32,6 +32,9 @@ def route_notes(listener: model.Listener, route: model.Route, pool: model.Pool |
         yield "URLs in redirects and cookies of the backend are translated for the client (rewrite_responses)."
     if pool.sticky is not None and pool.sticky.by == "cookie":
         yield "If the client has no session at the backend that answers, the response can set a session cookie."
+    if pool.protocol == "http2":
+        how = "without TLS (h2c)" if pool.tls is None else "with TLS"
+        yield f"The backend gets HTTP/2 {how}, on a connection that requests share. Host becomes :authority."
     if pool.fastcgi is not None:
         yield "The backend gets the path and the header fields as FastCGI parameters."
     pages = route.error_pages or listener.error_pages

@@ -53,6 +53,14 @@ _OPEN: Final[int] = OPEN  # local copies, because compiled code looks up constan
 _COMPLETE: Final[int] = COMPLETE
 
 
+def field_lines(request: BackendRequest) -> bytes:
+    """Return the fields that the backend gets, with CRLF before and after each line."""
+    more = b"\r\nte: trailers\r\n" if request.wants_trailers else b"\r\n"
+    if request.lacks_length and request.length != CHUNKED:
+        more = b"\r\ncontent-length: %d" % request.length + more
+    return b"".join((request.fields, request.proxy_fields, more))
+
+
 class Http2Upstream:
     """`ready` gets None when the backend has sent its settings, or else the bytes that it sent instead."""
 
@@ -297,10 +305,7 @@ class Http2Stream(BackendStream):
         self.receiver = receiver
         self._method = request.method
         self._sent_at = now
-        more = b"\r\nte: trailers\r\n" if request.wants_trailers else b"\r\n"
-        if request.lacks_length and request.length != CHUNKED:
-            more = b"\r\ncontent-length: %d" % request.length + more
-        lines = b"".join((request.fields, request.proxy_fields, more))
+        lines = field_lines(request)
         self.number = connection.session.request(
             request.method, connection.scheme, request.target, lines, request.body, request.ended, request.trailers
         )
