@@ -50,11 +50,16 @@ def speaks_http2(rule: Rule, plan: Plan) -> bool:
     return pool is not None and pool.settings.get("protocol") == "http2"
 
 
-def carry_grpc(plan: Plan) -> None:
-    """Give HTTP/2 to the pools and listeners that need it for gRPC, and note what differs from the original."""
+def choose_protocols(plan: Plan) -> None:
+    """Decide for the pools whose backends can choose in the original."""
     for listener in plan.listeners:
         for rule in listener.rules:
             _choose_protocol(rule, plan)
+
+
+def carry_grpc(plan: Plan) -> None:
+    """Give HTTP/2 to the listeners that need it for gRPC, and note what differs from the original."""
+    for listener in plan.listeners:
         if any(speaks_http2(rule, plan) for rule in listener.rules):
             accept_grpc(listener)
             plan.remark(_OF_CALLS)

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from balancer.migration.http2 import carry_grpc
+from balancer.migration.http2 import carry_grpc, choose_protocols
 from balancer.migration.logins import refusal
 from balancer.migration.matching import NO_PATH, apart, at_path, both, covers, given, without_repetitions
 from balancer.migration.plan import Listener, Loss, Match, Place, Plan, Rule
@@ -24,6 +24,7 @@ _NO_CERTIFICATE: Final = "no-certificate"
 
 def arrange(plan: Plan) -> list[Rule]:
     """Return the routes of all listeners in one list. Also changes the listeners, and removes unused pools."""
+    choose_protocols(plan)
     for listener in plan.listeners:
         possible = [rule for rule in listener.rules if not _never_matches(rule.match)]
         listener.rules = without_repetitions(_with_bare_prefixes(possible))

@@ -56,6 +56,30 @@ def test_the_error_for_a_key_of_another_product_shows_our_key(place: str, key: s
     assert right in answer
 
 
+def test_other_names_of_protocols_get_our_name() -> None:
+    for word in ("grpc", "grpcs", "h2", "h2c", "HTTP/2"):
+        assert f"`{word}` is not possible; write http2" in message(pool=f"protocol: {word}")
+    assert "give the pool `tls: {}`" in message(pool="protocol: https")
+    assert "possible here: http1, http2" in message(pool="protocol: htp2")
+
+
+@pytest.mark.parametrize(
+    ("url", "advice"),
+    [
+        ("h2c://a:1", "such as a:1, and give the pool `protocol: http2`"),
+        ("grpc://a:1", "such as a:1, and give the pool `protocol: http2`"),
+        ("grpcs://a", "such as a:443, and give the pool `protocol: http2` and `tls: {}`"),
+    ],
+)
+def test_a_url_for_grpc_gets_the_keys_of_its_pool(url: str, advice: str) -> None:
+    text = "listeners: {web: {bind: '127.0.0.1:80'}}\n"
+    text += f"routes: [{{name: a, pool: '{url}'}}]\npools: {{a: {{backends: ['{url}']}}}}"
+    with pytest.raises(ConfigError) as caught:
+        load(text.encode(), "f.yaml", {})
+    of_route, of_pool = (each.message for each in caught.value.problems)
+    assert ('"], protocol: http2' in of_route, advice in of_pool) == (True, True)
+
+
 def test_every_key_in_the_tables_has_a_hint() -> None:
     words = {word for table in (NGINX, HAPROXY, TRAEFIK, CADDY, ABSENT) for word in table} - File.model_fields.keys()
     answers = {word: message(whole=f"'{word}': 1") for word in words}
@@ -91,8 +115,9 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
         ("listener", "alpn", "write http2: on or http2: off"),
         ("listener", "h2c", "write http2: on or http2: off"),
         ("whole", "http2", "write http2 of a listener"),
-        ("pool", "http2", "backends get HTTP/1.1"),
-        ("pool", "protocol", "write tls for HTTPS, or fastcgi for PHP"),
+        ("pool", "http2", "write protocol: http2"),
+        ("pool", "grpc", "write protocol: http2 in the pool"),
+        ("route", "grpc_pass", "as protocol: http2"),
         ("pool", "session_affinity", "write sticky"),
         ("listener", "default_server", "one without match.hosts takes every name"),
         ("route", "websocket", "WebSocket works without a key"),

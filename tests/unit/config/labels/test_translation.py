@@ -18,6 +18,15 @@ def test_a_container_without_further_labels_has_a_route_for_its_name() -> None:
     assert made.problems == []
 
 
+@pytest.mark.parametrize(
+    ("label", "protocol", "has_tls"),
+    [("scheme=h2c", "http2", False), ("url=h2c://10.0.0.7:81", "http2", False), ("url=https://a:81", "http1", True)],
+)
+def test_the_scheme_of_a_service_chooses_the_protocol(label: str, protocol: str, has_tls: bool) -> None:
+    made = Made(container("a", RULE, f"traefik.http.services.a.loadbalancer.server.{label}"))
+    assert (made.pools["a"].protocol, made.pools["a"].tls is not None, made.problems) == (protocol, has_tls, [])
+
+
 def test_names_and_hosts_of_compose_services_are_used() -> None:
     compose = ("com.docker.compose.project=shop", "com.docker.compose.service=web_app")
     made = Made(container("shop-web-1", *compose), file=with_file(containers={"default_host": "{name}.example.com"}))
