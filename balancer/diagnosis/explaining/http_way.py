@@ -9,6 +9,7 @@ from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
 from balancer.config.schema.scalars import shown
 from balancer.diagnosis.explaining.cache import cache_notes
+from balancer.diagnosis.explaining.calls import call_at, call_notes
 from balancer.diagnosis.explaining.case import Case, RefusalError
 from balancer.diagnosis.explaining.explanation import Action, Client
 from balancer.diagnosis.explaining.gates import RouteGates
@@ -20,14 +21,17 @@ from balancer.diagnosis.explaining.route_search import RouteSearch
 from balancer.errors import (
     BAD_REQUEST,
     BODY_TOO_LARGE,
+    COMPLETED,
     DESTINATION_ELSEWHERE,
     HEAD_TOO_LARGE,
     LOOP,
     METHOD_NOT_ROUTED,
     NO_ROUTE,
     URI_TOO_LONG,
+    Outcome,
     ProtocolError,
 )
+from balancer.protocols import grpc
 from balancer.protocols.http1.client_fields import Forwarder
 from balancer.protocols.http1.host_fields import HostFields
 from balancer.protocols.http1.message import RequestHead
@@ -65,6 +69,7 @@ class HttpWay:
             forwarded=listener.forwarded,
         )
         self._route: model.Route | None = None
+        self._call: grpc.Call | None = None
         self._is_preflight = False
         self._has_gates = True  # False for the routes that a listener adds itself
 
@@ -103,8 +108,20 @@ class HttpWay:
         return parse_request_head(raw, limits)
 
     def _refuse(self, refusal: RefusalError) -> None:
-        self._found.action = refusal.action(refusal.outcome.status)
-        self._found.response_fields = self._messages().refusal(refusal.outcome, refusal.fields)
+        status = refusal.outcome.status
+        self._found.action = refusal.action(status)
+        self._found.response_fields = self._messages().refusal(refusal.outcome, refusal.fields, self._answered_call())
+        self._note_status(refusal.outcome, status)
+
+    def _answered_call(self) -> grpc.Call | None:
+        """Return the call if our own errors become a status of gRPC, as in `Exchange.send_reply`."""
+        head = self._request.head
+        return self._call or (grpc.call_of(head, 0.0) if head.rare.te_trailers else None)
+
+    def _note_status(self, outcome: Outcome, status: int) -> None:
+        if status >= 300 and self._answered_call() is not None:
+            name = grpc.NAMES[grpc.own_status(outcome, status)]
+            self._found.notes.append(f"This is a gRPC call, so its client gets 200 with the grpc-status {name}.")
 
     def _messages(self) -> Messages:
         return Messages(self._case, self._route, self._request, preflight=self._is_preflight)
@@ -149,7 +166,8 @@ class HttpWay:
 
     def _serve(self) -> Action:
         route, head = self._route, self._request.head
-        self._found.limits = client_limits(self._listener, route)
+        self._call = call_at(self._case, route, head)
+        self._found.limits = client_limits(self._listener, route, is_stream=self._call is not None and head.length <= 0)
         max_body = max_body_of(self._listener, route)
         if head.length and max_body is not None and head.length > max_body:
             raise RefusalError(BODY_TOO_LARGE, f"Content-Length is over max_body, which is {size_text(max_body)}")
@@ -184,6 +202,7 @@ class HttpWay:
     def _answer(self, route: model.Route, action: model.RedirectAction | model.RespondAction) -> Action:
         answer = RouteAnswer(action, Groups(route.match.path_regex).names)
         self._found.response_fields = self._messages().answer(answer)
+        self._note_status(COMPLETED, action.status)
         if isinstance(action, model.RedirectAction):
             to = answer.fields(self._request).partition(b": ")[2].strip().decode("ascii")
             return Action(kind="redirect", status=action.status, text=f"redirect to {to}", location=to)
@@ -232,11 +251,14 @@ class HttpWay:
             raise RefusalError(unavailable, f"no backend of the pool {name}{also} is in use")
         messages = self._messages()
         found.target = target.decode("latin-1")
-        found.limits |= pool_limits(backends.pool, route, request, head.method)
+        found.limits |= pool_limits(backends.pool, route, request, head.method, self._call)
         sent = messages.request(target, backends.pool, self._forwarder.block(head), gates.service)
+        if self._call is not None:
+            sent.ask_for_trailers()
         found.request_fields = messages.request_changes(sent, backends.pool, self._path_for)
         found.response_fields = messages.response()
-        found.notes += route_notes(self._listener, route, backends.pool)
+        found.notes += route_notes(self._listener, route, backends.pool, is_call=self._call is not None)
+        found.notes += call_notes(self._listener, backends.pool, head)
         return action
 
     def _target(self, route: model.Route, head: RequestHead) -> bytes:

@@ -1,5 +1,6 @@
 """Describes the limits that apply to a request: for its connection, its body, its time and its attempts."""
 
+import math
 from typing import Final
 
 import msgspec
@@ -7,17 +8,22 @@ import msgspec
 from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
 from balancer.health.retry import IDEMPOTENT, SAFE, RetryRule
+from balancer.protocols.grpc import Call
+from balancer.proxy.upstream.pool_plan import OF_CALLS
 from balancer.proxy.upstream.queue_keys import key_text, priority_in
 from balancer.routing.values import RequestValues
 
 _SIZES: Final = (("GiB", 1024**3), ("MiB", 1024**2), ("KiB", 1024), ("B", 1))
 
 
-def max_body_of(listener: model.Listener, route: model.Route | None) -> int | None:
-    return listener.limits.max_body if route is None or route.max_body is None else route.max_body
+def max_body_of(listener: model.Listener, route: model.Route | None, *, is_stream: bool = False) -> int | None:
+    """`is_stream` means a gRPC call without a Content-Length, to which the limit of the listener does not apply."""
+    if route is not None and route.max_body is not None:
+        return route.max_body
+    return None if is_stream else listener.limits.max_body
 
 
-def client_limits(listener: model.Listener, route: model.Route | None) -> dict[str, str]:
+def client_limits(listener: model.Listener, route: model.Route | None, *, is_stream: bool = False) -> dict[str, str]:
     """Return the limits that do not depend on a pool, by their keys in the file. Limits that are off are left out."""
     limits = {}
     rates = [f"{limit.name}: {rate_text(limit)}" for limit in listener.rate_limits if limit.of_connections]
@@ -25,7 +31,7 @@ def client_limits(listener: model.Listener, route: model.Route | None) -> dict[s
         limits["connections"] = "; ".join(rates)
     if listener.limits.max_connections_per_client is not None:
         limits["max_connections_per_client"] = f"{listener.limits.max_connections_per_client:,}"
-    max_body = max_body_of(listener, route)
+    max_body = max_body_of(listener, route, is_stream=is_stream)
     if max_body is not None:
         limits["max_body"] = size_text(max_body)
     if route is not None and route.timeout is not None:
@@ -33,15 +39,21 @@ def client_limits(listener: model.Listener, route: model.Route | None) -> dict[s
     return limits
 
 
-def pool_limits(pool: model.Pool, route: model.Route, request: RequestValues, method: bytes | None) -> dict[str, str]:
+def pool_limits(
+    pool: model.Pool, route: model.Route, request: RequestValues, method: bytes | None, call: Call | None = None
+) -> dict[str, str]:
     """Return the limits for the attempts at a pool. `method` is None for a TCP connection."""
-    timeouts = msgspec.structs.asdict(msgspec.structs.replace(pool.timeouts, **route.timeouts))
+    is_call = call is not None and pool.protocol == "http2"
+    timeouts = {**msgspec.structs.asdict(pool.timeouts), **(OF_CALLS if is_call else {}), **route.timeouts}
     if method is None:
         timeouts = {"connect": timeouts["connect"], "attempt": timeouts["attempt"], "tunnel_idle": pool.tunnel_idle}
     limits = {
         "timeouts": ", ".join(f"{key} {seconds_text(value)}" for key, value in timeouts.items() if value is not None),
         "retry": _retry_text(pool.retry, repeatable=method in IDEMPOTENT or route.retry_non_idempotent, method=method),
     }
+    if call is not None:
+        has_deadline = call.timeout < math.inf
+        limits["grpc-timeout"] = f"{seconds_text(call.timeout)} for the whole call" if has_deadline else "none"
     if pool.hedge is not None and method is not None:
         limits["hedge"] = _hedge_text(pool.hedge, route, method)
     if pool.can_be_full:
@@ -52,7 +64,7 @@ def pool_limits(pool: model.Pool, route: model.Route, request: RequestValues, me
     if pool.respect_retry_after is not None and method is not None:
         longest = seconds_text(pool.respect_retry_after)
         limits["respect_retry_after"] = f"a backend rests for up to {longest} after 429 or 503 with Retry-After"
-    if pool.buffer_requests and method is not None:
+    if pool.buffer_requests and method is not None and not is_call:
         limits["buffer_requests"] = size_text(pool.buffer_requests)
     return limits
 

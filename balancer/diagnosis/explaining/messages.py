@@ -14,8 +14,10 @@ from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import FieldChange
 from balancer.diagnosis.explaining.field_changes import NEW_ID, FieldChanges
 from balancer.errors import Outcome
+from balancer.protocols.grpc import Call
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.protocols.http1.message import ALLOW
+from balancer.proxy.exchange.call_errors import as_status
 from balancer.proxy.exchange.local_replies import NO_CACHE, edited, for_outcome
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits
 from balancer.proxy.upstream.connections.http1 import request_head
@@ -98,9 +100,11 @@ class Messages:
         """Return the fields of the answer to OPTIONS with `Max-Forwards: 0`."""
         return self._changes.of_own_response(edited(b"Allow: " + ALLOW + b"\r\n", self._edits.edit_error))
 
-    def refusal(self, outcome: Outcome, fields: bytes) -> list[FieldChange]:
+    def refusal(self, outcome: Outcome, fields: bytes, call: Call | None) -> list[FieldChange]:
         page = _page(self._pages, outcome.status, self._request)
-        return self._changes.of_own_response(for_outcome(outcome, None, self._edits.edit_error, fields, page).fields)
+        reply = for_outcome(outcome, None, self._edits.edit_error, fields, page)
+        reply = reply if call is None else as_status(reply, call, self._request.head, -1)
+        return self._changes.of_own_response(reply.fields)
 
 
 def unread_refusal(case: Case, outcome: Outcome) -> list[FieldChange]:

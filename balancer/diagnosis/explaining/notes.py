@@ -20,10 +20,12 @@ def listener_notes(case: Case) -> Iterator[str]:
         yield "The routes of containers are missing. Only the running daemon knows them."
 
 
-def route_notes(listener: model.Listener, route: model.Route, pool: model.Pool | None) -> Iterator[str]:
+def route_notes(
+    listener: model.Listener, route: model.Route, pool: model.Pool | None, *, is_call: bool = False
+) -> Iterator[str]:
     """Yield the notes about responses. `pool` is None if a file answers."""
     compress = route.compress or listener.compress
-    if compress is not None and compress.algorithms:
+    if compress is not None and compress.algorithms and not is_call:
         yield f"Suitable responses are compressed, if the client accepts {' or '.join(compress.algorithms)}."
     if pool is None:
         return
@@ -38,5 +40,5 @@ def route_notes(listener: model.Listener, route: model.Route, pool: model.Pool |
     if pool.fastcgi is not None:
         yield "The backend gets the path and the header fields as FastCGI parameters."
     pages = route.error_pages or listener.error_pages
-    if pages is not None and pages.replaced:
+    if pages is not None and pages.replaced and not is_call:
         yield f"Error pages replace these responses of the backend: {', '.join(pages.replaced)}."
