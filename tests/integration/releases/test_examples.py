@@ -17,6 +17,7 @@ import pytest
 from tests.support.containers.container_api import ContainerApi
 from tests.support.daemons.daemon import Daemon
 from tests.support.network.certificates import issued
+from tests.support.real_parts import grpc_health
 from tests.support.real_parts.php_fpm import PhpFpm
 
 ROOT = Path(__file__).parents[3]
@@ -43,6 +44,7 @@ REQUESTS = {
         ("web", "shop.localhost", "/a", 200, "saw /a"),
         ("web", "a.example", "/", 404, "No container"),
     ],
+    "grpc.yaml": [("web", "a.example", "/", 200, "saw /")],
     "http2.yaml": [("secure", "site.example.com", "/", 200, "saw /"), ("internal", "a.example", "/", 200, "saw /")],
     "minimal.yaml": [("web", "a.example", "/", 200, "saw /")],
     "production.yaml": [
@@ -193,7 +195,10 @@ def test_each_example_serves_its_requests(example: str, tmp_path: Path, monkeypa
         unix = [ThreadingUnixStreamServer(str(tmp_path / f"app-{number}.sock"), Answer) for number in (1, 2)]
         for server in (*servers, *unix):
             stack.enter_context(serving(server))
-        text = here((ROOT / "config" / example).read_text(encoding="utf-8"), [each.server_port for each in servers])
+        ports = [each.server_port for each in servers]
+        if example == "grpc.yaml":
+            ports[:2] = [stack.enter_context(grpc_health.health_server(tmp_path))["plain"] for _ in range(2)]
+        text = here((ROOT / "config" / example).read_text(encoding="utf-8"), ports)
         if example == "wordpress.yaml":
             text = stack.enter_context(wordpress(text, tmp_path / "php"))
         if example == "automatic-https.yaml":
@@ -210,4 +215,6 @@ def test_each_example_serves_its_requests(example: str, tmp_path: Path, monkeypa
             tls = daemon.listening[listener][0].startswith("https:")
             found, location, body = ask(daemon.address(listener), host, target, tls)
             assert (found, wanted in (location or body)) == (status, True), (target, found, location, body)
+        if example == "grpc.yaml":
+            assert grpc_health.ask(daemon.address("web")) == grpc_health.ANSWERS
         assert daemon.stop() == 0
