@@ -52,26 +52,37 @@ def pool_of(settings: Mapping[str, str]) -> dict[str, Any]:
     if options.boolean("loadbalancer.sticky") or (sticky and sticky != {"cookie": "false"}):
         pool["sticky"] = _sticky(Options(sticky))
     options.finish()
-    if "path" in check:
-        pool["health_check"] = _health_check(check, scheme)
+    mode = check.text("mode").lower() or "http"
+    if mode not in ("http", "grpc"):
+        raise LabelError(f"healthcheck.mode: {shown(mode)} is not possible; write http or grpc")
+    if "path" in check or mode == "grpc":
+        pool["health_check"] = _health_check(check, scheme, mode)
+    if (mode, scheme) == ("grpc", "https"):  # Traefik lets such backends choose, and a server for gRPC takes HTTP/2
+        pool["protocol"] = "http2"
     check.finish()
     return pool
 
 
-def _health_check(options: Options, scheme: str) -> dict[str, Any]:
-    if options.text("mode").lower() not in ("", "http"):
-        raise LabelError("healthcheck.mode can only be http here")
+def _health_check(options: Options, scheme: str, mode: str) -> dict[str, Any]:
     own = options.text("scheme").lower() or scheme
-    if own not in ("http", "https", scheme):
-        raise LabelError(f"healthcheck.scheme: {shown(own)} is not possible; write http or https")
+    if own not in ("http", "https", "h2c"):
+        raise LabelError(f"healthcheck.scheme: {shown(own)} is not possible; write http, https or h2c")
     options.ignore("followredirects")  # a redirect counts as healthy
-    check: dict[str, Any] = {"path": options.text("path")}
+    check: dict[str, Any] = {"type": mode} if mode == "grpc" else {"path": options.text("path")}
+    if mode == "http" and "h2c" in (own, scheme):
+        check["protocol"] = "http2" if own == "h2c" else "http1"
     if (own == "https") is not (scheme == "https"):
         check["tls"] = {} if own == "https" else "off"
     for option, key in (("interval", "interval"), ("timeout", "timeout"), ("unhealthyinterval", "fast_interval")):
         if duration := options.duration(option):
             check[key] = duration
-    for option, key in (("method", "method"), ("hostname", "host"), ("port", "port"), ("status", "expect_status")):
+    if port := options.text("port"):
+        check["port"] = port
+    if mode == "grpc":  # Traefik also ignores the options for HTTP
+        options.ignore("path", "method", "hostname", "status")
+        options.below("headers")
+        return check
+    for option, key in (("method", "method"), ("hostname", "host"), ("status", "expect_status")):
         if text := options.text(option):
             check[key] = text
     if fields := options.below("headers"):

@@ -74,6 +74,8 @@ class Proxies:
         versions, has_tls = set(named or ("1.1", "2")), "tls" in settings
         if ("2" in versions and "1.1" not in versions) if has_tls else "h2c" in versions:
             settings["protocol"] = "http2"
+        if "protocol" in settings and "port" in settings.get("health_check", {}):
+            settings["health_check"]["protocol"] = "http2"  # Caddy's checks use the same transport at each port
         if "protocol" in settings and settings.pop("proxy_protocol", None):
             self._plan.omit(proxy.place, NO_PROXY_HEADER, Loss.BROKEN)
         return has_tls and "2" in versions and "protocol" not in settings

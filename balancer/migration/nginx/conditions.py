@@ -214,7 +214,7 @@ def _of_request(name: str, method: str, value: str, scope: Scope, context: Conte
         return Match(client=[value])
     if name == "request_uri" and method == "reg" and _PREFIX.fullmatch(value):
         name = "uri"
-    kind, _, part = name.partition("_")
+    kind, _, part = ("http_content_type" if name == "content_type" else name).partition("_")
     if kind == "arg" and method != "reg":  # in nginx, the case of parameter names does not matter
         text = escaped(value) if method == "str" else "[^&]+"
         return having("values_regex", "{query}", rf"\?(?:.*&)?(?i:{part})={text}(?:&.*)?")

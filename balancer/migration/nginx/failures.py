@@ -62,14 +62,19 @@ def ejection(servers: list[Directive], plan: Plan) -> dict[str, Any]:
     )
 
 
-def health_check(scope: Scope, *, tcp: bool) -> dict[str, Any]:
+def health_check(scope: Scope, plan: Plan, *, tcp: bool) -> dict[str, Any]:
     """Return `health_check` for the pool of a block. It is empty if the block has no check."""
     for each in scope.own("health_check")[:1]:
         each.is_read = True
         interval = parsed_option(each.args, "interval", seconds)
+        kind = "tcp" if tcp else flag(each.args, "type=grpc").removeprefix("type=")
+        if kind == "grpc" and option(each.args, "grpc_status"):
+            plan.omit(each.place, "a check of gRPC needs the health service, so this one only opens a connection")
+            kind = "tcp"
         return present(
-            type="tcp" if tcp else "",
-            path="" if tcp else option(each.args, "uri") or "/",
+            type=kind,
+            service=kind == "grpc" and option(each.args, "grpc_service"),
+            path="" if kind else option(each.args, "uri") or "/",
             port=number(each.args, "port"),
             interval=interval and duration(interval, least=0.01),
             unhealthy_after=number(each.args, "fails") or 1,

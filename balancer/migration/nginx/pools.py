@@ -107,7 +107,7 @@ class Upstreams:
                 plan.omit(proxy.place, f"the pool {name} already has another `{key}`; write a second pool")
             if key in settings and (name, key) in self._unset:
                 plan.remark(f"`{key}` of the pool {name} applies to all its routes, and not only to some locations.")
-        if check := health_check(scope, tcp=tcp):
+        if check := health_check(scope, plan, tcp=tcp):
             settings["health_check"] = check
 
     def host(self, to: Target) -> str:

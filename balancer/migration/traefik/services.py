@@ -111,7 +111,7 @@ def add_pool(name: str, settings: dict[str, Any], found: TraefikFiles, plan: Pla
     check = settings.get("health_check", {})
     if check.get("tls") == {}:  # the checks of Traefik use the transport of their service
         tls["health_check"] = {**check, "tls": _tls(transport)}
-    negotiates = not switch(transport, "disablehttp2") and "tls" in settings
+    negotiates = not switch(transport, "disablehttp2") and "tls" in settings and "protocol" not in settings
     plan.pools[name] = Pool({**settings, "backends": backends, **strategy, **tls}, entry.place, negotiates=negotiates)
 
 

@@ -120,6 +120,22 @@ def test_a_listener_for_grpc_keeps_its_settings_for_http2(tmp_path: Path, site: 
     assert http2(nginx(tmp_path, f"{site} location / {{ grpc_pass a:1; }}")) == written
 
 
+@pytest.mark.parametrize(
+    ("words", "check"), [("grpc_service=a.B", {"type": "grpc", "service": "a.B"}), ("grpc_status=12", {"type": "tcp"})]
+)
+def test_the_grpc_health_check_of_nginx_is_imported(tmp_path: Path, words: str, check: dict[str, str]) -> None:
+    made = nginx(tmp_path, f"location / {{ grpc_pass a:1; health_check type=grpc {words}; }}")
+    assert made.pools["a"]["health_check"] == {**check, "unhealthy_after": "1", "healthy_after": "1"}
+    assert ("only opens a connection" in made.omissions) is (check["type"] == "tcp")
+
+
+def test_the_content_type_can_choose_grpc_pass(tmp_path: Path) -> None:
+    made = nginx(
+        tmp_path, "location / { if ($content_type ~ application/grpc) { grpc_pass a:1; } proxy_pass http://a:1; }"
+    )
+    assert (protocols(made), made.omissions) == (["http2", "http1"], "")
+
+
 @pytest.mark.parametrize(("version", "protocol"), [("1.1", "http1"), ("2", "http2")])
 def test_proxy_http_version_chooses_the_protocol(tmp_path: Path, version: str, protocol: str) -> None:
     made = nginx(tmp_path, f"location / {{ proxy_pass http://a:1; proxy_http_version {version}; }}")

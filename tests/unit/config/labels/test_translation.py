@@ -27,6 +27,23 @@ def test_the_scheme_of_a_service_chooses_the_protocol(label: str, protocol: str,
     assert (made.pools["a"].protocol, made.pools["a"].tls is not None, made.problems) == (protocol, has_tls, [])
 
 
+@pytest.mark.parametrize(
+    ("scheme", "options", "check"),
+    [
+        ("h2c", {"mode": "grpc", "path": "/a", "port": "81"}, {"type": "grpc", "port": "81"}),
+        ("https", {"mode": "grpc"}, {"type": "grpc"}),
+        ("h2c", {"path": "/a", "port": "81"}, {"path": "/a", "protocol": "http2", "port": "81"}),
+        ("h2c", {"path": "/a", "scheme": "http"}, {"path": "/a", "protocol": "http1"}),
+    ],
+)
+def test_services_for_grpc_keep_their_health_check(scheme: str, options: dict[str, str], check: dict[str, str]) -> None:
+    settings = {f"loadbalancer.healthcheck.{key}": value for key, value in options.items()}
+    settings["loadbalancer.server.scheme"] = scheme
+    assert pool_of(settings)["health_check"] == check
+    made = Made(container("a", RULE, *(f"traefik.http.services.a.{key}={value}" for key, value in settings.items())))
+    assert (made.pools["a"].protocol, made.problems) == ("http2", [])
+
+
 def test_names_and_hosts_of_compose_services_are_used() -> None:
     compose = ("com.docker.compose.project=shop", "com.docker.compose.service=web_app")
     made = Made(container("shop-web-1", *compose), file=with_file(containers={"default_host": "{name}.example.com"}))
@@ -230,7 +247,7 @@ def test_a_container_that_cannot_be_reached_is_reported(fields: dict[str, object
         ("routers.web.unknown=1", "`unknown` is not supported here"),
         ("services.a.loadbalancer.serverstransport=x@file", "`loadbalancer.serverstransport` is not supported here"),
         ("services.a.loadbalancer.server.scheme=grpc", "write http, https, or h2c for gRPC"),
-        ("services.a.loadbalancer.healthcheck.mode=grpc", "`mode` is not supported here"),
+        ("services.a.loadbalancer.healthcheck.mode=tcp", "write http or grpc"),
         ("services.a.weighted.services[0].name=x", "is not supported here"),
     ],
 )
