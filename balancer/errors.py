@@ -117,6 +117,11 @@ BAD_BODY = _row(
     cause="the body of the request is not valid",
     remedy="Correct the client. The event `request.refused` has the details.",
 )
+BAD_GRPC_WEB = _row(
+    "bad_grpc_web", _D, Phase.REQUEST_BODY, 400,
+    cause="the body of a request with the content type `application/grpc-web-text` is not valid base64",
+    remedy="Correct the client. A binary body needs the content type `application/grpc-web`.",
+)
 METHOD_REFUSED = _row(
     "method_refused", _D, Phase.REQUEST_HEAD, 405,
     cause="the balancer does not forward CONNECT and TRACE",

@@ -22,6 +22,9 @@ _CUT: Final = lines_of(
 )
 _VARY: Final = re.compile(rb"\r\nvary:([^\n]*)(?=\r\n|\Z)")
 _CREDENTIALS: Final = b"\r\nAccess-Control-Allow-Credentials: true"
+# A call of gRPC-Web without messages has its status in the head, where a page can read it only if it is exposed.
+EXPOSE_GRPC_STATUS: Final = b"\r\nAccess-Control-Expose-Headers: grpc-status, grpc-message, grpc-status-details-bin"
+_GRPC_WEB: Final = b", x-grpc-web, x-user-agent, grpc-timeout"  # what the client libraries add to each call
 _LABELS: Final = r"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*"
 
 
@@ -46,11 +49,14 @@ class CorsLines:
         if b"\r\naccess-control-" in lowered:
             lines = without_lines(lines, _CUT)
             lowered = lines.lower()
+        added = self._added
+        if added and b"\r\ngrpc-status:" in lowered:
+            added += EXPOSE_GRPC_STATUS
         if not self._by_origin:
-            return lines + self._added
+            return lines + added
         if b"\r\nvary:" not in lowered:
-            return lines + b"\r\nVary: Origin" + self._added
-        return _with_vary(lines, lowered) + self._added
+            return lines + b"\r\nVary: Origin" + added
+        return _with_vary(lines, lowered) + added
 
 
 def _with_vary(lines: bytes, lowered: bytes) -> bytes:
@@ -150,9 +156,11 @@ class PreflightFields:
 
     If no list is configured, every method and field is allowed. The answer then repeats what the browser asks for. `*`
     would not work: it does not cover Authorization, and it is no wildcard for requests with credentials.
+
+    A list with Content-Type already lets pages make calls of gRPC-Web, so it also allows the fields of these calls.
     """
 
-    __slots__ = ("_headers", "_methods", "_origins", "_rest", "unknown")
+    __slots__ = ("_allows_calls", "_headers", "_methods", "_origins", "_rest", "unknown")
 
     varies = True
     fixed: Collection[CorsLines] = ()
@@ -161,6 +169,7 @@ class PreflightFields:
         self._origins = AllowedOrigins(cors.origins)
         self._methods = b"" if "*" in cors.methods else ", ".join(cors.methods).encode("ascii")
         self._headers = b"" if "*" in cors.headers else ", ".join(cors.headers).encode("ascii")
+        self._allows_calls = bool(self._headers) and "content-type" in [name.lower() for name in cors.headers]
         self._rest = _CREDENTIALS if cors.credentials else b""
         self._rest += b"\r\nAccess-Control-Max-Age: %d" % (cors.max_age or 0)
         self.unknown = CorsLines(b"", by_origin=True)
@@ -170,7 +179,10 @@ class PreflightFields:
         if not origin:
             return self.unknown
         methods = self._methods or for_header(requested_method(head))
-        headers = self._headers or for_header(b", ".join(head.field(b"access-control-request-headers")))
+        asked = b", ".join(head.field(b"access-control-request-headers"))
+        headers = self._headers or for_header(asked)
+        if self._allows_calls and b"x-grpc-web" in asked:
+            headers += _GRPC_WEB
         added = _allow(origin) + b"\r\nAccess-Control-Allow-Methods: " + methods
         if headers:
             added += b"\r\nAccess-Control-Allow-Headers: " + headers

@@ -64,12 +64,12 @@ class Cors(Base):
     headers: Annotated[list[HeaderName], OneOrMany()] = key(
         list,
         description="Request fields that pages may set. Empty: all, because the origins already limit who can send "
-        "them.",
+        "them. Content-Type also allows the fields of gRPC-Web.",
     )
     expose: Annotated[list[HeaderName], OneOrMany()] = key(
         list,
         description="Response fields that pages may read. Empty: only those that browsers always allow, such as "
-        "Content-Type.",
+        "Content-Type. The status of a call of gRPC-Web is always exposed.",
     )
     credentials: Boolean = key(
         False,

@@ -25,6 +25,8 @@ def call_notes(listener: model.Listener, pool: model.Pool, head: RequestHead) ->
         yield "Only a POST counts as a gRPC call, which has other limits."
     elif pool.protocol == "http2":
         yield "This is a gRPC call. Errors of the balancer reach its client as grpc-status."
+        if call.is_web:
+            yield "The balancer translates gRPC-Web to gRPC, and the response back."
     elif not call.is_web:
         yield f"gRPC needs HTTP/2, but the backend does not get it. Add `protocol: http2` to the pool {pool.name}."
     if listener.http2 is None and not call.is_web:

@@ -254,7 +254,7 @@ class HttpWay:
         found.limits |= pool_limits(backends.pool, route, request, head.method, self._call)
         sent = messages.request(target, backends.pool, self._forwarder.block(head), gates.service)
         if self._call is not None:
-            sent.ask_for_trailers()
+            sent.mark_call(self._call.is_web)
         found.request_fields = messages.request_changes(sent, backends.pool, self._path_for)
         found.response_fields = messages.response()
         found.notes += route_notes(self._listener, route, backends.pool, is_call=self._call is not None)

@@ -21,7 +21,7 @@ from balancer.proxy.exchange.call_errors import as_status
 from balancer.proxy.exchange.local_replies import NO_CACHE, edited, for_outcome
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits
 from balancer.proxy.upstream.connections.http1 import request_head
-from balancer.proxy.upstream.connections.http2 import field_lines
+from balancer.proxy.upstream.connections.http2 import as_grpc, field_lines
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.destinations import PathFor, with_backend_urls
 from balancer.routing.edits import lines_of, without_lines
@@ -77,6 +77,8 @@ class Messages:
     def request_changes(self, forwarded: BackendRequest, pool: model.Pool, path_for: PathFor) -> list[FieldChange]:
         """Return the changes that lead to `forwarded`. `path_for` translates the paths in fields of WebDAV."""
         request = self._request
+        if pool.protocol == "http2" and forwarded.is_grpc_web:
+            forwarded = as_grpc(forwarded)[0]
         sent = _http2_head(forwarded) if pool.protocol == "http2" else request_head(forwarded)
         if request.head.rare.destination and self._translates:
             backend = (b"http://" if pool.tls is None else b"https://") + forwarded.host

@@ -4,11 +4,14 @@ from balancer.errors import COMPLETED, Outcome
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.local_replies import LocalReply
+from balancer.routing.cors import EXPOSE_GRPC_STATUS
 
 
 def as_status(reply: LocalReply, call: grpc.Call, request: RequestHead, reset_code: int) -> LocalReply:
     """Return `reply` as trailers-only: one head with the status 200. After any other form, clients do not retry."""
     kept = [line for line in reply.fields.splitlines(keepends=True) if not line.lower().startswith(b"content-type:")]
+    if call.is_web and b"Access-Control-Allow-Origin:" in reply.fields:
+        kept.append(EXPOSE_GRPC_STATUS[2:] + b"\r\n")
     kind = request.field(b"content-type")[0] if call.is_web else b"application/grpc"
     fields = b"Content-Type: %b\r\n%b%b" % (kind, end(call, reply.outcome, reply.status, reset_code), b"".join(kept))
     return LocalReply(reply.outcome, 200, fields, b"", b"")

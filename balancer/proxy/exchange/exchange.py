@@ -27,10 +27,12 @@ from balancer.errors import (
     DEADLINE_EXCEEDED,
     DESTINATION_ELSEWHERE,
     LOOP,
+    UPSTREAM_TRUNCATED,
     Outcome,
     ProtocolError,
 )
 from balancer.protocols import grpc
+from balancer.protocols.grpc_web import WebResponse, is_grpc
 from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, PLAIN, RequestHead, ResponseHead
 from balancer.proxy.exchange import call_errors, local_replies, named_files, webdav
@@ -74,6 +76,7 @@ class Exchange(BaseExchange):
         "_proxy_fields",
         "_relay",
         "_trailers",
+        "_web",
         "edits",
         "in_parts",
         "script",
@@ -93,6 +96,7 @@ class Exchange(BaseExchange):
         self._early = self._trailers = b""  # the part of the body that arrived while no attempt could take it
         self._expectation: Expectation | None = None
         self._relay: ResponseReceiver | None = None  # gets the body instead of the client: an encoder or a tunnel
+        self._web: WebResponse | None = None  # translates a response in parts for a client of gRPC-Web
 
     def free(self) -> None:
         self._expectation = self._relay = None
@@ -244,7 +248,7 @@ class Exchange(BaseExchange):
         if self.script is not None:
             request.set_script(self.script)
         if self.call is not None:
-            request.ask_for_trailers()
+            request.mark_call(self.call.is_web)
         return request
 
     def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:
@@ -414,6 +418,8 @@ class Exchange(BaseExchange):
         self.status = status
         if route.filter is not None and route.filter.intercept(self, head, content, last, trailers):
             return
+        if self.call is not None and self.call.is_web and self._translate(head, content, last, trailers):
+            return
         if last:
             self.downstream.send_head(head, self.edits.edit_response, content, True, trailers)
             self.complete(now, True)
@@ -421,11 +427,31 @@ class Exchange(BaseExchange):
         self.accept_body(head, None, now)
         self.downstream.send_head(head, self.edits.edit_response, content, False)
 
+    def _translate(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
+        """Send a response of gRPC as gRPC-Web. Return False for any other response."""
+        if self.destination is None or not self.destination.pool.is_http2 or not is_grpc(head):
+            return False
+        web, edit = WebResponse(self.head, head), self.edits.edit_response
+        content = web.body(content)
+        if last and web.is_between_messages:
+            content += web.trailers(trailers)
+            self.downstream.send_head(web.head(head, len(content)), edit, content, True)
+            self.complete(monotonic(), True)
+            return True
+        translated = web.head(head)
+        self.accept_body(translated, None, monotonic())
+        self._web = web
+        self.downstream.send_head(translated, edit, content, False)
+        if last:
+            self._end_translation(web, b"", trailers)
+        return True
+
     def accept_body(self, head: ResponseHead, relay: ResponseReceiver | None, now: float) -> None:
         """Accept a response whose body follows. If there is a `relay`, it gets the body instead of the client."""
         self.in_parts = True
         self._has_length = head.length >= 0
         self._relay = relay
+        self._web = None
         self.attempt.accept(now)
         self.watch_body(head)
 
@@ -497,14 +523,24 @@ class Exchange(BaseExchange):
         if self._relay is not None:
             self._relay.on_data(content)
         elif content:
-            self.downstream.send_body(content)
+            self.downstream.send_body(content if self._web is None else self._web.body(content))
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
         if self._relay is not None:
             self._relay.on_end(content, trailers)
+        elif self._web is not None:
+            self._end_translation(self._web, content, trailers)
         else:
             self.downstream.end_body(content, trailers)
             self.complete(monotonic())
+
+    def _end_translation(self, web: WebResponse, content: bytes, trailers: bytes) -> None:
+        content = web.body(content)
+        if web.is_between_messages:
+            self.downstream.end_body(content + web.trailers(trailers), b"")
+            self.complete(monotonic())
+        else:
+            self.fail(UPSTREAM_TRUNCATED, "the response ends inside a message of gRPC")
 
     # Step 6: the end.
 
@@ -524,17 +560,28 @@ class Exchange(BaseExchange):
             self.tunnel.on_error(outcome, detail, status)
         elif self.status == 0:
             self.reply(outcome)
-        elif self.call is not None and not self._has_length and not self.downstream.closed:
+        elif self.call is not None and self._can_send_status(self.call):
             self._end_call(self.call, outcome)
         else:
+            if self.call is not None:
+                self.call.end_with(grpc.own_status(outcome, outcome.status, self._reset_code()))
             self.outcome = outcome
             self._finish(monotonic())
             self.downstream.abort()
 
+    def _can_send_status(self, call: grpc.Call) -> bool:
+        if self._has_length or self.downstream.closed:
+            return False
+        return not call.is_web or (self._web is not None and self._web.is_between_messages)
+
     def _end_call(self, call: grpc.Call, outcome: Outcome) -> None:
         """Send an error as the trailers of a response that has begun."""
         now, unread = monotonic(), self.uploading
-        self.downstream.end_body(b"", call_errors.end(call, outcome, outcome.status, self._reset_code()))
+        trailers = call_errors.end(call, outcome, outcome.status, self._reset_code())
+        if self._web is None:
+            self.downstream.end_body(b"", trailers)
+        else:
+            self.downstream.end_body(self._web.trailers(trailers), b"")
         self.outcome = outcome
         self._finish(now)
         self.downstream.exchange_ended(unread, now)

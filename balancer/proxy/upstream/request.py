@@ -39,6 +39,7 @@ class BackendRequest:
     - `length` is NO_BODY, CHUNKED or a number of bytes. With `lacks_length`, `fields` have no Content-Length for it.
     - `body` has no framing. `ended` means that it is complete, and `trailers` too, each ended by CRLF.
     - `logs_in` means that the request may log in its whole connection, as with NTLM.
+    - `is_grpc_web` marks a call of gRPC-Web, which a stream of HTTP/2 sends as gRPC.
     - `is_tcp` asks for a plain connection, on which nothing is sent first.
     """
 
@@ -47,6 +48,7 @@ class BackendRequest:
         "client",
         "ended",
         "fields",
+        "is_grpc_web",
         "is_tcp",
         "lacks_length",
         "length",
@@ -71,6 +73,7 @@ class BackendRequest:
         self.body = self.trailers = b""
         self.ended = length == NO_BODY
         self.lacks_length = self.upgrade = self.wants_trailers = self.is_tcp = self.logs_in = False
+        self.is_grpc_web = False
         self.script: ScriptFile | None = None
         self.client: ScriptClient | None = None
 
@@ -78,6 +81,7 @@ class BackendRequest:
         other = BackendRequest(self.method, self.target, self.fields, self.proxy_fields, self.length)
         other.lacks_length, other.upgrade, other.wants_trailers = self.lacks_length, self.upgrade, self.wants_trailers
         other.is_tcp, other.logs_in, other.script, other.client = self.is_tcp, self.logs_in, self.script, self.client
+        other.is_grpc_web = self.is_grpc_web
         other.add_body(self.body, self.ended, self.trailers)
         return other
 
@@ -105,8 +109,11 @@ class BackendRequest:
         self.length = length
         self.lacks_length = True
 
-    def ask_for_trailers(self) -> None:
-        self.wants_trailers = True
+    def mark_call(self, is_web: bool) -> None:
+        if is_web:
+            self.is_grpc_web = True
+        else:
+            self.wants_trailers = True
 
     def expect_login(self) -> None:
         self.logs_in = True

@@ -144,3 +144,24 @@ def test_the_first_requested_method_counts_if_a_preflight_request_names_several(
 
 def test_an_origin_needs_no_space_after_the_colon() -> None:
     assert AllowedOrigins((APP, "https://b.example")).allowed(head("Origin:" + APP)) == APP.encode()
+
+
+def test_the_status_of_a_call_is_exposed_to_allowed_origins() -> None:
+    cors, exposed = Cors(origins=(APP,)), "Access-Control-Expose-Headers: grpc-status, grpc-message"
+    assert fields(cors, b"\r\ngrpc-status: 5", "Origin: " + APP)[-1].startswith(exposed)
+    assert fields(cors, b"\r\ngrpc-status: 5", "Origin: https://evil.example") == ["grpc-status: 5", "Vary: Origin"]
+
+
+@pytest.mark.parametrize(
+    ("listed", "asked", "allowed"),
+    [
+        ((), "content-type,x-grpc-web", "content-type,x-grpc-web"),
+        (("Content-Type",), "content-type,x-grpc-web", "Content-Type, x-grpc-web, x-user-agent, grpc-timeout"),
+        (("Content-Type",), "content-type", "Content-Type"),
+        (("X-A",), "content-type,x-grpc-web", "X-A"),
+    ],
+)
+def test_content_type_brings_the_fields_of_grpc_web_along(listed: tuple[str, ...], asked: str, allowed: str) -> None:
+    request = head("Origin: " + APP, "Access-Control-Request-Headers: " + asked, method="OPTIONS")
+    lines = PreflightFields(Cors(origins=(APP,), headers=listed)).for_head(request).apply(b"")
+    assert "Access-Control-Allow-Headers: " + allowed in lines.decode().split("\r\n")

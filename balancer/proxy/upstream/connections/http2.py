@@ -25,6 +25,7 @@ from balancer.errors import (
     Outcome,
     ProtocolError,
 )
+from balancer.protocols.grpc_web import Base64Decoder, grpc_fields
 from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, NO_BODY
 from balancer.protocols.http1.response import answered_status, parse_response_head
@@ -59,6 +60,18 @@ def field_lines(request: BackendRequest) -> bytes:
     if request.lacks_length and request.length != CHUNKED:
         more = b"\r\ncontent-length: %d" % request.length + more
     return b"".join((request.fields, request.proxy_fields, more))
+
+
+def as_grpc(web: BackendRequest) -> tuple[BackendRequest, Base64Decoder | None]:
+    """Translate a call of gRPC-Web. The decoder is for the rest of its body. Raises ProtocolError.
+
+    `web` stays as it is, because another attempt may go to a pool that speaks gRPC-Web.
+    """
+    fields, decoder = grpc_fields(web.fields)
+    request = BackendRequest(web.method, web.target, fields, web.proxy_fields, CHUNKED)
+    request.mark_call(False)
+    request.add_body(web.body if decoder is None else decoder.decode(web.body, web.ended), web.ended, web.trailers)
+    return request, decoder
 
 
 class Http2Upstream:
@@ -274,6 +287,7 @@ class Http2Stream(BackendStream):
         "_answered",
         "_complete",
         "_connection",
+        "_decoder",
         "_has_body",
         "_method",
         "_owed",
@@ -296,6 +310,7 @@ class Http2Stream(BackendStream):
         self._reads = connection.reads  # at the beginning
         self._was_idle = connection.is_idle
         self._sent_at = 0.0
+        self._decoder: Base64Decoder | None = None
 
     # The request.
 
@@ -305,6 +320,12 @@ class Http2Stream(BackendStream):
         self.receiver = receiver
         self._method = request.method
         self._sent_at = now
+        if request.is_grpc_web:
+            try:
+                request, self._decoder = as_grpc(request)
+            except ProtocolError as error:
+                self.fail(error.outcome, error.detail)
+                return
         lines = field_lines(request)
         self.number = connection.session.request(
             request.method, connection.scheme, request.target, lines, request.body, request.ended, request.trailers
@@ -324,6 +345,15 @@ class Http2Stream(BackendStream):
         self._send(content, True, trailers)
 
     def _send(self, content: bytes, last: bool, trailers: bytes) -> None:
+        if self._decoder is not None:
+            if self.closed:
+                return
+            try:
+                content = self._decoder.decode(content, last)
+            except ProtocolError as error:
+                self.closed = True
+                self._pool.loop.call_soon(self.fail, error.outcome, error.detail)  # senders expect no error from here
+                return
         self._connection.flush_soon()
         self._note_queued(self._connection.session.send(self.number, content, last, trailers))
 

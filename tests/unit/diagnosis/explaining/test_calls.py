@@ -69,3 +69,10 @@ def test_a_refused_call_shows_its_grpc_status() -> None:
     ):
         assert f"200 with the grpc-status {name}" in notes(found)
         assert [each.value for each in found.response_fields if each.name == "grpc-status"] == [code]
+
+
+def test_grpc_web_is_translated_only_for_a_pool_with_http2() -> None:
+    new, old = (explained(path, GRPC + "-web-text", "Content-Length: 8") for path in ("/", "/old"))
+    assert [changes(new)[name] for name in ("content-type", "content-length", "te")] == ["set", "remove", "set"]
+    assert "translates gRPC-Web" in notes(new)
+    assert ("content-type" in changes(old), "gRPC" in notes(old)) == (False, False)
