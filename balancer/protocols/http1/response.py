@@ -80,23 +80,29 @@ def _read_any_head(raw: bytes, method: bytes) -> ResponseHead:
     except HttpParserUpgrade:
         pass  # llhttp raises this for status 101, which the exchange checks.
     except HttpParserError as error:
-        return _without_framing(raw, method, ProtocolError(BAD_RESPONSE, str(error)))
+        repaired = _without_framing(raw, method)
+        if repaired is None:
+            raise ProtocolError(BAD_RESPONSE, str(error)) from None
+        return repaired
     if len(raw) > HEAD_BYTES:
         raise ProtocolError(RESPONSE_HEAD_TOO_LARGE, "the response head is over 80 KiB")
     try:
         return _read_head(raw, method)
-    except ProtocolError as error:
-        return _without_framing(raw, method, error)
+    except ProtocolError:
+        repaired = _without_framing(raw, method)
+        if repaired is None:
+            raise
+        return repaired
 
 
-def _without_framing(raw: bytes, method: bytes, problem: ProtocolError) -> ResponseHead:
+def _without_framing(raw: bytes, method: bytes) -> ResponseHead | None:
     """Return the head without the fields that announce a body. This repair works only for statuses without a body.
-    Raises ProtocolError for other statuses, or if the head is still invalid.
+    Return None for other statuses. Raises ProtocolError if the head is still invalid.
     """
     small = len(raw) <= HEAD_BYTES and raw.count(b"\n") - 2 <= HEADER_COUNT
     bare = _FRAMING_LINES.sub(b"", raw) if small and _WITHOUT_CONTENT(raw) else raw
     if bare == raw:
-        raise problem
+        return None
     head = parse_response_head(bare, method)
     head.keep_alive = False  # the announced body may still arrive
     return head
