@@ -1,8 +1,9 @@
 """`python -m tests.fuzz.sanitized`: fuzz sessions of HTTP/2 with the sanitizers for addresses and undefined behaviour.
 
 This compiles `balancer/protocols/http2/_session.c` with the sanitizers, and runs `tests.fuzz.http2_sessions` with it in
-another process, which also checks that no memory is lost. The library of the system has no sanitizers. To check it too,
-compile its sources as below, and name the result with `--library`:
+another process, which also checks that no memory is lost. `--peer backend` does the same with `_client.c` and
+`tests.fuzz.http2_backends`. The library of the system has no sanitizers. To check it too, compile its sources as below,
+and name the result with `--library`:
 
     gcc -g -O1 -fsanitize=address,undefined -fPIC -shared lib/*.c -o libnghttp2.so.14 ...
 """
@@ -24,9 +25,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from tests.fuzz.numbered import Campaign
 
-SOURCE = Path(__file__).parents[2] / "balancer" / "protocols" / "http2" / "_session.c"
+SOURCES = Path(__file__).parents[2] / "balancer" / "protocols" / "http2"
+# For each peer, the extension that talks with it and the module with the campaign.
+PEERS = {"client": ("_session", "tests.fuzz.http2_sessions"), "backend": ("_client", "tests.fuzz.http2_backends")}
 GROWTH = 100_000  # bytes that Python may keep in its caches
-MODULE = "balancer.protocols.http2._session"
 _FLAGS = ("-g", "-O1", "-fsanitize=address,undefined", "-fno-sanitize-recover=undefined", "-fPIC", "-shared")
 
 
@@ -39,16 +41,19 @@ def runtime() -> str:
     return path if os.path.isabs(path) else ""
 
 
-def run(count: int, seed: int, library: str = "", *, quick: bool = False) -> subprocess.CompletedProcess[str]:
+def run(
+    count: int, seed: int, library: str = "", *, quick: bool = False, peer: str = "client"
+) -> subprocess.CompletedProcess[str]:
     """Run a campaign in another process. Its exit status is 0 if there was no finding.
 
     If not `quick`, the sanitizer also knows the bounds of Python's small objects. This takes twice as long.
     """
     with tempfile.TemporaryDirectory() as folder:
-        compiled = f"{folder}/_session.so"
+        extension = PEERS[peer][0]
+        source, compiled = f"{SOURCES}/{extension}.c", f"{folder}/{extension}.so"
         headers = sysconfig.get_paths()["include"]
-        subprocess.run(["gcc", *_FLAGS, f"-I{headers}", str(SOURCE), "-o", compiled, "-ldl"], check=True)
-        options = {"compiled": compiled, "library": library, "count": count, "seed": seed}
+        subprocess.run(["gcc", *_FLAGS, f"-I{headers}", source, "-o", compiled, "-ldl"], check=True)
+        options = {"compiled": compiled, "library": library, "count": count, "seed": seed, "peer": peer}
         return subprocess.run(
             [sys.executable, "-m", "tests.fuzz.sanitized", *(f"--{name}={value}" for name, value in options.items())],
             env={
@@ -84,19 +89,20 @@ def _run_here(arguments: argparse.Namespace) -> int:
     assert (
         "balancer.protocols.http2" not in sys.modules
     )  # otherwise it may already use the extension without sanitizers
-    spec = importlib.util.spec_from_file_location(MODULE, arguments.compiled)
+    extension, fuzzer = PEERS[arguments.peer]
+    module = f"balancer.protocols.http2.{extension}"
+    spec = importlib.util.spec_from_file_location(module, arguments.compiled)
     assert spec is not None
     assert spec.loader is not None
-    compiled = sys.modules[MODULE] = importlib.util.module_from_spec(spec)
+    compiled = sys.modules[module] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(compiled)
-    from tests.fuzz.http2_sessions import CAMPAIGN
-
+    campaign: Campaign = importlib.import_module(fuzzer).CAMPAIGN
     if arguments.library:
         compiled.load(arguments.library)
-    CAMPAIGN.run(arguments.seed, 1000)
+    campaign.run(arguments.seed, 1000)
     lost = ctypes.CDLL(None).__lsan_do_recoverable_leak_check
     lost()  # what Python itself loses, which is reported only once
-    labels, grows = _run_measured(CAMPAIGN, arguments)
+    labels, grows = _run_measured(campaign, arguments)
     if lost() or grows:  # no number is alive here: the sanitizer does not see what Python's frames refer to
         return 1
     print(f"{arguments.count} inputs of seed {arguments.seed}, no finding")
@@ -110,13 +116,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz.sanitized", description=__doc__)
     parser.add_argument("--count", type=int, default=20_000, help="inputs (20000)")
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--peer", choices=PEERS, default="client", help="whose frames are damaged (client)")
     parser.add_argument("--library", default="", help="a libnghttp2.so.14 with sanitizers")
     parser.add_argument("--quick", action="store_true", help="do not check small objects of Python")
     parser.add_argument("--compiled", default="", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.compiled:
         return _run_here(arguments)
-    done = run(arguments.count, arguments.seed, arguments.library, quick=arguments.quick)
+    done = run(arguments.count, arguments.seed, arguments.library, quick=arguments.quick, peer=arguments.peer)
     print(done.stdout)
     return done.returncode
 

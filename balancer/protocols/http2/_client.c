@@ -66,6 +66,7 @@ typedef struct {
     long goaway;     /* the code of the backend's last GOAWAY, or -1 */
     long fault;      /* the code of the backend's error that ends the connection, or 0 */
     long max_streams;
+    int32_t sent; /* the last stream whose head has left; heads leave in the order of their numbers */
 } Client;
 
 static int append(Buffer *buffer, const void *bytes, size_t size) {
@@ -129,6 +130,8 @@ static void free_call(Client *self, Call *call) {
 /* Returns the call of an open stream, or NULL. libnghttp2 knows a stream only when it has sent the head. */
 static Call *call_of(Client *self, int32_t id) {
     Call *call = nghttp2.session_get_stream_user_data(self->session, id);
+    if (id <= self->sent)
+        return call;
     for (Call *newer = self->calls; call == NULL && newer != NULL && newer->id >= id; newer = newer->after)
         if (newer->id == id && !newer->closed)
             call = newer;
@@ -279,8 +282,11 @@ static int on_data(nghttp2_session *session, uint8_t Py_UNUSED(flags), int32_t i
 }
 
 static int on_frame_sent(nghttp2_session *Py_UNUSED(session), const nghttp2_frame *frame, void *data) {
-    if (frame->hd.type == FRAME_GOAWAY)
-        ((Client *)data)->fault = (long)frame->goaway_code;
+    Client *self = data;
+    if (frame->hd.type == FRAME_HEADERS && frame->hd.stream_id > self->sent)
+        self->sent = frame->hd.stream_id;
+    else if (frame->hd.type == FRAME_GOAWAY && !self->fault)
+        self->fault = (long)frame->goaway_code;
     return 0;
 }
 
@@ -664,6 +670,7 @@ static PyMemberDef members[] = {
     {"goaway", T_LONG, offsetof(Client, goaway), READONLY, NULL},
     {"fault", T_LONG, offsetof(Client, fault), READONLY, NULL},
     {"max_streams", T_LONG, offsetof(Client, max_streams), READONLY, NULL},
+    {"sent", T_INT, offsetof(Client, sent), READONLY, NULL},
     {NULL, 0, 0, 0, NULL},
 };
 

@@ -11,13 +11,15 @@
     session.consume(stream, size)
                                 lets the backend send as much again on this stream. The connection has its credit back
                                 at once, so one stream cannot stall others.
-    session.reset(stream, code) ends a stream unless it is closed, and drops its events. Call it for every stream whose
-                                request or response is incomplete.
+    session.reset(stream, code) ends a stream unless it is closed. Call it for every stream whose request or response is
+                                incomplete. Only the next call of `events` may still report the stream.
     session.feed(data)          reads received bytes
     session.pull(most)          returns bytes for the backend, not much more than `most`
     session.events()            returns what `feed` and `pull` have found since the last call
     session.end()               sends a GOAWAY
     session.ready               whether the backend has sent its settings, with `max_streams`
+    session.sent                the last stream whose head `pull` has returned. A head waits while `max_streams` are
+                                open.
     session.goaway              the code of the backend's GOAWAY, or -1
     session.pending             whether `pull` has something
     session.over                whether the connection can be closed

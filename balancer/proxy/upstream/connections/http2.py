@@ -31,6 +31,7 @@ from balancer.protocols.http1.message import CHUNKED, NO_BODY
 from balancer.protocols.http1.response import answered_status, parse_response_head
 from balancer.protocols.http2.client_session import COMPLETE, MALFORMED, OPEN, TOO_LARGE, error_name, new_session
 from balancer.protocols.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM
+from balancer.proxy.upstream.connections.stale_connections import AT_ONCE
 from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD
 from balancer.proxy.upstream.request import BackendRequest
@@ -80,7 +81,6 @@ class Http2Upstream:
     __slots__ = (
         "_age_limit",
         "_congested",
-        "_flushed",
         "_is_flushing",
         "_is_stalled",
         "_newest",
@@ -88,6 +88,7 @@ class Http2Upstream:
         "_pool",
         "_requests",
         "_streams",
+        "_woke_at",
         "closed",
         "deadline",
         "limit",
@@ -121,7 +122,7 @@ class Http2Upstream:
         self._streams: dict[int, Http2Stream] = {}
         self._congested: set[Http2Stream] = set()
         self._newest = 0  # the number of the last stream
-        self._flushed = 0  # the backend has got nothing of the streams above this number
+        self._woke_at = -1  # `reads` when the connection was last reused after it had been idle
         self._is_flushing = False
         self._is_stalled = False  # the backend does not read the connection
 
@@ -141,7 +142,7 @@ class Http2Upstream:
         self._pool.bytes_out += len(data)
         session.feed(data)
         self.limit = min(session.max_streams, STREAMS_MAX)
-        if session.goaway >= 0:
+        if session.goaway >= 0 or (session.ready and not self.limit):
             self.usable = False
         is_foreign = self.reads == 1 and data[3:4] not in (b"", _SETTINGS)
         if (is_foreign or session.ready) and not self.ready.done():
@@ -187,7 +188,7 @@ class Http2Upstream:
         if self.closed or self.transport.is_closing():
             return
         if not self._is_stalled:
-            self._flushed = self._newest
+            newest = self._newest
             out = session.pull(PULLED_MAX)
             if out:
                 self._pool.bytes_in += len(out)
@@ -195,6 +196,8 @@ class Http2Upstream:
             if len(out) >= PULLED_MAX:
                 self.flush_soon()
             self._report()
+            if len(out) < PULLED_MAX and session.sent < newest and not session.over:
+                self._refuse_held(newest)
         if session.over:
             self._end(session.fault or None)
         elif not self.usable and not self._streams:
@@ -205,18 +208,36 @@ class Http2Upstream:
                     self._congested.discard(stream)
                     stream.caught_up()
 
+    def _refuse_held(self, newest: int) -> None:
+        """The backend has lowered its limit. Requests above it would wait for other streams, perhaps for days."""
+        sent: int = self.session.sent
+        if self._newest == newest:
+            self._newest = sent
+        for stream in list(self._streams.values()):
+            if sent < stream.number <= newest:
+                stream.fail(STREAM_REFUSED, "the backend has lowered its limit of streams")
+
     # For streams and the pool.
 
     @property
     def is_idle(self) -> bool:
         return not self._streams
 
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether the connection has brought nothing since it was idle."""
+        return self.reads == self._woke_at
+
     def has_room(self, now: float) -> bool:
-        if self.usable and (self._requests >= self._pool.max_requests or now - self._opened > self._age_limit):
+        """At any age, a connection takes the requests that have waited for it."""
+        is_old = now - self._opened > self._age_limit and self.session.sent > 0
+        if self.usable and (is_old or self._requests >= self._pool.max_requests):
             self.retire()
         return self.usable and len(self._streams) < self.limit and not self._is_stalled
 
     def add(self, stream: "Http2Stream") -> None:
+        if self._requests and not self._streams:
+            self._woke_at = self.reads
         self._streams[stream.number] = stream
         self._newest = stream.number
         self._requests += 1
@@ -277,7 +298,7 @@ class Http2Upstream:
         if not self.ready.done():
             self.ready.set_result(b"")
         for stream in list(self._streams.values()):
-            stream.connection_ended(stream.number <= self._flushed, fault)
+            stream.connection_ended(stream.number <= self.session.sent, fault)
 
 
 class Http2Stream(BackendStream):
@@ -294,7 +315,6 @@ class Http2Stream(BackendStream):
         "_pool",
         "_reads",
         "_sent_at",
-        "_was_idle",
         "number",
     )
 
@@ -308,7 +328,6 @@ class Http2Stream(BackendStream):
         self._has_body = True
         self._owed = 0  # bytes for which the backend has not got new credit
         self._reads = connection.reads  # at the beginning
-        self._was_idle = connection.is_idle
         self._sent_at = 0.0
         self._decoder: Base64Decoder | None = None
 
@@ -432,6 +451,8 @@ class Http2Stream(BackendStream):
         return UPSTREAM_TRUNCATED if answered else UPSTREAM_RESET, f"the backend reset the stream: {error_name(state)}"
 
     def connection_ended(self, was_sent: bool, fault: int | None) -> None:
+        goaway: int = self._connection.session.goaway
+        reason = f", after a GOAWAY with {error_name(goaway)}" if goaway > 0 else ""
         if self._complete:
             self.closed = True
         elif not was_sent:
@@ -440,11 +461,12 @@ class Http2Stream(BackendStream):
             detail = f"HTTP/2: the backend broke the protocol: {error_name(fault)}"
             self.fail(BAD_RESPONSE_BODY if self._answered else BAD_RESPONSE, detail)
         elif self._answered:
-            self.fail(UPSTREAM_TRUNCATED, CUT_BODY)
-        elif self._was_idle and self._connection.reads == self._reads and self.number > 1:
+            self.fail(UPSTREAM_TRUNCATED, CUT_BODY + reason)
+        elif self._connection.may_be_stale:
+            self.dropped = monotonic() - self._sent_at > AT_ONCE
             self.fail(STALE_CONNECTION, "a reused connection was closed before a response")
         else:
-            self.fail(UPSTREAM_RESET, CUT_HEAD)
+            self.fail(UPSTREAM_RESET, CUT_HEAD + reason)
 
     def _give_credit(self) -> None:
         if self._owed and self.receiver is not None:

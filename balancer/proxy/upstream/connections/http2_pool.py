@@ -88,6 +88,7 @@ class Http2Connections(BackendConnections):
         if alone:
             connection = await self._dial(within, most, server_name)
             connection.retire()
+            self._open.append(connection)
             self.active += 1
             return Http2Stream(self, connection)
         for _ in range(OPENINGS_MAX):
@@ -104,7 +105,8 @@ class Http2Connections(BackendConnections):
     def _opening(self, within: float, most: float | None, server_name: str | None) -> _Opening:
         """Return a connection that is being opened and will have room. Open one if necessary."""
         self._openings = [each for each in self._openings if not each.task.done()]
-        found = [each for each in self._openings if each.server_name == server_name and each.waiting < self._limit]
+        room = min(self._limit, self.max_requests)
+        found = [each for each in self._openings if each.server_name == server_name and each.waiting < room]
         if not found:
             found = [_Opening(server_name, self.loop.create_task(self._add(within, most, server_name)))]
             self._openings += found
@@ -127,27 +129,24 @@ class Http2Connections(BackendConnections):
         connection = await self.dial(make, within, most, server_name=server_name)
         try:
             await asyncio.wait([connection.ready], timeout=within)
-        except asyncio.CancelledError:
+            self._check(connection, within)
+        except (ConnectError, asyncio.CancelledError):
             connection.close()
             raise
-        error = self._problem(connection, within)
-        if error is not None:
-            connection.close()
-            raise error
         return connection
 
-    def _problem(self, connection: Http2Upstream, waited: float) -> ConnectError | None:
+    def _check(self, connection: Http2Upstream, waited: float) -> None:
+        """Raises ConnectError unless the new connection can take a stream."""
         address = self.backend.address
         if not connection.ready.done():
-            return ConnectError(CONNECT_TIMEOUT, f"{address} sent no settings of HTTP/2 within {waited:g} s")
+            raise ConnectError(CONNECT_TIMEOUT, f"{address} sent no settings of HTTP/2 within {waited:g} s")
         instead = connection.ready.result()
         if instead:
-            return ConnectError(NO_HTTP2, f"{address} does not speak HTTP/2, it sent {ascii(instead[:20])[1:]}")
+            raise ConnectError(NO_HTTP2, f"{address} does not speak HTTP/2, it sent {ascii(instead[:20])[1:]}")
         if instead is not None:
-            return ConnectError(CONNECT_FAILED, f"{address} closed the connection instead of beginning HTTP/2")
+            raise ConnectError(CONNECT_FAILED, f"{address} closed the connection instead of beginning HTTP/2")
         if not connection.usable or not connection.limit:
-            return ConnectError(STREAM_REFUSED, f"{address} accepts no streams on a new connection")
-        return None
+            raise ConnectError(STREAM_REFUSED, f"{address} accepts no streams on a new connection")
 
     def keeps_idle(self) -> bool:
         """Whether a connection that has just lost its last stream may stay open. O(connections)."""
