@@ -1,5 +1,6 @@
 """Fuzzes HTTP/2 sessions with backends. One test plants faults, to show that the fuzzer finds them."""
 
+import gc
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +17,7 @@ SEED = 20261226
 
 
 def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
+    gc.collect()  # sessions of other tests would lower the numbers of references at any time
     labels = CAMPAIGN.run(SEED, 1000)
     assert {label.partition(":")[0] for label in labels} == {"valid", "surprise", *DAMAGES}
     assert {label.partition(": ")[2] for label in labels} == {"", "open", "ended", "refused"}

@@ -33,7 +33,7 @@ from balancer.protocols.http2.client_session import COMPLETE, MALFORMED, OPEN, T
 from balancer.protocols.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM
 from balancer.proxy.upstream.connections.stale_connections import AT_ONCE
 from balancer.proxy.upstream.connections.tcp import keep_alive
-from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD
+from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD, certificate_refusal
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 from balancer.transport.sockets.socket_state import readable
@@ -99,6 +99,7 @@ class Http2Upstream:
         "server_name",
         "session",
         "slot_at",
+        "tls_problem",
         "transport",
         "usable",
     )
@@ -114,6 +115,7 @@ class Http2Upstream:
         self.limit = 0  # of streams
         self.usable = True
         self.closed = False
+        self.tls_problem = ""
         self.reads = self.refusals = 0
         self.deadline = self.slot_at = math.inf  # of the idle timeout
         self._age_limit = age_limit
@@ -156,6 +158,7 @@ class Http2Upstream:
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.tls_problem = certificate_refusal(exc)
         self._end(None)
 
     def pause_writing(self) -> None:

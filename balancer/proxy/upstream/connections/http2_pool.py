@@ -13,7 +13,7 @@ from typing import Final
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.config.model import Keepalive
-from balancer.errors import CONNECT_FAILED, CONNECT_TIMEOUT, NO_HTTP2, STREAM_REFUSED
+from balancer.errors import CONNECT_FAILED, CONNECT_TIMEOUT, NO_HTTP2, STREAM_REFUSED, TLS_FAILED
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
 from balancer.proxy.upstream.connections.http2 import Http2Stream, Http2Upstream
 from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError, Tls
@@ -140,6 +140,8 @@ class Http2Connections(BackendConnections):
         address = self.backend.address
         if not connection.ready.done():
             raise ConnectError(CONNECT_TIMEOUT, f"{address} sent no settings of HTTP/2 within {waited:g} s")
+        if connection.tls_problem:
+            raise ConnectError(TLS_FAILED, connection.tls_problem)
         instead = connection.ready.result()
         if instead:
             raise ConnectError(NO_HTTP2, f"{address} does not speak HTTP/2, it sent {ascii(instead[:20])[1:]}")

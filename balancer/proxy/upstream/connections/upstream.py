@@ -56,6 +56,16 @@ CUT_HEAD: Final = "the backend closed the connection before a response"
 _CERTIFICATE_REFUSED: Final = re.compile("ALERT_.*(CERTIFICATE|UNKNOWN_CA)")
 
 
+def certificate_refusal(error: Exception | None) -> str:
+    """Return the reason if the backend has ended the connection because of our certificate, or else "".
+
+    With TLS 1.3, this happens after the handshake.
+    """
+    if isinstance(error, ssl.SSLError) and _CERTIFICATE_REFUSED.search(error.reason or ""):
+        return f"the backend requires another client certificate (tls.cert of the pool): {error.reason}"
+    return ""
+
+
 class Upstream(BackendStream):
     """`logins` is set if only one client may use the connection, and `server_name` if only one host may."""
 
@@ -158,8 +168,8 @@ class Upstream(BackendStream):
             return TUNNEL_CLOSED if error is None else RESET_BY_BACKEND, ""
         if self.state != AWAITING_HEAD:
             return UPSTREAM_TRUNCATED, "the backend closed or reset the connection inside the body"
-        if isinstance(error, ssl.SSLError) and _CERTIFICATE_REFUSED.search(error.reason or ""):
-            return TLS_FAILED, f"the backend requires another client certificate (tls.cert of the pool): {error.reason}"
+        if refusal := certificate_refusal(error):
+            return TLS_FAILED, refusal
         if not self._may_be_stale:
             return UPSTREAM_RESET, CUT_HEAD
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)

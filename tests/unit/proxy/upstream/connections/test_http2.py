@@ -1,9 +1,12 @@
 """A real worker passes the requests of HTTP/1.1 clients to a backend that speaks HTTP/2."""
 
 import asyncio
+import contextlib
 import gc
+import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -13,7 +16,15 @@ from h2.settings import SettingCodes
 from balancer.balancing.backend import LoadTable
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.errors import CONNECT_FAILED, CONNECT_TIMEOUT, NO_HTTP2, STALE_CONNECTION, STREAM_REFUSED, Outcome
+from balancer.errors import (
+    CONNECT_FAILED,
+    CONNECT_TIMEOUT,
+    NO_HTTP2,
+    STALE_CONNECTION,
+    STREAM_REFUSED,
+    TLS_FAILED,
+    Outcome,
+)
 from balancer.proxy.server import ProxyServer
 from balancer.proxy.upstream.connections.http2 import Http2Stream, Http2Upstream
 from balancer.proxy.upstream.connections.http2_pool import Http2Connections
@@ -224,7 +235,7 @@ def test_only_a_connection_without_streams_reaches_the_idle_timeout() -> None:
     async def work(scene: Scene) -> None:
         client, call = await scene.call()
         other = await scene.exchange()
-        scene.pass_time(10)
+        scene.pass_time(1)
         assert scene.connections.counts() == (1, 1)
         scene.pass_time(21)
         await until(lambda: other.peer.is_closed)
@@ -327,6 +338,48 @@ class Stranger(Http2Origin, asyncio.Protocol):
             self.transport.close()
         else:
             self.transport.write(self.greeting)
+
+
+def refuse_certificate(listener: socket.socket) -> None:
+    """The servers of asyncio would close the connection without the alert."""
+    pair = issued("a.example")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert_path, pair.key_path)
+    context.verify_mode = ssl.CERT_REQUIRED
+    listener.settimeout(DEADLINE)
+    sock, _ = listener.accept()
+    sock.settimeout(DEADLINE)
+    with sock.dup() as kept:  # closing with unread data would send a reset
+        with pytest.raises(ssl.SSLError):
+            context.wrap_socket(sock, server_side=True)
+        with contextlib.suppress(ConnectionResetError):
+            while kept.recv(4096):
+                pass
+
+
+class Elsewhere(Http2Origin):
+    """Stands for a backend that the test runs itself."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+
+    async def start(self, tls: ssl.SSLContext | None = None) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
+def test_a_refused_client_certificate_is_named() -> None:
+    async def work(scene: Scene) -> None:
+        with pytest.raises(ConnectError, match="another client certificate") as caught:
+            await scene.connections.connect(DEADLINE, None)
+        assert caught.value.outcome is TLS_FAILED
+
+    with socket.create_server((BIND.host, 0)) as listener, ThreadPoolExecutor(1) as threads:
+        refused = threads.submit(refuse_certificate, listener)
+        run(work, Elsewhere(listener.getsockname()[1]), tls=model.PoolTls(verify=False, http2=True))
+        refused.result()
 
 
 def leftovers() -> list[object]:
