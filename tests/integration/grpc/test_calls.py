@@ -1,0 +1,199 @@
+"""Calls of gRPC with routes, limits, retries and what the operator sees."""
+
+import json
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from balancer.cli import drain, why
+from tests.support.clients.call_client import CallClient
+from tests.support.clients.frames import HEADERS
+from tests.support.clients.load_client import scrape
+from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.scripted import PATIENCE, Talk, eventually
+from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
+from tests.support.origins.http2_origin import Http2Origin, message
+
+pytestmark = pytest.mark.ci
+
+HELLO = message(b"hello")
+Settings = dict[str, Any] | None
+
+
+@dataclass
+class Scene:
+    """The origin is two backends of one pool."""
+
+    shared: SharedDaemon
+    stack: ExitStack
+    origin: Http2Origin
+    log: Path
+
+    def begin(self, *, listener: Settings = None, route: Settings = None, pool: Settings = None) -> CallClient:
+        backends = [{"name": name, "address": self.origin.address} for name in "ab"]
+        self.daemon: Daemon = self.shared.begin(
+            {
+                "workers": 1,
+                "log": {"access": str(self.log)},
+                "listeners": {"web": {"bind": "127.0.0.1:0", **(listener or {})}},
+                "routes": [{"name": "calls", "match": {"path_prefix": "/test.Service"}, "pool": "p", **(route or {})}],
+                "pools": {"p": {"protocol": "http2", "backends": backends, **(pool or {})}},
+            }
+        )
+        talk = Talk(socket.create_connection(self.daemon.address("web"), PATIENCE))
+        return CallClient(self.stack.enter_context(talk))
+
+    def lines(self, count: int) -> list[dict[str, Any]]:
+        assert eventually(lambda: self.log.exists() and self.log.read_text().count("\n") >= count)
+        return [json.loads(line) for line in self.log.read_text().splitlines()]
+
+    def run(self, command: Any, *arguments: str) -> str:
+        return CliRunner().invoke(command, ["--admin", self.daemon.admin, *arguments]).output
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedDaemon]:
+    with shared_daemon(tmp_path_factory.mktemp("calls")) as daemon:
+        yield daemon
+
+
+@pytest.fixture
+def scene(shared: SharedDaemon, tmp_path: Path) -> Iterator[Scene]:
+    with ExitStack() as stack:
+        made = Scene(shared, stack, stack.enter_context(Http2Origin()), tmp_path / "access.log")
+        yield made
+        assert "Traceback" not in made.daemon.stderr
+
+
+@pytest.mark.parametrize(
+    ("route", "path", "status", "reason"),
+    [
+        ({}, "/other.Service/Method", 12, "no_route"),
+        ({"deny": ["127.0.0.0/8"]}, "/test.Service/Method", 7, "client_denied"),
+        ({"max_body": "4B"}, "/test.Service/Method", 8, "body_too_large"),
+        ({"timeout": "50ms"}, "/test.Service/Method", 14, "exchange_timeout"),
+    ],
+)
+def test_an_own_error_is_one_frame_with_a_status(
+    scene: Scene, route: Settings, path: str, status: int, reason: str
+) -> None:
+    client = scene.begin(route=route)
+    reply = client.finish(client.call(HELLO, path=path))
+    assert (reply.kinds[0], reply.heads[0][":status"], len(reply.heads), reply.status) == (HEADERS, "200", 1, status)
+    assert reply.heads[0]["content-type"] == "application/grpc"
+    assert reply.heads[0]["grpc-message"].endswith(f"({reason})")
+    [line] = scene.lines(1)
+    assert (line["status"], line["grpc_status"], line["reason"]) == (200, status, reason)
+
+
+@pytest.mark.parametrize(("code", "status"), [(0, 13), (2, 13), (8, 1), (11, 8), (12, 7)])
+@pytest.mark.parametrize("after_head", [False, True])
+def test_a_reset_has_the_status_that_clients_give_it(scene: Scene, code: int, status: int, after_head: bool) -> None:
+    client = scene.begin()
+    reply, call = client.call(HELLO), scene.origin.next_call()
+    if after_head:
+        call.head()
+        client.wait(lambda: reply.heads)
+    call.reset(code)
+    assert client.finish(reply).status == status
+    assert len(scene.origin.calls) == 1
+
+
+def test_a_content_type_escapes_no_limit_of_a_pool_with_http1(scene: Scene) -> None:
+    client = scene.begin(listener={"http2": "on", "limits": {"max_body": "4B"}}, pool={"protocol": "http1"})
+    assert client.finish(client.call(HELLO)).status == 8
+
+
+def test_a_call_with_a_length_has_the_limit_of_the_listener(scene: Scene) -> None:
+    client = scene.begin(listener={"limits": {"max_body": "4B"}})
+    assert client.finish(client.call(HELLO, ("content-length", str(len(HELLO))))).status == 8
+
+
+def test_unavailable_is_repeated_with_the_rest_of_the_time_if_the_route_allows_it(scene: Scene) -> None:
+    client = scene.begin(route={"retry_non_idempotent": True})
+    reply, first = client.call(HELLO, ("grpc-timeout", "90S")), scene.origin.next_call()
+    first.read()
+    for _ in range(50):  # some time passes
+        client.ping()
+    first.trailers_only(14)
+    second = scene.origin.next_call()
+    assert second.read() == HELLO
+    assert second.fields["grpc-timeout"].endswith("u")
+    assert 0 < int(second.fields["grpc-timeout"][:-1]) < 90_000_000
+    second.answer(b"hello")
+    assert (client.finish(reply).status, reply.body) == (0, HELLO)
+
+
+@pytest.mark.parametrize("why_not", ["route", "head", "100", "-1", "soon"])
+def test_unavailable_is_passed_on(scene: Scene, why_not: str) -> None:
+    client = scene.begin(route={"retry_non_idempotent": why_not != "route"})
+    reply, call = client.call(HELLO), scene.origin.next_call()
+    call.read()
+    if why_not == "head":
+        call.head().end(("grpc-status", "14"))
+    else:
+        call.trailers_only(14, *([] if why_not == "route" else [("grpc-retry-pushback-ms", why_not)]))
+    assert (client.finish(reply).status, len(scene.origin.calls)) == (14, 1)
+
+
+def test_an_error_of_a_hedged_copy_does_not_win(scene: Scene) -> None:
+    client = scene.begin(route={"retry_non_idempotent": True}, pool={"hedge": "20ms"})
+    reply = client.call(HELLO)
+    first, copy = scene.origin.next_call(), scene.origin.next_call()
+    copy.trailers_only(14)
+    copy.connection.ping()
+    first.answer(b"hello")
+    assert client.finish(reply).status == 0
+    assert scene.lines(1)[0]["grpc_status"] == 0
+
+
+@pytest.mark.parametrize("in_trailers", [False, True])
+def test_the_operator_sees_the_status(scene: Scene, in_trailers: bool) -> None:
+    name = f"seen-{in_trailers}"
+    client = scene.begin(route={"name": name, "access_log": {"skip": {"status": "2xx"}}})
+    for status in (0, 13):
+        reply, call = client.call(HELLO, ("x-request-id", f"{name}-{status}")), scene.origin.next_call()
+        if in_trailers:
+            call.head()
+            client.wait(lambda reply=reply: reply.heads)
+            call.end(("grpc-status", str(status)))
+        else:
+            call.trailers_only(status)
+        assert client.finish(reply).status == status
+    assert [(line["status"], line["grpc_status"]) for line in scene.lines(1)] == [(200, 13)]
+    counted = [
+        ("balancer_grpc_calls_total", {"grpc_code": "OK"}),
+        ("balancer_grpc_calls_total", {"grpc_code": "INTERNAL"}),
+        ("balancer_requests_total", {"code": "5xx"}),
+        ("balancer_failed_requests_total", {}),
+    ]
+    admin = scene.daemon.admin
+    assert eventually(lambda: all(scrape(admin, family, route=name, **labels) == 1 for family, labels in counted))
+    assert eventually(lambda: "got INTERNAL of gRPC, which counts as 500" in scene.run(why.command, f"{name}-13"))
+
+
+def test_the_deadline_ends_a_stream_without_a_failure(scene: Scene) -> None:
+    client = scene.begin(route={"name": "renewed"})
+    reply, call = client.call(HELLO, ("grpc-timeout", "1S")), scene.origin.next_call()
+    call.head()
+    assert client.finish(reply).status == 4
+    call.wait(lambda: call.reset_code == 8)
+    assert scene.lines(1)[0]["reason"] == "deadline_in_response"
+    assert eventually(lambda: scrape(scene.daemon.admin, "balancer_grpc_calls_total", route="renewed") == 1)
+    assert scrape(scene.daemon.admin, "balancer_failed_requests_total", route="renewed") == 0
+
+
+def test_a_drain_can_end_streams(scene: Scene) -> None:
+    client = scene.begin(pool={"backends": [{"name": "drained", "address": scene.origin.address}]})
+    reply = client.call(HELLO)
+    scene.origin.next_call().head().send(message(bytes(100_000)))
+    client.wait(lambda: len(reply.body) > 100_000)
+    assert "drains" in scene.run(drain.command, "p", "drained", "--end-tunnels")
+    assert client.finish(reply).status == 14
+    assert reply.heads[-1]["grpc-message"].endswith("(drained)")
