@@ -30,6 +30,7 @@ nav:
       - how-to/sessions.md
       - how-to/files.md
       - how-to/php.md
+      - how-to/grpc.md
       - how-to/cache.md
       - how-to/tcp.md
       - how-to/containers.md

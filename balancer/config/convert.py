@@ -22,7 +22,7 @@ from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.rate_limits import plain_limits
 from balancer.config.schema.routes import Route
 from balancer.config.schema.tables import plain_table
-from balancer.config.schema.tcp_pools import http_pools, tcp_pools
+from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools
 
 
 def plain_bind(form: BindForm, base: str, mode: int = 0o666) -> model.Bind:
@@ -37,6 +37,10 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
     listener = file.listeners[name]
     served = set(routes if listener.served is None else listener.served)
     plain = set(() if listener.redirect_to_https is None else listener.routes or ())
+    http2 = {name for name, pool in file.pools.items() if pool.protocol == "http2"}
+    carries_calls = bool(http2) and any(
+        one.enabled and one.name in served and http2 & pools_of(one) for one in file.routes
+    )
     return same(
         listener,
         model.Listener,
@@ -45,7 +49,7 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         bind=tuple(plain_bind(form, base) for form in listener.bind),
         routes=tuple(name for name in routes if name in served),
         plain_routes=tuple(name for name in routes if name in plain),
-        http2=same(listener.effective_http2, model.Http2),
+        http2=same(listener.effective_http2(carries_calls=carries_calls), model.Http2),
         hosts={name: same(host.headers, model.RouteHeaders) for name, host in file.hosts.items()},
         maps={name: plain_table(table) for name, table in file.maps.items()},
         rate_limits=plain_limits(listener.rate_limits, file.rate_limits),

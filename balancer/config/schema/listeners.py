@@ -331,7 +331,8 @@ class Listener(Base):
         None,
         description="Let clients use HTTP/2: on, off or a mapping. With TLS, clients choose it in the handshake. "
         "Without TLS, they must know that the listener speaks it. HTTP/1.1 always stays possible. Unset: on with "
-        "`tls` and off without it, because browsers use HTTP/2 only with TLS.",
+        "`tls`, or if a route leads to a pool with `protocol: http2`. Otherwise off, because browsers use HTTP/2 only "
+        "with TLS.",
     )
     forwarded: Boolean = key(
         False,
@@ -395,14 +396,13 @@ class Listener(Base):
     limits: ListenerLimits = key(ListenerLimits, description="Limits for what clients may send.")
     timeouts: ListenerTimeouts = key(ListenerTimeouts, description="Time limits for clients.")
 
-    @property
-    def effective_http2(self) -> Http2 | None:
-        """The settings for HTTP/2 clients. None means that clients cannot use HTTP/2."""
+    def effective_http2(self, *, carries_calls: bool) -> Http2 | None:
+        """Return None if clients cannot use HTTP/2. `carries_calls` means that a pool of the listener speaks it."""
         if self.tcp is not None:
             return None
         if "http2" in self.model_fields_set:
             return self.http2
-        return None if self.tls is None else Http2()
+        return Http2() if self.tls is not None or carries_calls else None
 
     @property
     def served(self) -> list[str] | None:

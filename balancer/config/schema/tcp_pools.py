@@ -1,6 +1,7 @@
 """Which pools get TCP connections, and which get HTTP requests."""
 
 from balancer.config.schema.file import File
+from balancer.config.schema.routes import Route
 
 
 def tcp_pools(file: File) -> set[str]:
@@ -14,14 +15,17 @@ def tcp_pools(file: File) -> set[str]:
     return found - {""}
 
 
+def pools_of(route: Route) -> set[str]:
+    found = {route.pool or "", route.fallback or ""}
+    if route.split is not None:
+        found |= {route.split.read, route.split.write}
+    if route.files is not None:
+        found.add(route.files.php or "")
+    return found - {""}
+
+
 def http_pools(file: File) -> set[str]:
-    found: set[str] = set()
-    for route in file.routes:
-        found |= {route.pool or "", route.fallback or ""}
-        if route.split is not None:
-            found |= {route.split.read, route.split.write}
-        if route.files is not None:
-            found.add(route.files.php or "")
+    found = {name for route in file.routes for name in pools_of(route)}
     services = (part.forward_auth for parts in (file.listeners.values(), file.routes) for part in parts)
     found |= {service.pool or "" for service in services if service is not None}
     return found - {""}
