@@ -42,7 +42,7 @@ def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", 
         listener.settings["http2"] = limits
     elif is_on is not listener.secure:
         listener.settings["http2"] = "on" if is_on else "off"
-    listener.http2_for_grpc = "" if wanted is False else limits or "on"
+    listener.http2_for_grpc = "off" if wanted is False else limits or "on"
 
 
 def speaks_http2(rule: Rule, plan: Plan) -> bool:
@@ -68,9 +68,10 @@ def carry_grpc(plan: Plan) -> None:
 
 def accept_grpc(listener: Listener) -> None:
     """Switch HTTP/2 on at a listener without TLS, unless the original switches it off."""
-    if not listener.secure and "http2" not in listener.settings and listener.http2_for_grpc:
+    if not listener.secure and "http2" not in listener.settings:
         listener.settings["http2"] = listener.http2_for_grpc
-        listener.notes.append("http2: clients of gRPC need it. Other clients use HTTP/1.1 at the same port.")
+        if listener.http2_for_grpc != "off":
+            listener.notes.append("http2: clients of gRPC need it. Other clients use HTTP/1.1 at the same port.")
 
 
 def _choose_protocol(rule: Rule, plan: Plan) -> None:

@@ -141,8 +141,7 @@ class Listener(Struct):
     """A listener with its rules in order of priority.
 
     If `secure` is set, and `tls` has neither `certificates` nor `acme`, the listener has no certificates yet. Then
-    `hosts` has the names for which it needs them. `http2_for_grpc` is the value of `http2` if gRPC needs this key, or
-    "" if the original forbids HTTP/2.
+    `hosts` has the names for which it needs them. `http2_for_grpc` is the value of `http2` if it has a route for gRPC.
     """
 
     name: str

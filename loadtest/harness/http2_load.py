@@ -33,7 +33,7 @@ _CONTENT = re.compile(r"\((\d+)\) data$", re.MULTILINE)
 _MICROSECONDS = {"us": 1.0, "ms": 1e3, "s": 1e6}
 
 
-def h2load_argv(url: str, streams: int, connections: int, requests: int, log: Path, call: Path | None) -> list[str]:
+def h2load_argv(url: str, streams: int, connections: int, requests: int, log: Path, *, call: Path | None) -> list[str]:
     """h2load's command line. Each connection has `streams` requests in flight. `log` gets a line for each request.
     With `call`, the requests are calls of gRPC, and this file is their body.
 

@@ -100,7 +100,7 @@ def _h2load_argv(request: Request, proxy: RunningProxy, seconds: int, log: Path)
     if request.target == CALL:
         url, call = f"http://127.0.0.1:{proxy.grpc_port}", proxy.folder / "message"
         call.write_bytes(MESSAGE)
-    return h2load_argv(url + request.target, request.streams, CONNECTIONS, seconds * request.per_second, log, call)
+    return h2load_argv(url + request.target, request.streams, CONNECTIONS, seconds * request.per_second, log, call=call)
 
 
 def wrk_result(printed: str) -> dict[str, int] | None:

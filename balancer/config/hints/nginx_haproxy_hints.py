@@ -278,7 +278,7 @@ ABSENT = {  # README.md lists these features as missing
 }
 
 _WEBSOCKET = "WebSocket works without a key; tunnel_idle of a pool is the time for quiet connections"
-_GRPC = "write protocol: http2 in the pool, and http2: on in a listener without tls; gRPC needs no other key"
+_GRPC = "write protocol: http2 in the pool; gRPC needs no other key"
 _NEEDLESS = "not needed"
 _TABLES = (("nginx", NGINX), ("HAProxy", HAPROXY), ("Traefik", TRAEFIK), ("Caddy", CADDY))
 

@@ -114,7 +114,7 @@ def test_grpc_directives_without_a_counterpart_cause_a_note(tmp_path: Path, text
 
 
 @pytest.mark.parametrize(
-    ("site", "written"), [("http2 off;", None), ("http2_max_concurrent_streams 9;", {"max_streams": "9"})]
+    ("site", "written"), [("http2 off;", "off"), ("http2_max_concurrent_streams 9;", {"max_streams": "9"})]
 )
 def test_a_listener_for_grpc_keeps_its_settings_for_http2(tmp_path: Path, site: str, written: object) -> None:
     assert http2(nginx(tmp_path, f"{site} location / {{ grpc_pass a:1; }}")) == written

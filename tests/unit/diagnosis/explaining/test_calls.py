@@ -6,7 +6,7 @@ from balancer.diagnosis.explaining.question import Question, checked
 from balancer.diagnosis.explaining.way import explain
 
 FILE = b"""
-listeners: {web: {bind: "0.0.0.0:80", limits: {max_body: 1MiB}, compress: on}}
+listeners: {web: {bind: "0.0.0.0:80", http2: off, limits: {max_body: 1MiB}, compress: on}}
 routes:
   - {name: limited, match: {path: /limited}, pool: new, max_body: 2MiB, timeouts: {body_idle: 5s}}
   - {name: closed, match: {path: /closed}, pool: new, allow: [10.0.0.0/8]}
