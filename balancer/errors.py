@@ -387,8 +387,8 @@ STREAM_REFUSED = _row(  # the backend states that it has not processed the reque
     cause="the backend refuses requests before it processes them",
     remedy="Check whether the backend is shutting down, or has reached its limit of requests.",
 )
-NO_HTTP2 = _row(
-    "no_http2", _U, Phase.CONNECT, 502, Retryable.ALWAYS, counts=True, proxy_status="http_protocol_error",
+WRONG_PROTOCOL = _row(
+    "wrong_protocol", _U, Phase.CONNECT, 502, Retryable.ALWAYS, counts=True, proxy_status="http_protocol_error",
     cause="the backend does not speak HTTP/2",
     remedy="Check the port, and whether the backend needs `tls`. For HTTP/1.1, remove `protocol` from the pool.",
 )

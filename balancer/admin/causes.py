@@ -71,7 +71,7 @@ _BY_EVIDENCE = {
     "no route to host": errors.CONNECT_TIMEOUT,
     "no connection": errors.CONNECT_TIMEOUT,
     "TLS": errors.TLS_FAILED,
-    "not HTTP/2": errors.NO_HTTP2,
+    "not HTTP/2": errors.WRONG_PROTOCOL,
     "not HTTP": errors.BAD_RESPONSE,
     "not valid HTTP": errors.BAD_RESPONSE,
 }

@@ -21,7 +21,7 @@ WORDS = {
     "connect_timeout": "connect_failure",
     "not_connected": "connect_failure",
     "stream_refused": "connect_failure",
-    "no_http2": "connect_failure",
+    "wrong_protocol": "connect_failure",
     "tls_failed": "connect_failure",
     "tls_name_refused": "connect_failure",
     "upstream_reset": "reset",

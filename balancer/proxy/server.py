@@ -52,8 +52,8 @@ READ_AFTER_FIN_SECONDS: Final = 0.5  # at shutdown, we keep reading an idle conn
 LEAVING_PER_TURN: Final = 500
 # Per turn of the event loop, the worker moves the requests of this many client connections away from an unhealthy
 # backend. These moves are not urgent.
-CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
 MOVING_PER_TURN: Final = 50
+CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
 BACKENDS_PER_PAUSE: Final = 1000  # the number of backends that are processed between two pauses, in about 5 ms
 
 

@@ -112,7 +112,7 @@ class Exchange(BaseExchange):
         self.started = now = monotonic()
         self.status = 0
         self.head_s = -1.0
-        self.destination = self.user = self.cached = self.script = None
+        self.destination = self.user = self.cached = self.script = self.call = None
         self.uploading = self.in_parts = False
         self._changes = ()
         self.outcome = COMPLETED
@@ -125,7 +125,8 @@ class Exchange(BaseExchange):
         route = listener.table.find(head, downstream.peer) if view is None else self._find_route(view)
         self.route = route
         self.edits = listener.edits if route is None else route
-        self.call = grpc.call_of(head, now) if route is not None and route.carries_calls else None
+        if route is not None and route.carries_calls:
+            self.call = grpc.call_of(head, now)
 
         # Early answers.
         if view is not None and downstream.trusted and not downstream.may_connect(view.address):

@@ -18,7 +18,7 @@ from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import PATIENCE, Talk, eventually
 from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
-from tests.support.origins.http2_origin import Http2Origin, message
+from tests.support.origins.http2_origin import Http2Origin, echo, message
 
 pytestmark = pytest.mark.ci
 
@@ -108,6 +108,16 @@ def test_a_reset_has_the_status_that_clients_give_it(scene: Scene, code: int, st
 def test_a_content_type_escapes_no_limit_of_a_pool_with_http1(scene: Scene) -> None:
     client = scene.begin(listener={"http2": "on", "limits": {"max_body": "4B"}}, pool={"protocol": "http1"})
     assert client.finish(client.call(HELLO)).status == 8
+
+
+def test_a_refusal_after_a_call_has_its_own_status(scene: Scene) -> None:
+    client = scene.begin()
+    scene.origin.script = echo
+    assert client.finish(client.call(HELLO)).status == 0
+    with Talk(socket.create_connection(scene.daemon.address("web"), PATIENCE)) as talk:
+        call = "POST /test.Service/M HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n"
+        assert talk.send(call).response().status == 200
+        assert talk.send("GET /%zz/../.. HTTP/1.1\r\nHost: a\r\n\r\n").response().status == 400
 
 
 def test_a_call_with_a_length_has_the_limit_of_the_listener(scene: Scene) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.config.model import Keepalive
-from balancer.errors import CONNECT_FAILED, CONNECT_TIMEOUT, NO_HTTP2, STREAM_REFUSED, TLS_FAILED
+from balancer.errors import CONNECT_FAILED, CONNECT_TIMEOUT, STREAM_REFUSED, TLS_FAILED, WRONG_PROTOCOL
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
 from balancer.proxy.upstream.connections.http2 import Http2Stream, Http2Upstream
 from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError, Tls
@@ -144,7 +144,7 @@ class Http2Connections(BackendConnections):
             raise ConnectError(TLS_FAILED, connection.tls_problem)
         instead = connection.ready.result()
         if instead:
-            raise ConnectError(NO_HTTP2, f"{address} does not speak HTTP/2, it sent {ascii(instead[:20])[1:]}")
+            raise ConnectError(WRONG_PROTOCOL, f"{address} does not speak HTTP/2, it sent {ascii(instead[:20])[1:]}")
         if instead is not None:
             raise ConnectError(CONNECT_FAILED, f"{address} closed the connection instead of beginning HTTP/2")
         if not connection.usable or not connection.limit:

@@ -19,10 +19,10 @@ from balancer.config import model
 from balancer.errors import (
     CONNECT_FAILED,
     CONNECT_TIMEOUT,
-    NO_HTTP2,
     STALE_CONNECTION,
     STREAM_REFUSED,
     TLS_FAILED,
+    WRONG_PROTOCOL,
     Outcome,
 )
 from balancer.proxy.server import ProxyServer
@@ -398,7 +398,7 @@ def no_collection() -> Any:
 @pytest.mark.parametrize(
     ("greeting", "outcome", "words"),
     [
-        (b"HTTP/1.1 400 Bad Request\r\n\r\n", NO_HTTP2, "does not speak HTTP/2, it sent 'HTTP/1.1 400"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", WRONG_PROTOCOL, "does not speak HTTP/2, it sent 'HTTP/1.1 400"),
         (b"", CONNECT_TIMEOUT, "within 0.2 s"),
         (None, CONNECT_FAILED, "closed the connection instead of beginning HTTP/2"),
         (setting(SettingCodes.MAX_CONCURRENT_STREAMS, 0), STREAM_REFUSED, "accepts no streams"),
