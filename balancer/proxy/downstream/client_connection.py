@@ -12,6 +12,7 @@ from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.report import count_termination
 from balancer.proxy.upstream.connections.login_connections import LoginConnections
+from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.socket_state import RESET, readable, unsent
@@ -45,6 +46,7 @@ class ClientConnection:
 
     __slots__ = (
         "_certificate",
+        "_is_probed",
         "_late_at",
         "_paused",
         "_stalled_size",
@@ -87,6 +89,7 @@ class ClientConnection:
         self.refused = False
         self.requests = self.requests_seen = 0
         self._certificate: ClientCertificate | None = None  # None until one of its values is needed
+        self._is_probed = False  # whether TCP's keep-alive is on
         self._paused = False  # whether reading from the client is paused
         self._late_at = 0.0  # the last deadline that `_reads_first` has set
         # Bytes that the client had not read at the last check, or -1 if the client reads fast enough. If the client
@@ -113,6 +116,14 @@ class ClientConnection:
                 self.transport.abort()
         self.peer_bytes = self.peer.encode("ascii") if self.peer else b"unix"
         self.follow(self.listener)
+
+    def note_call(self, is_web: bool) -> None:
+        """No timeout ends a silent call, and the PINGs of its server end at the balancer. So the kernel must find out
+        whether the client still exists.
+        """
+        if not self._is_probed and not self.transport.is_closing():
+            self._is_probed = True
+            keep_alive(self.transport)
 
     def follow(self, listener: "ListenerPlan") -> None:
         """Use the settings of `listener` for the header fields that describe the client to backends."""

@@ -399,6 +399,13 @@ class Http2Connection(EndingConnection):
         if session.over:
             self._linger()
 
+    def may_pause(self, number: int) -> bool:
+        """Whether the client may leave this response unread. Flow control is how a client of gRPC pauses a stream.
+        After the end of its exchange, a response occupies only memory, which `UnreadResponses` limits.
+        """
+        stream = self._streams.get(number)
+        return self.carries_calls and (stream is None or (stream.held is None and stream.exchange.call is not None))
+
     def drop(self, number: int, outcome: Outcome) -> None:
         """Reset a stream, because the client does not read the response."""
         stream = self._streams.get(number)

@@ -19,6 +19,9 @@ The connection ends in steps (RFC 9113 section 6.8), so that no request is lost:
 Some clients lose requests when a GOAWAY arrives while streams are open. httpx loses all streams that the GOAWAY covers.
 Chromium loses requests that it is about to send. So we send the GOAWAY after the ends of all responses. We send it
 earlier only if some responses take long.
+
+Clients of gRPC lose nothing at a GOAWAY in two steps, but their deadlines would expire while we hold back responses. So
+their connections go from LEAVING directly to ANNOUNCED, also when they are idle.
 """
 
 import math
@@ -66,7 +69,7 @@ LAST_SECONDS: Final = 1.0
 
 
 class EndingConnection(ClientConnection):
-    __slots__ = ("_last_open", "_next_step", "_state", "_streams", "session")
+    __slots__ = ("_last_open", "_next_step", "_state", "_streams", "carries_calls", "session")
 
     session: Session
 
@@ -76,6 +79,17 @@ class EndingConnection(ClientConnection):
         self._next_step = math.inf  # the time when the state changes, even if streams are still open
         self._last_open = 0  # the last stream that was opened before we decided to close the connection
         self._streams: dict[int, Http2Stream] = {}
+        self.carries_calls = False  # whether the client has sent a call of gRPC (not of gRPC-Web)
+
+    def note_call(self, is_web: bool) -> None:
+        if self.carries_calls:
+            return
+        super().note_call(is_web)
+        self.carries_calls = not is_web
+        if self.carries_calls and self._state == LEAVING:
+            self.session.hold_ends(False)
+            self.send_soon()
+            self._leave(monotonic(), LEAST_PATIENCE)
 
     # `Http2Connection` implements the following methods.
 
@@ -132,6 +146,11 @@ class EndingConnection(ClientConnection):
                 self._watch_until(now + LULL)
             else:  # only long-running streams are still open
                 self._announce(now)
+        elif self._state == LEAVING and self.carries_calls:
+            if self._streams and now < self._next_step:
+                self._watch_until(self._next_step)
+            else:
+                self._announce(now)
         elif self._streams:
             self._watch_until(now + self.listener.timeouts.keepalive_idle)
         elif self._state == ENDED:
@@ -143,6 +162,8 @@ class EndingConnection(ClientConnection):
             self._watch_until(now + self._idle_seconds())
         elif self.session.holds:
             self._begin_to_settle(now)
+        elif self.carries_calls and not self.session.in_head:
+            self._announce(now)
         elif self.requests or not self._reads_first(now):
             if self.session.in_head:
                 self._count_end(HEAD_TIMEOUT)
@@ -181,20 +202,22 @@ class EndingConnection(ClientConnection):
         """
         if self._state > LEAVING:
             return
-        latest = now + patience
+        latest = now + (min(patience, LEAST_PATIENCE) if self.carries_calls else patience)
         if self._state == OPEN:
             self._state = LEAVING
             self._next_step = latest
             self._last_open = self.session.last
         else:
             self._next_step = min(latest, self._next_step)
-        if not self._streams and self._stalled_size < 0:
+        if (self.carries_calls or not self._streams) and self._stalled_size < 0:
             self._watch_until(min(latest, self.deadline))
         elif len(self._streams) == 1:
             self._hold_last()
 
     def _hold_last(self) -> None:
         """Hold back the end of the only response in progress. Send the ends of all complete responses."""
+        if self.carries_calls:
+            return
         self.session.hold_ends(False)
         self._flush()
         self.session.hold_ends(True)
@@ -202,7 +225,10 @@ class EndingConnection(ClientConnection):
     def _press(self, now: float) -> None:
         """Called when the client opens another stream on a connection that must end."""
         if self._state == LEAVING:
-            if now >= self._next_step:
+            if self.carries_calls:
+                if now >= self._next_step:
+                    self._announce(now)
+            elif now >= self._next_step:
                 self._state = PRESSED
                 self._next_step = now + MOST_PRESSED
                 self.session.hold_ends(True)

@@ -5,7 +5,8 @@ After the response, the stream object and its exchange object wait in `Connectio
 any connection.
 
 A request without a length is *held* until its first content or its end arrives. Some clients end a request without a
-body in a frame of its own, and many backends would refuse the empty chunked body that this would become.
+body in a frame of its own, and many backends would refuse the empty chunked body that this would become. A call of
+gRPC is never held, because its client may wait for the backend before it sends a message.
 
 Invariant: both objects serve another request only if the last response is complete. Otherwise, unfinished work for the
 last request, such as a compression thread, could write into the next response.
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
 from balancer.errors import BAD_BODY, BODY_TIMEOUT, Outcome, ProtocolError
+from balancer.protocols import grpc
 from balancer.protocols.http1.forwarding import Edit, response_head
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
 from balancer.protocols.http1.request import parse_translated_head
@@ -137,6 +139,8 @@ class Http2Stream:
             self._release(head, True)
         elif (has_body := self._connection.session.has_body(self.number)) is not None:
             self._release(head, has_body)
+        elif head.rare.te_trailers and grpc.call_of(head, 0.0) is not None:
+            self._release(head, True)
         else:
             self.held = head
             self._held_at = monotonic()
@@ -291,6 +295,9 @@ class Http2Stream:
         the limit.
         """
         return self.server.clients.admit(self, client)
+
+    def note_call(self, is_web: bool) -> None:
+        self._connection.note_call(is_web)
 
     def begin_login(self, head: RequestHead) -> LoginConnections:
         """Return the backend connections that belong to this client.

@@ -2,7 +2,8 @@
 
 The exchange of a response often ends before the client has read all of it. So the timeouts of exchanges are not enough.
 
-- `Reader` is the client of one connection. If it reads nothing of a stream for `timeouts.send`, the stream is reset.
+- `Reader` is the client of one connection. If it reads nothing of a stream for `timeouts.send`, the stream is reset,
+  unless it is a call of gRPC.
 - `UnreadResponses` has all readers of one worker, and limits the bytes that wait for all of them together.
 """
 
@@ -57,7 +58,9 @@ class Reader:
             return
         before, checked_at = self._stalled, self._checked_at
         numbers = [] if connection.blocked else connection.session.stalled()
-        self._stalled = {number: before.get(number, checked_at) for number in numbers}
+        self._stalled = {
+            number: before.get(number, checked_at) for number in numbers if not connection.may_pause(number)
+        }
         longest = now - connection.listener.timeouts.send
         for number in [number for number, since in self._stalled.items() if since <= longest]:
             connection.drop(number, CLIENT_STALLED)

@@ -126,6 +126,9 @@ class ClientSide(Client, Protocol):
         limit.
         """
 
+    def note_call(self, is_web: bool) -> None:
+        """Called when the request is a call of gRPC or gRPC-Web, which may be silent for days."""
+
     # The request.
 
     @property

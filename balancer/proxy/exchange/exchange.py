@@ -126,7 +126,7 @@ class Exchange(BaseExchange):
         self.route = route
         self.edits = listener.edits if route is None else route
         if route is not None and route.carries_calls:
-            self.call = grpc.call_of(head, now)
+            self.call = self._find_call(now)
 
         # Early answers.
         if view is not None and downstream.trusted and not downstream.may_connect(view.address):
@@ -161,6 +161,12 @@ class Exchange(BaseExchange):
         destination = route.destination
         assert destination is not None
         self.forward(destination, now)
+
+    def _find_call(self, now: float) -> grpc.Call | None:
+        call = grpc.call_of(self.head, now)
+        if call is not None:
+            self.downstream.note_call(call.is_web)
+        return call
 
     def _find_route(self, view: "ClientView") -> "RoutePlan | None":
         """Return the route. Call this if the choice needs more than the request's head and the peer."""

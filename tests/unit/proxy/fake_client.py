@@ -53,6 +53,9 @@ class FakeClient:
     def client_bytes(self, head: RequestHead) -> bytes:
         return self.peer_bytes
 
+    def note_call(self, is_web: bool) -> None:
+        """There is no socket to watch."""
+
     def may_connect(self, client: str) -> bool:
         return True
 
