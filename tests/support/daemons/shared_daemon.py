@@ -3,6 +3,7 @@
 Each test calls `begin` with its own configuration and gets the daemon as if it had just started with it.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +15,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.daemons.reloads import by_request
 
+_OF_A_BACKEND = re.compile(rb'^(?!balancer_problems).*backend="', re.MULTILINE)
 _NOTHING: dict[str, Any] = {
     "listeners": {"web": {"bind": "127.0.0.1:0"}},
     "routes": [{"name": "nothing", "respond": {"status": 204}}],
@@ -61,7 +63,8 @@ def _reloaded(daemon: Daemon, configuration: Mapping[str, Any]) -> bool:
     workers = configuration.get("workers")
     return (
         _accepted(daemon, {**_NOTHING, "workers": workers or 1})
-        and wait_until(lambda: b'backend="' not in get(daemon.admin_address, "/metrics")[1], PATIENCE)
+        and wait_until(lambda: not _OF_A_BACKEND.search(get(daemon.admin_address, "/metrics")[1]), PATIENCE)
+        and b"\nbalancer_problems{" not in get(daemon.admin_address, "/metrics")[1]  # a problem outlasts a reload
         and _accepted(daemon, configuration)
         and wait_until(lambda: workers in (None, len(daemon.worker_processes())), PATIENCE)
         and wait_until(lambda: get(daemon.admin_address, "/readyz")[0] == 200, PATIENCE)
