@@ -248,7 +248,7 @@ def test_trailers_pass_both_ways() -> None:
 
 
 @pytest.mark.parametrize("backends", [1, 2])
-def test_a_refused_post_is_retried(backends: int) -> None:
+def test_a_refused_post_is_sent_again_to_the_same_backend(backends: int) -> None:
     async def work(scene: Scene) -> None:
         client = await scene.send(b"POST /order HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody")
         await until(lambda: scene.calls() and scene.calls()[0].trailers is not None)
@@ -258,9 +258,9 @@ def test_a_refused_post_is_retried(backends: int) -> None:
         assert not client.received
         [second] = [call for call in scene.calls() if call is not refused]
         assert (second.method, second.target, second.body) == (b"POST", b"/order", b"body")
-        assert b"\r\nX-Balancer-Attempt: 2\r\n" in second.head
+        assert b"X-Balancer-Attempt" not in second.head
         await answer_each([(client, second)])
-        assert [len(origin.connections) for origin in scene.origins] == [1] * backends
+        assert sum(len(origin.connections) for origin in scene.origins) == 1
 
     run(work, backends)
 
