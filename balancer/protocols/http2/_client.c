@@ -197,10 +197,18 @@ static int on_header(nghttp2_session *Py_UNUSED(session), const nghttp2_frame *f
     return failed ? ERR_CALLBACK_FAILURE : 0;
 }
 
-static int on_invalid_header(nghttp2_session *Py_UNUSED(session), const nghttp2_frame *frame,
-                             const uint8_t *Py_UNUSED(name), size_t Py_UNUSED(name_size),
-                             const uint8_t *Py_UNUSED(value), size_t Py_UNUSED(size), uint8_t Py_UNUSED(flags),
-                             void *data) {
+/* gRPC does not escape spaces in the text of an error, but HTTP/2 forbids them at the ends of a value. */
+static int is_status_text(const uint8_t *name, size_t name_size, const uint8_t *value, size_t size) {
+    for (size_t at = 0; at < size; at++)
+        if (value[at] < ' ' || value[at] == 0x7f)
+            return 0;
+    return name_size == 12 && memcmp(name, "grpc-message", 12) == 0;
+}
+
+static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
+                             size_t name_size, const uint8_t *value, size_t size, uint8_t flags, void *data) {
+    if (is_status_text(name, name_size, value, size)) /* `read_fields` removes the spaces for clients of HTTP/2 */
+        return on_header(session, frame, name, name_size, value, size, flags, data);
     Call *call = expected(data, frame->hd.stream_id);
     if (call != NULL)
         end_call(data, call, MALFORMED);

@@ -105,6 +105,24 @@ def test_a_reset_has_the_status_that_clients_give_it(scene: Scene, code: int, st
     assert len(scene.origin.calls) == 1
 
 
+@pytest.mark.parametrize("after_head", [False, True])
+@pytest.mark.parametrize(("text", "status"), [(" no such user: ", 5), (" a\r\nb: c", 14)])
+def test_the_text_of_an_error_may_have_spaces_at_its_ends(
+    scene: Scene, after_head: bool, text: str, status: int
+) -> None:
+    client = scene.begin()
+    reply, call = client.call(HELLO), scene.origin.next_call()
+    call.connection.h2.config.normalize_outbound_headers = call.connection.h2.config.validate_outbound_headers = False
+    if after_head:
+        call.head()
+        client.wait(lambda: reply.heads)
+        call.end(("grpc-status", "5"), ("grpc-message", text))
+    else:
+        call.trailers_only(5, ("grpc-message", text))
+    assert client.finish(reply).status == status
+    assert (reply.heads[-1]["grpc-message"] == text.strip()) == (status == 5)
+
+
 def test_a_content_type_escapes_no_limit_of_a_pool_with_http1(scene: Scene) -> None:
     client = scene.begin(listener={"http2": "on", "limits": {"max_body": "4B"}}, pool={"protocol": "http1"})
     assert client.finish(client.call(HELLO)).status == 8
