@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import quote
 
 from balancer.errors import AUTH_REFUSED, DEADLINE_EXCEEDED, DEADLINE_IN_RESPONSE, Outcome
+from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 
 STATUSES: Final = (
@@ -56,6 +57,7 @@ _UNITS: Final = {b"n": 1e-9, b"u": 1e-6, b"m": 1e-3, b"S": 1.0, b"M": 60.0, b"H"
 _STATUS: Final = re.compile(rb"^grpc-status:[ \t]*([^\r]*?)[ \t]*\r", re.IGNORECASE | re.MULTILINE)
 _SUCCESS: Final = b"grpc-status: 0\r\n"
 _PUSHBACK: Final = re.compile(rb"\r\ngrpc-retry-pushback-ms:(?![ \t]*0[ \t]*\r)", re.IGNORECASE)
+_FRAMING: Final = re.compile(rb"^(?:content-length|host|te|trailer):[^\r]*\r\n", re.MULTILINE)
 _PRINTABLE: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 
@@ -119,6 +121,13 @@ def _status_in(lines: bytes) -> int:
         return -1
     digits = found[1]
     return int(digits) if digits.isdigit() and len(digits) <= 2 and int(digits) < len(NAMES) else UNKNOWN
+
+
+def response_trailers(trailers: bytes) -> bytes:
+    """Return the trailer lines of an HTTP/2 response that may be passed on. Beside a status of gRPC they are metadata
+    of the application, so names such as `retry-after` or `x-request-id` contradict no head.
+    """
+    return forwardable_trailers(trailers) if _status_in(trailers) < 0 else _FRAMING.sub(b"", trailers)
 
 
 def may_repeat(head: ResponseHead, trailers: bytes) -> bool:

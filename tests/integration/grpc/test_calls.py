@@ -123,6 +123,15 @@ def test_the_text_of_an_error_may_have_spaces_at_its_ends(
     assert (reply.heads[-1]["grpc-message"] == text.strip()) == (status == 5)
 
 
+@pytest.mark.parametrize("status", [{"grpc-status": "8"}, {}])
+def test_only_the_trailers_of_a_call_may_have_the_names_of_a_head(scene: Scene, status: dict[str, str]) -> None:
+    client = scene.begin()
+    reply, call = client.call(HELLO), scene.origin.next_call()
+    metadata = {"retry-after": "3", "x-request-id": "7", "content-id": "9", "set-cookie": "a=1"}
+    call.head().send(HELLO).end(*status.items(), *metadata.items(), ("trailer", "a"), ("a-bin", "AA"))
+    assert client.finish(reply).heads[1] == status | (metadata if status else {}) | {"a-bin": "AA"}
+
+
 def test_a_content_type_escapes_no_limit_of_a_pool_with_http1(scene: Scene) -> None:
     client = scene.begin(listener={"http2": "on", "limits": {"max_body": "4B"}}, pool={"protocol": "http1"})
     assert client.finish(client.call(HELLO)).status == 8

@@ -25,8 +25,8 @@ from balancer.errors import (
     Outcome,
     ProtocolError,
 )
+from balancer.protocols.grpc import response_trailers
 from balancer.protocols.grpc_web import Base64Decoder, grpc_fields
-from balancer.protocols.http1.framing import forwardable_trailers
 from balancer.protocols.http1.message import CHUNKED, NO_BODY
 from balancer.protocols.http1.response import answered_status, parse_response_head
 from balancer.protocols.http2.client_session import COMPLETE, MALFORMED, OPEN, TOO_LARGE, error_name, new_session
@@ -401,7 +401,7 @@ class Http2Stream(BackendStream):
         assert receiver is not None
         last = self._complete = state == _COMPLETE
         if trailers:
-            trailers = forwardable_trailers(trailers)
+            trailers = response_trailers(trailers)
         if raw:
             if not self._begin_response(receiver, raw, content, trailers, state):
                 return
