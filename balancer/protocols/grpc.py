@@ -89,7 +89,7 @@ class Call:
 
     def read_head(self, head: ResponseHead, last: bool, trailers: bytes) -> None:
         """If the status is already known, `head` counts with it from now on. The client still gets the same head."""
-        self.status = _status_in(trailers or head.raw) if last else -1
+        self.status = status_in(trailers or head.raw) if last else -1
         if self.status < 0 and (last or head.status != 200):
             self.status = _OF_HTTP.get(head.status, UNKNOWN)
         if self.status > OK and head.status == 200:
@@ -97,7 +97,7 @@ class Call:
 
     def read_trailers(self, trailers: bytes) -> None:
         if self.status < 0:
-            status = _status_in(trailers)
+            status = status_in(trailers)
             self.status = UNKNOWN if status < 0 else status
 
     def end_with(self, status: int) -> None:
@@ -113,7 +113,8 @@ def call_of(head: RequestHead, now: float) -> Call | None:
     return Call(kind[1] is not None, math.inf if found is None else int(found[1]) * _UNITS[found[2]], now)
 
 
-def _status_in(lines: bytes) -> int:
+def status_in(lines: bytes) -> int:
+    """Return -1 if `lines` have no status."""
     if lines.startswith(_SUCCESS):
         return OK
     found = _STATUS.search(lines)
@@ -127,7 +128,7 @@ def response_trailers(trailers: bytes) -> bytes:
     """Return the trailer lines of an HTTP/2 response that may be passed on. Beside a status of gRPC they are metadata
     of the application, so names such as `retry-after` or `x-request-id` contradict no head.
     """
-    return forwardable_trailers(trailers) if _status_in(trailers) < 0 else _FRAMING.sub(b"", trailers)
+    return forwardable_trailers(trailers) if status_in(trailers) < 0 else _FRAMING.sub(b"", trailers)
 
 
 def may_repeat(head: ResponseHead, trailers: bytes) -> bool:

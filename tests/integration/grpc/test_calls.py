@@ -37,12 +37,13 @@ class Scene:
 
     def begin(self, *, listener: Settings = None, route: Settings = None, pool: Settings = None) -> CallClient:
         backends = [{"name": name, "address": self.origin.address} for name in "ab"]
+        action = {} if "respond" in (route or {}) else {"pool": "p"}
         self.daemon: Daemon = self.shared.begin(
             {
                 "workers": 1,
                 "log": {"access": str(self.log)},
                 "listeners": {"web": {"bind": "127.0.0.1:0", **(listener or {})}},
-                "routes": [{"name": "calls", "match": {"path_prefix": "/test.Service"}, "pool": "p", **(route or {})}],
+                "routes": [{"name": "calls", "match": {"path_prefix": "/test.Service"}, **action, **(route or {})}],
                 "pools": {"p": {"protocol": "http2", "backends": backends, **(pool or {})}},
             }
         )
@@ -130,6 +131,15 @@ def test_only_the_trailers_of_a_call_may_have_the_names_of_a_head(scene: Scene, 
     metadata = {"retry-after": "3", "x-request-id": "7", "content-id": "9", "set-cookie": "a=1"}
     call.head().send(HELLO).end(*status.items(), *metadata.items(), ("trailer", "a"), ("a-bin", "AA"))
     assert client.finish(reply).heads[1] == status | (metadata if status else {}) | {"a-bin": "AA"}
+
+
+@pytest.mark.parametrize(("named", "status"), [("9", 9), ("0", 7)])
+def test_a_refusal_can_name_its_error_but_no_success(scene: Scene, named: str, status: int) -> None:
+    respond = {"status": 403, "headers": {"grpc-status": named, "grpc-message": "closed"}}
+    client = scene.begin(listener={"http2": "on"}, route={"respond": respond})
+    reply = client.finish(client.call(HELLO))
+    assert (reply.status, reply.heads[0]["grpc-message"] == "closed") == (status, named == "9")
+    assert scene.lines(1)[0]["grpc_status"] == status
 
 
 def test_a_content_type_escapes_no_limit_of_a_pool_with_http1(scene: Scene) -> None:
