@@ -58,6 +58,7 @@ _STATUS: Final = re.compile(rb"^grpc-status:[ \t]*([^\r]*?)[ \t]*\r", re.IGNOREC
 _SUCCESS: Final = b"grpc-status: 0\r\n"
 _PUSHBACK: Final = re.compile(rb"\r\ngrpc-retry-pushback-ms:(?![ \t]*0[ \t]*\r)", re.IGNORECASE)
 _FRAMING: Final = re.compile(rb"^(?:content-length|host|te|trailer):[^\r]*\r\n", re.MULTILINE)
+_SOCKET_PATH: Final = re.compile(rb"\r\nhost: [^\r]*%2F[^\r]*")
 _PRINTABLE: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 
@@ -111,6 +112,13 @@ def call_of(head: RequestHead, now: float) -> Call | None:
         return None
     found = _TIMEOUT.search(head.raw)
     return Call(kind[1] is not None, math.inf if found is None else int(found[1]) * _UNITS[found[2]], now)
+
+
+def without_socket_path(raw: bytes) -> bytes:
+    """On a Unix socket, gRPC for C++, Python and Ruby sends the escaped path as the host, which is invalid. Return
+    the head of such a call with `localhost`, as gRPC for Go sends it.
+    """
+    return _SOCKET_PATH.sub(b"\r\nhost: localhost", raw) if _TYPE.search(raw) else raw
 
 
 def status_in(lines: bytes) -> int:

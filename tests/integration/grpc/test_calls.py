@@ -2,6 +2,7 @@
 
 import json
 import socket
+import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -12,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli import drain, why
-from tests.support.clients.call_client import CallClient
-from tests.support.clients.frames import HEADERS
+from tests.support.clients.call_client import CallClient, Reply
+from tests.support.clients.frames import END_HEADERS, END_STREAM, HEADERS, frame
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import PATIENCE, Talk, eventually
@@ -140,6 +141,24 @@ def test_a_refusal_can_name_its_error_but_no_success(scene: Scene, named: str, s
     reply = client.finish(client.call(HELLO))
     assert (reply.status, reply.heads[0]["grpc-message"] == "closed") == (status, named == "9")
     assert scene.lines(1)[0]["grpc_status"] == status
+
+
+@pytest.mark.parametrize("by_unix", [True, False])
+def test_the_path_of_a_unix_socket_is_a_host_only_there(scene: Scene, by_unix: bool) -> None:
+    path = scene.stack.enter_context(tempfile.TemporaryDirectory()) + "/s"  # `tmp_path` can be too long for a socket
+    client = scene.begin(listener={"bind": ["127.0.0.1:0", f"unix:{path}"]})
+    scene.origin.script = lambda call: call.answer(call.fields[":authority"].encode())
+    if by_unix:
+        sock = scene.stack.enter_context(socket.socket(socket.AF_UNIX))
+        sock.settimeout(PATIENCE)
+        sock.connect(path)
+        client = CallClient(Talk(sock))
+    fields = {":method": "POST", ":scheme": "http", ":path": "/test.Service/Method", ":authority": "run%2Fa.sock"}
+    head = client.encoder.encode([*fields.items(), ("content-type", "application/grpc")])
+    client.replies[1] = reply = Reply(1)
+    client.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, head))
+    assert client.finish(reply).heads[0][":status"] == ("200" if by_unix else "400")
+    assert (reply.body == message(b"localhost")) == by_unix
 
 
 def test_a_content_type_escapes_no_limit_of_a_pool_with_http1(scene: Scene) -> None:

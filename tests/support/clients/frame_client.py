@@ -60,7 +60,8 @@ class FrameClient:
         self.reset_streams: set[int] = set()  # the streams that the daemon has reset so far
         self._decoder = Decoder()
         self._credit = 65_535  # bytes of content that the server takes from all our streams together
-        self.talk.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if talk.sock.family != socket.AF_UNIX:
+            talk.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.talk.send(PREFACE + frame(SETTINGS, payload=struct.pack(">HI", INITIAL_WINDOW_SIZE, window)))
 
     def send(self, data: bytes) -> "FrameClient":
