@@ -180,6 +180,7 @@ def test_invalid_base64_later_in_the_body_cancels_the_call(stage: Stage) -> None
     with stage.begin_upload(TEXT) as client:
         client.send(chunk(b"AAAA"))
         call = stage.grpc.next_call()
+        call.wait(lambda: call.body)  # the reset would drop content that has not left yet
         client.send(chunk(b"!!!!") + chunk(b"AAAA") + chunk(b""))
         assert "is not valid base64" in client.response().field("grpc-message")
     call.wait(lambda: call.reset_code is not None)
