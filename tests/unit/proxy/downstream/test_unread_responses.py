@@ -45,6 +45,9 @@ class Connection:
         self.session.feed(credit(0, size) + credit(stream, size))
         self.session.pull(1 << 20)
 
+    def may_pause(self, number: int) -> bool:
+        return False
+
     def drop(self, number: int, outcome: Outcome) -> None:
         self.dropped[number] = outcome
         self.session.reset(number, CANCEL)
