@@ -76,6 +76,7 @@ def test_a_name_that_is_known_only_after_the_start_is_served(site: Site) -> None
     assert wait_until(lambda: site.ask("late") == (200, NEW), SOON)
 
 
+@pytest.mark.ci
 def test_a_server_that_moves_to_another_address_is_followed_without_a_failed_request(site: Site) -> None:
     with SteadyLoad(site.daemon.address("web"), clients=4, target="/moving", pause=0.002) as load:
         load.go_on(50)

@@ -332,6 +332,7 @@ def _renamed(configured: dict[str, Any], *, pools: bool) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("pools", [False, True], ids=["backends", "backends and pools"])
+@pytest.mark.ci
 def test_a_renamed_primary_keeps_its_role_and_loses_its_old_connections_with_it(tmp_path: Path, pools: bool) -> None:
     with nodes() as (old, new), ExitStack() as stack:
         old.has_role = True

@@ -97,6 +97,7 @@ def _counted(scene: Scene, name: str) -> tuple[float, ...]:
     )
 
 
+@pytest.mark.ci
 def test_a_stream_is_counted_while_it_flows_and_its_end_changes_nothing(
     scene: Scene, released: threading.Event
 ) -> None:

@@ -114,6 +114,7 @@ def renamed(configured: dict[str, Any], prefix: str) -> dict[str, Any]:
     return {**configured, "pools": pools, "routes": [{"name": "all", "pool": f"{prefix}web"}]}
 
 
+@pytest.mark.ci
 def test_live_changes_follow_new_names_in_a_reload_and_a_restart(ports: dict[str, int], tmp_path: Path) -> None:
     with Daemon(configuration(ports, "a", "b"), tmp_path) as daemon:
         set_live(daemon, "a", state="drain")

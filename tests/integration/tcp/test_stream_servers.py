@@ -35,6 +35,7 @@ def configuration(**ports: int) -> dict[str, Any]:
     }
 
 
+@pytest.mark.ci
 def test_open_transactions_and_login_sessions_survive_a_reload(tmp_path: Path, database: Postgres) -> None:
     with SshServer(tmp_path) as server, Daemon(configuration(db=database.port, ssh=server.port), tmp_path) as daemon:
         login = server.session(daemon.address("ssh"))

@@ -73,6 +73,7 @@ def failure(seed: int, engine: EngineName) -> str:
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.plant.__name__)
+@pytest.mark.ci
 def test_the_histories_find_a_planted_bug(monkeypatch: pytest.MonkeyPatch, bug: Bug, engine: EngineName) -> None:
     bug.plant(monkeypatch)
     first = bug.first[engine]

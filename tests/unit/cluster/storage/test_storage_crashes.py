@@ -61,6 +61,7 @@ def test_a_crash_before_any_operation_loses_no_synced_data() -> None:
     assert sum(crash_before_operations(seed, 1.0) for seed in range(8)) > 8 * 50
 
 
+@pytest.mark.ci
 def test_a_crash_in_hundreds_of_histories_loses_no_synced_data() -> None:
     assert sum(crash_before_operations(seed, 0.04) for seed in range(100, 300)) > 200 * 4
 
