@@ -513,7 +513,7 @@ class Attempt(ResponseReceiver):
             own_address, peer_port = requester.socket_ends()
             request.set_client(ScriptClient(requester.values(), own_address, peer_port))
         stream.send_head(request, self, now, deadline)
-        if self.stream is not stream:
+        if not self._still_has(stream):
             return
         if requester.is_behind():
             stream.read_small_parts()
@@ -521,6 +521,10 @@ class Attempt(ResponseReceiver):
             if not upload.is_complete:
                 self.request = None  # the part in memory is sent only once
             self._sending = self._context.loop.create_task(self._send_upload(upload, stream))
+
+    def _still_has(self, stream: BackendStream) -> bool:
+        """A method of its own, because mypyc would assume that an attribute is not None after its assignment."""
+        return self.stream is stream
 
     async def _send_upload(self, upload: BufferedUpload, stream: BackendStream) -> None:
         try:
