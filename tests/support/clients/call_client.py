@@ -46,6 +46,7 @@ class CallClient(FrameClient):
     """Frames are read only while a method waits. `goaways` has the last stream and the code of each GOAWAY."""
 
     def __init__(self, talk: Talk) -> None:
+        self._batch: list[bytes] | None = None
         super().__init__(talk)
         self.replies: dict[int, Reply] = {}
         self.goaways: list[tuple[int, int]] = []
@@ -72,10 +73,21 @@ class CallClient(FrameClient):
                 self.upload(reply.number, part, END_STREAM if end and at + _FRAME >= len(content) else 0)
 
     def call(self, content: bytes, *fields: tuple[str, str], path: str = "/test.Service/Method") -> Reply:
-        """Send a whole request."""
+        """Send a whole request. A small one leaves in one write, as with real clients."""
+        self._batch = [] if len(content) <= min(_FRAME, self._credit, self._window) else None
         reply = self.begin(*fields, path=path)
         self.write(reply, content, end=True)
+        batch, self._batch = self._batch, None
+        if batch:
+            self.send(b"".join(batch))
         return reply
+
+    def send(self, data: bytes) -> "CallClient":
+        if self._batch is None:
+            super().send(data)
+        else:
+            self._batch.append(data)
+        return self
 
     def cancel(self, reply: Reply) -> None:
         self.send(reset(reply.number))
