@@ -2,14 +2,12 @@
 
 import os
 import shutil
-import socket
 import ssl
 import subprocess
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -18,6 +16,7 @@ from typing import Self
 from tests.support.daemons.pausing import pause, resume
 from tests.support.etcd.etcd_versions import require_etcd
 from tests.support.network.certificates import Pair
+from tests.support.network.ports import free_ports
 
 START_SECONDS = 100.0
 STOP_SECONDS = 60.0
@@ -132,7 +131,7 @@ class Etcd:
         return self._folder / f"{member.name}-{member.peer[-5:]}"
 
     def _start(self) -> None:
-        ports = _free_ports(2 * self._size)
+        ports = free_ports(2 * self._size)
         urls = [f"http://127.0.0.1:{port}" for port in ports]
         clients = [url.replace("http:", "https:") if self._certificate else url for url in urls[::2]]
         self._members = [
@@ -207,9 +206,3 @@ def _tool(name: str, *arguments: str) -> None:
         [require_etcd("3.5").with_name(name), *arguments], capture_output=True, text=True, timeout=30, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def _free_ports(number: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(number)]
-        return [int(sock.getsockname()[1]) for sock in sockets]

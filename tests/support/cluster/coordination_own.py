@@ -8,7 +8,6 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -19,6 +18,7 @@ from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.daemon.processes.process_setup import collect_in_short_steps, settle_memory
 from tests.support.cluster.engines import chosen_engine
 from tests.support.daemons.pausing import pause, resume
+from tests.support.network.ports import free_ports
 
 START_SECONDS = 100.0
 STOP_SECONDS = 60.0
@@ -44,7 +44,7 @@ class Own:
         self.urls: list[str] = []
 
     def __enter__(self) -> Self:
-        ports = _free_ports(2 * self._size)
+        ports = free_ports(2 * self._size)
         self.urls = [f"http://127.0.0.1:{port}" for port in ports[: self._size]]
         self._peers = [f"127.0.0.1:{port}" for port in ports[self._size :]]
         try:
@@ -124,12 +124,6 @@ def _healthy(url: str) -> bool:
             return b"true" in answer.read()
     except (OSError, urllib.error.URLError):
         return False
-
-
-def _free_ports(number: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(number)]
-        return [int(sock.getsockname()[1]) for sock in sockets]
 
 
 async def _member(number: int, url: str, peers: list[str]) -> int:
