@@ -191,8 +191,7 @@ def test_uploads_to_scripts_are_limited_only_by_max_body(scene: Scene, php: PhpF
         assert client.send(request("/little/size.php", *fields, method="PUT")).send(body).response().body == b"300000"
     with scene.connect("web") as client:
         assert client.send(request("/little/most", *fields, method="PUT")).send(body).response().status == 413
-    assert eventually(lambda: scene.daemon.events("request.refused"))
-    assert "max_body" in scene.daemon.events("request.refused")[-1]["detail"]
+    assert eventually(lambda: any("max_body" in each["detail"] for each in scene.daemon.events("request.refused")))
 
 
 @pytest.mark.parametrize("fields", [["Transfer-Encoding: chunked"], ["Content-Length: 300000"]])
