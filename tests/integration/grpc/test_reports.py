@@ -261,6 +261,8 @@ def test_traefik_4181_trailers_only_keeps_its_form_and_its_status(stage: Stage) 
 def test_caddy_3561_heads_do_not_wait_for_the_first_message(stage: Stage) -> None:
     origin = stage.origin()
     client = stage.begin(origin)
+    client.call(HELLO)
+    origin.next_call()  # calls keep their order only if none of them has to wait for a connection
     reply = client.begin()
     client.ping()
     # A call that was held for its first message would be overtaken by this one.
