@@ -34,11 +34,11 @@ cache/store: entry store
 balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice response_times room
        round_robin strategy track_record weighted weighted_random
 proxy: server worker_context
-proxy/downstream: client_connection connection_server downstream http2_connection http2_ending http2_stream
-       protocol_choice request_turns tcp_connection tcp_exchange unread_responses
+proxy/downstream: client_connection client_connections connection_server downstream http2_connection http2_ending
+       http2_stream protocol_choice request_turns tcp_connection tcp_exchange unread_responses
 proxy/files: file_stream
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results
-proxy/exchange: base_exchange encoded_body exchange listener_plan recorder report route_plan tracer tunnel
+proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel
 proxy/upstream: attempt backend_counters context hedge journal judging local_stream long_responses own_request
        pool_plan request requester stopwatch stream wait_queue
 proxy/upstream/connections: fastcgi http1 http2 http2_pool pool tcp upstream

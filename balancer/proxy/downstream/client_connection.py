@@ -10,6 +10,7 @@ from balancer.errors import CONNECTIONS
 from balancer.protocols.http1.client_fields import Forwarder
 from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.message import RequestHead
+from balancer.proxy.exchange.client_side import ClientSide
 from balancer.proxy.exchange.report import count_termination
 from balancer.proxy.upstream.connections.login_connections import LoginConnections
 from balancer.proxy.upstream.connections.tcp import keep_alive
@@ -32,12 +33,10 @@ if TYPE_CHECKING:
 STALL_CHECKS: Final = 8
 
 
-class ClientConnection:
+class ClientConnection(ClientSide):
     """The base class of client connections.
 
-    - `deadline` and `slot_at` belong to the timer wheel.
     - `refused` means that a limit was reached, so the connection is not served.
-    - `counted_for` is the listener and the client for which the connection is counted now (see `ClientConnections`).
     - `requests_seen` is how many of the `requests` were already returned by `take_requests`.
     - `reported` has the addresses that a load balancer reported with the PROXY protocol. They are used everywhere
       instead of the addresses of the connection itself.
@@ -51,41 +50,23 @@ class ClientConnection:
         "_paused",
         "_stalled_size",
         "_stalled_until",
-        "closed",
         "context",
-        "counted_for",
-        "deadline",
-        "forwarder",
-        "listener",
-        "logins",
-        "needs_view",
-        "peer",
-        "peer_bytes",
         "refused",
         "reported",
         "requests",
         "requests_seen",
-        "slot_at",
         "transport",
-        "trusted",
     )
 
     transport: asyncio.Transport
-    peer: str
-    peer_bytes: bytes
-    forwarder: Forwarder
-    trusted: bool
-    needs_view: bool
 
     def __init__(
         self, server: "WorkerContext", listener: "ListenerPlan", reported: ConnectionEnds | None = None
     ) -> None:
+        super().__init__()
         self.context = server
         self.listener = listener
-        self.logins: LoginConnections | None = None
-        self.counted_for: tuple[str, str] | None = None
         self.reported = reported
-        self.closed = False
         self.refused = False
         self.requests = self.requests_seen = 0
         self._certificate: ClientCertificate | None = None  # None until one of its values is needed
@@ -96,8 +77,6 @@ class ClientConnection:
         # reads nothing until `_stalled_until`, the connection ends.
         self._stalled_size = -1
         self._stalled_until = 0.0
-        self.deadline = math.inf
-        self.slot_at = math.inf
 
     def _attach(self, transport: asyncio.BaseTransport) -> None:
         """Use `transport` from now on, and find out the address of its client."""

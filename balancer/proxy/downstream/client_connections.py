@@ -5,25 +5,14 @@ Such a connection counts for a client only while a request of this client is und
 are not counted: they use a Unix socket, or the trusted proxy does not know their address.
 """
 
-from typing import TYPE_CHECKING, Protocol
-
 from balancer.protocols.http1.client_view import UNKNOWN
+from balancer.proxy.exchange.client_side import ClientSide
 from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 
-if TYPE_CHECKING:
-    from balancer.proxy.exchange.listener_plan import ListenerPlan
-
-
-class Counted(Protocol):
-    """A connection that is counted, or a stream of an HTTP/2 connection that carries requests of several clients."""
-
-    listener: "ListenerPlan"
-    counted_for: tuple[str, str] | None
-
 
 class ClientConnections:
-    """The number of connections of each client. Only this class changes `ClientConnection.counted_for`."""
+    """The number of connections of each client. Only this class changes `ClientSide.counted_for`."""
 
     __slots__ = ("_counts", "_registry")
 
@@ -31,7 +20,7 @@ class ClientConnections:
         self._counts: dict[tuple[str, str], int] = {}  # by listener and client
         self._registry = registry
 
-    def enter(self, downstream: Counted, client: str) -> int:
+    def enter(self, downstream: ClientSide, client: str) -> int:
         """Count the connection for `client`. Return how many connections this client has now, or 0 if it is not
         counted.
         """
@@ -42,7 +31,7 @@ class ClientConnections:
         count = self._counts[key] = self._counts.get(key, 0) + 1
         return count
 
-    def leave(self, downstream: Counted) -> None:
+    def leave(self, downstream: ClientSide) -> None:
         key, downstream.counted_for = downstream.counted_for, None
         if key is None:
             return
@@ -52,7 +41,7 @@ class ClientConnections:
         else:
             del self._counts[key]
 
-    def admit(self, downstream: Counted, client: str) -> bool:
+    def admit(self, downstream: ClientSide, client: str) -> bool:
         """Count a connection from a trusted proxy towards the limit of `client`, which has just sent a request. Return
         False, and count nothing, if `client` has too many connections.
         """

@@ -33,6 +33,7 @@ from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.handshake_failures import PROXY_HEADER
 from balancer.proxy.downstream.refused_requests import refuse
+from balancer.proxy.exchange.client_side import NO_CLIENT
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
@@ -75,8 +76,6 @@ class Downstream(ClientConnection):
     - `closes` means that the connection closes after the current response.
     - `must_close` asks for a close after the current response. If the head of that response is already sent, the
       connection closes after the next response.
-    - `bytes_out` is the number of bytes written for the current or last exchange.
-    - `head_out` is the number of these bytes that belong to the head of the final response.
     """
 
     __slots__ = (
@@ -86,19 +85,13 @@ class Downstream(ClientConnection):
         "_empty_lines",
         "_linger_until",
         "_partial",
-        "bytes_in",
-        "bytes_out",
         "closes",
         "exchange",
         "head_from",
-        "head_out",
         "must_close",
         "server",
         "state",
     )
-
-    may_log_in = True
-    behind = False  # the client gets only one response at a time
 
     def __init__(
         self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
@@ -108,10 +101,9 @@ class Downstream(ClientConnection):
         self.exchange: Exchange | None = None
         self.must_close = listener.outdated  # the listener was removed, or changed between TLS and plain text
         self.closes = False
-        self.bytes_out = self.head_out = 0
         self._chunked = False  # whether the current response is sent in chunks
         self.state = AWAITING_HEAD
-        self.bytes_in = self._empty_lines = 0
+        self._empty_lines = 0
         self._body: RequestBody | None = None
         self._ahead = b""
         self._partial: PartialRequest | None = None
@@ -512,6 +504,14 @@ class Downstream(ClientConnection):
         return self.server.clients.admit(self, client)
 
     @property
+    def may_log_in(self) -> bool:
+        return True
+
+    @property
+    def behind(self) -> bool:
+        return False  # the client gets only one response at a time
+
+    @property
     def trailers(self) -> bytes:
         """The trailer fields of the request. They are complete when its body has ended."""
         return b"" if self._body is None else self._body.trailers
@@ -537,7 +537,7 @@ class Downstream(ClientConnection):
             # Give the exchange object back for use by other connections, because this connection may stay idle for a
             # long time.
             self.exchange = self._body = self.forwarder.view_of = None
-            del exchange.downstream
+            exchange.downstream = NO_CLIENT
             spare.append(exchange)
         else:
             self.free_exchange()

@@ -22,6 +22,7 @@ from balancer.protocols.http1.forwarding import Edit, response_head
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
 from balancer.protocols.http1.request import parse_translated_head
 from balancer.protocols.http2.session import CANCEL, HTTP_1_1_REQUIRED, INTERNAL_ERROR, without_body
+from balancer.proxy.exchange.client_side import ClientSide
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
@@ -30,11 +31,9 @@ from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.stream import HIGH_WATER
 
 if TYPE_CHECKING:
-    from balancer.protocols.http1.client_fields import Forwarder
     from balancer.protocols.http1.client_view import ClientView
     from balancer.proxy.downstream.connection_server import ConnectionServer
     from balancer.proxy.downstream.http2_connection import Http2Connection
-    from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.proxy.files.file_responses import ReadyFile
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
@@ -45,11 +44,10 @@ ENOUGH: Final = 256 * 1024
 HOLD: Final = 0.25  # seconds; after them a held request begins, because its client may wait for the response first
 
 
-class Http2Stream:
+class Http2Stream(ClientSide):
     """The client's side of one exchange. `reusable` means that the stream can serve another request.
 
-    The timer wheel uses `deadline` and `slot_at`. The wheel watches a stream only while the client uploads a body or
-    reads slowly.
+    The timer wheel watches a stream only while the client uploads a body or reads slowly.
     """
 
     __deletable__ = ("_connection", "exchange")
@@ -61,44 +59,18 @@ class Http2Stream:
         "_stalled_size",
         "_upload",
         "_view",
-        "bytes_in",
-        "bytes_out",
-        "closed",
-        "counted_for",
-        "deadline",
         "exchange",
-        "forwarder",
-        "head_out",
         "held",
-        "listener",
-        "logins",
-        "needs_view",
         "number",
-        "peer",
-        "peer_bytes",
         "reusable",
         "server",
-        "slot_at",
-        "trusted",
     )
 
-    may_log_in = False  # a login would apply to all streams of the connection
-
-    forwarder: "Forwarder"
-    listener: "ListenerPlan"
-    logins: LoginConnections | None
-    needs_view: bool
-    peer: str
-    peer_bytes: bytes
-    trusted: bool
-
     def __init__(self, server: "ConnectionServer") -> None:
+        super().__init__()
         self.server = server
         self.number = 0
-        self.counted_for: tuple[str, str] | None = None
-        self.deadline = self.slot_at = math.inf
-        self.bytes_in = self.bytes_out = self.head_out = 0
-        self.closed = self.reusable = False
+        self.reusable = False
         self._paused = False
         self._upload = False  # whether a part of the client's request is still missing
         self._stalled_size = -1  # bytes that the client had not read at the last check, or -1 if it reads fast enough
@@ -295,6 +267,10 @@ class Http2Stream:
         the limit.
         """
         return self.server.clients.admit(self, client)
+
+    @property
+    def may_log_in(self) -> bool:
+        return False  # a login would apply to all streams of the connection
 
     def note_call(self, is_web: bool) -> None:
         self._connection.note_call(is_web)

@@ -51,15 +51,12 @@ class TcpConnection(ClientConnection):
         "_limit",
         "_over",
         "_passed",
-        "bytes_in",
-        "bytes_out",
         "exchange",
         "first_out",
         "server",
     )
 
     exchange: TcpExchange
-    head_out = 0
 
     def __init__(
         self,
@@ -73,7 +70,6 @@ class TcpConnection(ClientConnection):
         super().__init__(server, listener, reported)
         self.server = server
         self._passed = passed
-        self.bytes_in = self.bytes_out = 0
         self.first_out = 0.0
         self._ahead = b""
         self._client_ended = False  # the client sent its FIN before there was a backend

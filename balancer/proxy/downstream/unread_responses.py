@@ -7,17 +7,16 @@ The exchange of a response often ends before the client has read all of it. So t
 - `UnreadResponses` has all readers of one worker, and limits the bytes that wait for all of them together.
 """
 
-import math
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from balancer.errors import CLIENT_STALLED, UNREAD_FLOOD
 from balancer.proxy.downstream.client_connection import STALL_CHECKS
+from balancer.transport.scheduling.timers import TimerWheel, Watched
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.floods import Floods
     from balancer.proxy.downstream.http2_connection import Http2Connection
-    from balancer.transport.scheduling.timers import TimerWheel
 
 # The number of waiting bytes at which a worker begins to reset streams. About 280 unread streams reach this limit.
 MOST: Final = 64 * 1024 * 1024
@@ -28,17 +27,17 @@ FAIR: Final = 512 * 1024
 RELIEF: Final = MOST // 8
 
 
-class Reader:
-    """The client of one connection. `deadline` and `slot_at` belong to the timer wheel."""
+class Reader(Watched):
+    """The client of one connection."""
 
-    __slots__ = ("_checked_at", "_stalled", "_unread", "connection", "deadline", "slot_at")
+    __slots__ = ("_checked_at", "_stalled", "_unread", "connection")
 
     def __init__(self, connection: "Http2Connection", unread: "UnreadResponses") -> None:
+        super().__init__()
         self.connection = connection
         self._unread = unread
         self._checked_at = 0.0
         self._stalled: dict[int, float] = {}  # the streams without progress, with the time of their last progress
-        self.deadline = self.slot_at = math.inf
 
     def wait(self, now: float) -> None:
         """Called when responses begin to wait for the client."""
@@ -73,7 +72,7 @@ class Reader:
 class UnreadResponses:
     """The readers of one worker. When the unread bytes reach `limit`, call `relieve`."""
 
-    def __init__(self, wheel: "TimerWheel", floods: "Floods") -> None:
+    def __init__(self, wheel: TimerWheel, floods: "Floods") -> None:
         self.limit = MOST
         self._wheel = wheel
         self._floods = floods

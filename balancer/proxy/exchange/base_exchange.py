@@ -39,7 +39,7 @@ from balancer.telemetry.request_record import LOGIN, RATE_LIMIT
 
 if TYPE_CHECKING:
     from balancer.proxy.cache.results import Result
-    from balancer.proxy.exchange.client_side import Client
+    from balancer.proxy.exchange.client_side import ClientSide
     from balancer.proxy.exchange.route_plan import RoutePlan
     from balancer.proxy.worker_context import WorkerContext
     from balancer.routing.edits import RouteEdits
@@ -66,9 +66,8 @@ class BaseExchange(Requester):
     """
 
     __slots__ = ("_changes", "_wait", "cached", "downstream", "head_s", "outcome", "route", "server", "tunnel", "user")
-    __deletable__ = ("downstream",)  # for mypyc
 
-    def __init__(self, downstream: "Client", server: "WorkerContext") -> None:
+    def __init__(self, downstream: "ClientSide", server: "WorkerContext") -> None:
         super().__init__(server.upstream)
         self.downstream = downstream
         self.server = server

@@ -82,7 +82,6 @@ class Exchange(BaseExchange):
         "script",
     )
 
-    downstream: "ClientSide"
     edits: "RouteEdits | RoutePlan"
 
     def __init__(self, downstream: "ClientSide", server: "WorkerContext") -> None:

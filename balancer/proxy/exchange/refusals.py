@@ -12,7 +12,7 @@ from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
     from balancer.protocols.http1.message import RequestHead
-    from balancer.proxy.exchange.client_side import Client
+    from balancer.proxy.exchange.client_side import ClientSide
 
 log = get_logger()
 
@@ -52,7 +52,7 @@ class Refusals:
             )
 
 
-def log_refusal(refusals: Refusals, client: "Client", head: "RequestHead", outcome: Outcome, detail: str) -> None:
+def log_refusal(refusals: Refusals, client: "ClientSide", head: "RequestHead", outcome: Outcome, detail: str) -> None:
     """Log why a request with a complete head is refused."""
     refusals.happened(
         listener=client.listener.name,

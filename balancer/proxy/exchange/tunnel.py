@@ -14,7 +14,7 @@ from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.stream import ResponseReceiver
 
 if TYPE_CHECKING:
-    from balancer.proxy.exchange.client_side import Client
+    from balancer.proxy.exchange.client_side import ClientSide
 
 # When one side has sent a FIN, the tunnel closes after this many seconds without data. That side may be gone, and the
 # other side may ignore the FIN. After a minute, most tunnels have nothing more to send.
@@ -30,7 +30,7 @@ class Tunnel(ResponseReceiver):
     after_client: ClassVar[float] = HALF_CLOSED_IDLE  # the limit after the FIN of the client
 
     def __init__(
-        self, client: "Client", attempt: Attempt, idle: float | None, on_end: Callable[[Outcome], None]
+        self, client: "ClientSide", attempt: Attempt, idle: float | None, on_end: Callable[[Outcome], None]
     ) -> None:
         """The tunnel ends after `idle` seconds without data. None means no limit. `end` calls `on_end` once."""
         assert attempt.stream is not None
@@ -111,7 +111,7 @@ class TcpTunnel(Tunnel):
 
     def __init__(
         self,
-        client: "Client",
+        client: "ClientSide",
         attempt: Attempt,
         idle: float | None,
         on_end: Callable[[Outcome], None],

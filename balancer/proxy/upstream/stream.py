@@ -25,7 +25,7 @@ from balancer.clock import monotonic
 from balancer.errors import TUNNEL_CLOSED, Outcome
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.request import BackendRequest
-from balancer.transport.scheduling.timers import TimerWheel
+from balancer.transport.scheduling.timers import TimerWheel, Watched
 
 HIGH_WATER: Final = 64 * 1024  # bytes that may wait for a slow reader before the other side is paused
 PAUSED_CHECK: Final = 1.0  # seconds between two checks of a deadline that has passed during a pause
@@ -69,7 +69,7 @@ class ResponseReceiver:
         """The backend has caught up."""
 
 
-class BackendStream:
+class BackendStream(Watched):
     """One request and its response.
 
     - `receiver` is None unless the stream is open.
@@ -78,7 +78,6 @@ class BackendStream:
     - `failure` says during `on_head` what is wrong with the body, if that is already known. `on_error` follows.
     - `dropped` is set with the error STALE_CONNECTION if the backend had received the request.
     - `reset_code` is the error code of HTTP/2 with which the backend has ended the stream, or -1.
-    - `deadline` and `slot_at` belong to the timer wheel.
     """
 
     __slots__ = (
@@ -86,22 +85,20 @@ class BackendStream:
         "_wheel",
         "closed",
         "congested",
-        "deadline",
         "dropped",
         "failure",
         "paused",
         "receiver",
         "reset_code",
-        "slot_at",
     )
 
     def __init__(self, wheel: TimerWheel) -> None:
+        super().__init__()
         self._wheel = wheel
         self.receiver: ResponseReceiver | None = None
         self.failure = ""
         self.reset_code = -1
         self.closed = self.paused = self.congested = self.dropped = False
-        self.deadline = self.slot_at = math.inf
         self._late_at = math.inf  # the last deadline that was set because the event loop was late
 
     # The request.

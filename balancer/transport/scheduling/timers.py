@@ -44,17 +44,20 @@ class Loop(Protocol):
     def call_at(self, when: float, callback: Callable[..., object], /, *args: Any) -> Timer: ...
 
 
-class Watched(Protocol):
+class Watched:
     """An entry of the wheel. The wheel calls `on_deadline` at the time `deadline`, or never if `deadline` is inf.
 
-    The wheel sets `slot_at`, which must be inf in a new entry. To change a deadline at low cost, assign `deadline`, and
-    call `watch` only if the new deadline is earlier than `slot_at`.
+    The wheel sets `slot_at`. To change a deadline at low cost, assign `deadline`, and call `watch` only if the new
+    deadline is earlier than `slot_at`.
     """
 
-    deadline: float
-    slot_at: float
+    __slots__ = ("deadline", "slot_at")
 
-    def on_deadline(self, now: float) -> None: ...
+    def __init__(self) -> None:
+        self.deadline = self.slot_at = math.inf
+
+    def on_deadline(self, now: float) -> None:
+        raise NotImplementedError
 
 
 class TimerWheel:

@@ -9,7 +9,6 @@ and closes with its last one.
 """
 
 import asyncio
-import math
 import socket
 from typing import TYPE_CHECKING, Final, cast
 
@@ -36,6 +35,7 @@ from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD, certificate_refusal
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
+from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.socket_state import readable
 
 if TYPE_CHECKING:
@@ -75,8 +75,10 @@ def as_grpc(web: BackendRequest) -> tuple[BackendRequest, Base64Decoder | None]:
     return request, decoder
 
 
-class Http2Upstream:
-    """`ready` gets None when the backend has sent its settings, or else the bytes that it sent instead."""
+class Http2Upstream(Watched):
+    """`ready` gets None when the backend has sent its settings, or else the bytes that it sent instead. `deadline`
+    is that of the idle timeout.
+    """
 
     __slots__ = (
         "_age_limit",
@@ -90,7 +92,6 @@ class Http2Upstream:
         "_streams",
         "_woke_at",
         "closed",
-        "deadline",
         "limit",
         "reads",
         "ready",
@@ -98,7 +99,6 @@ class Http2Upstream:
         "scheme",
         "server_name",
         "session",
-        "slot_at",
         "tls_problem",
         "transport",
         "usable",
@@ -107,6 +107,7 @@ class Http2Upstream:
     transport: asyncio.Transport
 
     def __init__(self, pool: "Http2Connections", server_name: str | None, age_limit: float) -> None:
+        super().__init__()
         self._pool = pool
         self.server_name = server_name
         self.scheme = b"http" if pool.tls is None else b"https"
@@ -117,7 +118,6 @@ class Http2Upstream:
         self.closed = False
         self.tls_problem = ""
         self.reads = self.refusals = 0
-        self.deadline = self.slot_at = math.inf  # of the idle timeout
         self._age_limit = age_limit
         self._opened = monotonic()
         self._requests = 0
