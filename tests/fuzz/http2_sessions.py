@@ -85,6 +85,11 @@ class Watched:
         return len(data)
 
 
+def _perhaps_compact(rng: Random) -> None:
+    if rng.random() < 0.1:
+        Session.compact_idle(0, 10)
+
+
 # ---- valid sessions
 
 
@@ -106,6 +111,7 @@ def judge_valid(rng: Random, talk: Conversation) -> str:
             waiting += [number for number, is_open in watched.begun.items() if is_open and number not in content]
         if at >= len(data):
             waiting = [number for number in waiting if talk.streams[number].ended or talk.streams[number].reset]
+        _perhaps_compact(rng)
         for number in waiting[:]:
             part, last = session.take(number)
             content[number] = content.get(number, 0) + len(part)
@@ -176,6 +182,7 @@ def judge_damaged(rng: Random, talk: Conversation) -> str:
 def _call(rng: Random, watched: Watched) -> None:
     session = watched.session
     number = pick(rng, NUMBERS)
+    _perhaps_compact(rng)
     choice = int(rng.random() * 12)
     if choice < 3:
         watched.pull(pick(rng, (0, 1, 20_000, 100_000)))

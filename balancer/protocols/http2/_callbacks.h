@@ -19,7 +19,7 @@ static int set_priority(Session *self, int32_t id, nghttp2_extpri field) {
     if (nghttp2.session_change_extpri_stream_priority == NULL)
         return 0;
     nghttp2_extpri priority = first_priority(&self->priorities, id, field);
-    return checked(nghttp2.session_change_extpri_stream_priority(self->session, id, &priority, 1));
+    return checked(nghttp2.session_change_extpri_stream_priority(engine(self), id, &priority, 1));
 }
 
 static int on_extension_chunk(nghttp2_session *Py_UNUSED(session), const nghttp2_frame_hd *Py_UNUSED(frame),
@@ -180,7 +180,7 @@ static int on_headers(Session *self, Stream *stream, int complete) {
     if (head == NULL)
         return 0;
     if (stream->reported && head->too_large) {
-        result = checked(nghttp2.submit_rst_stream(self->session, FLAG_NONE, stream->id, CODE_ENHANCE_YOUR_CALM));
+        result = checked(nghttp2.submit_rst_stream(engine(self), FLAG_NONE, stream->id, CODE_ENHANCE_YOUR_CALM));
     } else if (stream->reported && stream->ended) {
         result = 0; /* the response is complete, so nothing needs the trailer fields */
     } else if (stream->reported) {

@@ -5,6 +5,7 @@
  * it has one part:
  *
  *     _nghttp2.h          the functions of libnghttp2
+ *     _arena.h            the memory of libnghttp2, which shrinks while a session is idle
  *     _frame_order.h      whether a client may still send a frame on its stream
  *     _priorities.h       the order of responses
  *     _request_head.h     heads of requests, as text of HTTP/1.1
@@ -22,6 +23,7 @@
 #include <structmember.h>
 
 #include "_nghttp2.h"
+#include "_arena.h"
 #include "_frame_order.h"
 #include "_priorities.h"
 #include "_request_head.h"
@@ -36,13 +38,6 @@
 #define ACKS 100            /* answers to PING and SETTINGS that may wait until the client reads */
 #define WAITING 1000        /* frames without content that may wait until the client reads */
 #define SENT_HEAD (1 << 20) /* bytes of a response head; the limit for heads of backends is lower */
-
-/* libnghttp2 keeps many small objects for each connection. With Python's allocator, they need less memory. */
-static void *take_memory(size_t size, void *Py_UNUSED(data)) { return PyMem_Malloc(size); }
-static void free_memory(void *memory, void *Py_UNUSED(data)) { PyMem_Free(memory); }
-static void *take_zeros(size_t count, size_t size, void *Py_UNUSED(data)) { return PyMem_Calloc(count, size); }
-static void *resize_memory(void *memory, size_t size, void *Py_UNUSED(data)) { return PyMem_Realloc(memory, size); }
-static nghttp2_mem allocator = {NULL, take_memory, free_memory, take_zeros, resize_memory};
 
 /* Returns the stream with a number that Python gave, or NULL if it is closed or was not reported. If `number` is not an
  * integer, this sets an exception. */
@@ -109,17 +104,21 @@ static nghttp2_option *new_options(void) {
 static int start(Session *self, const nghttp2_settings_entry *settings, size_t count, int32_t connection_credit) {
     nghttp2_session_callbacks *callbacks = new_callbacks();
     nghttp2_option *options = callbacks == NULL ? NULL : new_options();
+    nghttp2_mem allocator = open_arena(&self->arena); /* libnghttp2 copies it */
     int result = options == NULL
                      ? ERR_NOMEM
                      : nghttp2.session_server_new3(&self->session, callbacks, self, options, &allocator);
+    self->arena.filling = 0;
+    if (result)
+        self->session = NULL; /* libnghttp2 has freed it */
     if (options != NULL)
         nghttp2.option_del(options);
     if (callbacks != NULL)
         nghttp2.session_callbacks_del(callbacks);
     if (result == 0)
-        result = nghttp2.submit_settings(self->session, FLAG_NONE, settings, count);
+        result = nghttp2.submit_settings(engine(self), FLAG_NONE, settings, count);
     if (result == 0)
-        result = nghttp2.session_set_local_window_size(self->session, FLAG_NONE, 0, connection_credit);
+        result = nghttp2.session_set_local_window_size(engine(self), FLAG_NONE, 0, connection_credit);
     return result;
 }
 
@@ -165,7 +164,8 @@ static PyObject *Session_limit_heads(Session *self, PyObject *args) {
 static void Session_dealloc(Session *self) {
     PyTypeObject *type = Py_TYPE(self);
     if (self->session != NULL)
-        nghttp2.session_del(self->session);
+        nghttp2.session_del(engine(self));
+    close_arena(&self->arena);
     while (self->streams != NULL)
         free_stream(self, self->streams);
     all_more -= self->counted;
@@ -206,7 +206,7 @@ static PyObject *read_frames(Session *self, PyObject *data) {
     self->most_idle = self->idle + AT_ONCE;
     int code;
     size_t allowed = before_fault(&self->order, (const uint8_t *)bytes, (size_t)size, FRAMES, &code);
-    ssize_t result = nghttp2.session_mem_recv(self->session, (const uint8_t *)bytes, allowed);
+    ssize_t result = nghttp2.session_mem_recv(engine(self), (const uint8_t *)bytes, allowed);
     /* Only a part of a frame has arrived, or only frames that are ignored, such as the rest of a refused upload. */
     if (!self->noticed)
         self->idle += 1 + (int)(allowed / IGNORED);
@@ -219,7 +219,7 @@ static PyObject *read_frames(Session *self, PyObject *data) {
         result = ERR_CALLBACK_FAILURE;
     if (result >= 0 && refill_connection(self)) /* libnghttp2 may have dropped content of closed streams */
         result = ERR_CALLBACK_FAILURE;
-    if (result >= 0 && nghttp2.session_get_outbound_queue_size(self->session) > WAITING)
+    if (result >= 0 && nghttp2.session_get_outbound_queue_size(engine(self)) > WAITING)
         result = ERR_FLOODED;
     if (result >= 0)
         return events;
@@ -314,9 +314,9 @@ static int finish(Session *self, Stream *stream, PyObject *trailers) {
 
 /* Sends a 1xx response, or drops it if many frames wait already, because the client does not read. */
 static int send_interim(Session *self, Stream *stream, const Fields *fields) {
-    if (nghttp2.session_get_outbound_queue_size(self->session) > WAITING / 2)
+    if (nghttp2.session_get_outbound_queue_size(engine(self)) > WAITING / 2)
         return 0;
-    return nghttp2.submit_headers(self->session, FLAG_NONE, stream->id, NULL, fields->all, fields->count, NULL);
+    return nghttp2.submit_headers(engine(self), FLAG_NONE, stream->id, NULL, fields->all, fields->count, NULL);
 }
 
 /* Sends the head of a response, and whatever is queued after it. */
@@ -324,7 +324,7 @@ static int send_response(Session *self, Stream *stream, const Fields *fields) {
     nghttp2_data_provider content = {{.ptr = stream}, on_read};
     int empty = stream->ended && stream->queued == 0 && stream->ending == NULL && !self->holding;
     stream->answered = 1;
-    return nghttp2.submit_response(self->session, stream->id, fields->all, fields->count, empty ? NULL : &content);
+    return nghttp2.submit_response(engine(self), stream->id, fields->all, fields->count, empty ? NULL : &content);
 }
 
 static PyObject *Session_respond(Session *self, PyObject *const *args, Py_ssize_t count) {
@@ -372,7 +372,7 @@ static PyObject *Session_send(Session *self, PyObject *const *args, Py_ssize_t c
         return NULL;
     if (stream->waiting && (stream->queued || stream->ended)) {
         stream->waiting = 0;
-        if (failed(nghttp2.session_resume_data(self->session, stream->id)))
+        if (failed(nghttp2.session_resume_data(engine(self), stream->id)))
             return NULL;
     }
     return PyLong_FromSize_t(stream->queued);
@@ -390,9 +390,9 @@ static PyObject *Session_credit(Session *self, PyObject *number) {
         return NULL;
     if (self->broken)
         return PyLong_FromLong(0);
-    long own = id ? nghttp2.session_get_stream_remote_window_size(self->session, (int32_t)id)
-                  : (long)nghttp2.session_get_remote_settings(self->session, SETTING_INITIAL_WINDOW_SIZE);
-    long shared = nghttp2.session_get_remote_window_size(self->session);
+    long own = id ? nghttp2.session_get_stream_remote_window_size(engine(self), (int32_t)id)
+                  : (long)nghttp2.session_get_remote_settings(engine(self), SETTING_INITIAL_WINDOW_SIZE);
+    long shared = nghttp2.session_get_remote_window_size(engine(self));
     long least = own < shared ? own : shared;
     return PyLong_FromLong(least < 0 ? 0 : least);
 }
@@ -408,7 +408,7 @@ static PyObject *Session_reset(Session *self, PyObject *const *args, Py_ssize_t 
         stream->ended = 1; /* Python expects no event for it */
         drop_content(self, stream);
         if (drop_request(self, stream)
-            || failed(nghttp2.submit_rst_stream(self->session, FLAG_NONE, stream->id, (uint32_t)code)))
+            || failed(nghttp2.submit_rst_stream(engine(self), FLAG_NONE, stream->id, (uint32_t)code)))
             return NULL;
     }
     Py_RETURN_NONE;
@@ -421,7 +421,7 @@ static PyObject *Session_stalled(Session *self, PyObject *Py_UNUSED(none)) {
     for (Stream *stream = self->broken ? NULL : self->streams; found != NULL && stream != NULL; stream = stream->after) {
         int stalled = stream->queued && !stream->moved;
         if (stalled && self->moved) /* other streams were first; stalled only if this one has no credit */
-            stalled = nghttp2.session_get_stream_remote_window_size(self->session, stream->id) <= 0;
+            stalled = nghttp2.session_get_stream_remote_window_size(engine(self), stream->id) <= 0;
         stream->moved = 0;
         PyObject *number = stalled ? PyLong_FromLong(stream->id) : NULL;
         if (stalled && (number == NULL || PyList_Append(found, number)))
@@ -434,11 +434,11 @@ static PyObject *Session_stalled(Session *self, PyObject *Py_UNUSED(none)) {
 
 static PyObject *Session_waiting(Session *self, PyObject *Py_UNUSED(none)) {
     PyObject *found = PyList_New(0);
-    int open = !self->broken && nghttp2.session_get_remote_window_size(self->session) > 0;
+    int open = !self->broken && nghttp2.session_get_remote_window_size(engine(self)) > 0;
     for (Stream *stream = self->broken ? NULL : self->streams; found != NULL && stream != NULL; stream = stream->after) {
         if (stream->first == NULL)
             continue;
-        int credit = open && nghttp2.session_get_stream_remote_window_size(self->session, stream->id) > 0;
+        int credit = open && nghttp2.session_get_stream_remote_window_size(engine(self), stream->id) > 0;
         PyObject *entry = Py_BuildValue("(iKi)", credit, (unsigned long long)stream->moved_at, (int)stream->id);
         if (entry == NULL || PyList_Append(found, entry))
             Py_CLEAR(found);
@@ -460,18 +460,18 @@ static PyObject *Session_pull(Session *self, PyObject *most) {
         return NULL;
     if (self->events != NULL || self->out != NULL)
         return PyErr_Format(PyExc_RuntimeError, "the session is in use");
-    if (self->broken || !(self->announcing || nghttp2.session_want_write(self->session)))
+    if (self->broken || !(self->announcing || nghttp2.session_want_write(engine(self))))
         return PyBytes_FromStringAndSize(NULL, 0);
     self->most = limit;
     size_t guess = (self->queued < limit ? self->queued : limit) + 512;
     if ((self->out = PyBytes_FromStringAndSize(NULL, (Py_ssize_t)guess)) == NULL)
         return NULL;
     self->out_size = 0;
-    int result = nghttp2.session_send(self->session);
+    int result = nghttp2.session_send(engine(self));
     if (result >= 0 && self->announcing) { /* libnghttp2 would send GOAWAY before the ends of responses */
         self->announcing = 0;
-        if ((result = nghttp2.submit_shutdown_notice(self->session)) >= 0)
-            result = nghttp2.session_send(self->session);
+        if ((result = nghttp2.submit_shutdown_notice(engine(self))) >= 0)
+            result = nghttp2.session_send(engine(self));
     }
     PyObject *out = self->out;
     self->out = NULL;
@@ -488,7 +488,7 @@ static int release_ends(Session *self) {
     for (Stream *stream = self->holding && !self->broken ? self->streams : NULL; stream != NULL; stream = stream->after)
         if (stream->waiting && stream->ended) {
             stream->waiting = 0;
-            if (failed(nghttp2.session_resume_data(self->session, stream->id)))
+            if (failed(nghttp2.session_resume_data(engine(self), stream->id)))
                 return -1;
         }
     self->holding = 0;
@@ -517,9 +517,9 @@ static PyObject *Session_end(Session *self, PyObject *args) {
         return NULL;
     if (!self->broken) {
         if (last < 0)
-            last = nghttp2.session_get_last_proc_stream_id(self->session);
+            last = nghttp2.session_get_last_proc_stream_id(engine(self));
         self->announcing = 0; /* the second GOAWAY must not name a higher stream than the first */
-        if (release_ends(self) || failed(nghttp2.submit_goaway(self->session, FLAG_NONE, last, code, NULL, 0)))
+        if (release_ends(self) || failed(nghttp2.submit_goaway(engine(self), FLAG_NONE, last, code, NULL, 0)))
             return NULL;
         self->refusing = 1;
     }
@@ -528,16 +528,25 @@ static PyObject *Session_end(Session *self, PyObject *args) {
 
 static PyObject *Session_over(Session *self, void *Py_UNUSED(closure)) {
     return PyBool_FromLong(
-        self->broken || (!nghttp2.session_want_read(self->session) && !nghttp2.session_want_write(self->session)));
+        self->broken || (!nghttp2.session_want_read(engine(self)) && !nghttp2.session_want_write(engine(self))));
 }
 
 static PyObject *Session_pending(Session *self, void *Py_UNUSED(closure)) {
     return PyBool_FromLong(self->broken || self->late != NULL || self->queued || self->announcing
-                           || nghttp2.session_want_write(self->session)
-                           || !nghttp2.session_want_read(self->session));
+                           || nghttp2.session_want_write(engine(self))
+                           || !nghttp2.session_want_read(engine(self)));
+}
+
+static PyObject *Session_compact_idle(PyObject *Py_UNUSED(type), PyObject *args) {
+    unsigned int age, most;
+    if (!PyArg_ParseTuple(args, "II", &age, &most))
+        return NULL;
+    compact_idle(age, most);
+    return PyBool_FromLong(free_count < mapped_count);
 }
 
 static PyMethodDef methods[] = {
+    {"compact_idle", Session_compact_idle, METH_VARARGS | METH_STATIC, NULL},
     {"limit_heads", (PyCFunction)Session_limit_heads, METH_VARARGS, NULL},
     {"feed", (PyCFunction)Session_feed, METH_O, NULL},
     {"take_late", (PyCFunction)Session_take_late, METH_NOARGS, NULL},

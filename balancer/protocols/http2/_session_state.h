@@ -43,7 +43,8 @@ typedef struct Stream {
 
 typedef struct {
     PyObject_HEAD
-    nghttp2_session *session;
+    nghttp2_session *session; /* pass it to libnghttp2 only through `engine` */
+    Arena arena;
     Stream *streams;
     int last;     /* the highest number of a stream that Python knows */
     int refusing; /* `end` was called, so no more requests are accepted */
@@ -93,6 +94,12 @@ static size_t uploads;    /* bytes of requests that Python has not taken */
 static size_t all_more;   /* bytes of extra credit that clients have, or can still use */
 static uint64_t progress; /* how often clients took content */
 
+/* Returns the session of libnghttp2, with its memory in place. */
+static inline nghttp2_session *engine(Session *self) {
+    use_arena(&self->arena);
+    return self->session;
+}
+
 static void free_head(Session *self) {
     Head *head = self->head;
     if (head == NULL)
@@ -138,7 +145,7 @@ static void free_stream(Session *self, Stream *stream) {
 }
 
 static Stream *stream_of(Session *self, int32_t id) {
-    return nghttp2.session_get_stream_user_data(self->session, id);
+    return nghttp2.session_get_stream_user_data(engine(self), id);
 }
 
 /* Ends the connection from a callback: `feed` raises ConnectionError with `code`. */

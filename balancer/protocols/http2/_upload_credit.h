@@ -13,13 +13,13 @@
 static int refill(Session *self, int32_t id, int32_t open, size_t most) {
     if (open > (int32_t)(most / 2))
         return 0;
-    return nghttp2.submit_window_update(self->session, FLAG_NONE, id, (int32_t)most - open);
+    return nghttp2.submit_window_update(engine(self), FLAG_NONE, id, (int32_t)most - open);
 }
 
 static int refill_stream(Session *self, const Stream *stream) {
     if (stream->complete)
         return 0;
-    int32_t open = nghttp2.session_get_stream_local_window_size(self->session, stream->id);
+    int32_t open = nghttp2.session_get_stream_local_window_size(engine(self), stream->id);
     return refill(self, stream->id, open, stream->credit);
 }
 
@@ -28,9 +28,9 @@ static int refill_stream(Session *self, const Stream *stream) {
 static int refill_connection(Session *self) {
     size_t most = self->connection_credit + self->more;
     int32_t held = uploads > UPLOADS ? (int32_t)self->held : 0;
-    int result = refill(self, 0, nghttp2.session_get_local_window_size(self->session) + held, most);
+    int result = refill(self, 0, nghttp2.session_get_local_window_size(engine(self)) + held, most);
     /* Credit cannot be taken back, so it counts until the client has used it. */
-    int32_t left = nghttp2.session_get_local_window_size(self->session) - (int32_t)self->connection_credit;
+    int32_t left = nghttp2.session_get_local_window_size(engine(self)) - (int32_t)self->connection_credit;
     size_t counted = left > (int32_t)self->more ? (size_t)left : self->more;
     all_more += counted - self->counted;
     self->counted = counted;
@@ -52,7 +52,7 @@ static void adapt_credit(Session *self, Stream *stream, size_t size) {
     if (credit > missing)
         credit = missing > usual ? (size_t)missing : usual;
     /* The content stays in memory until the backend has read it, and the client can still use its old credit. */
-    int32_t open = nghttp2.session_get_stream_local_window_size(self->session, stream->id);
+    int32_t open = nghttp2.session_get_stream_local_window_size(engine(self), stream->id);
     size_t old = size + (missing && open > 0 ? (size_t)open : 0), more = (old > credit ? old : credit) - usual;
     self->more += more - stream->more;
     stream->more = more;

@@ -50,6 +50,10 @@ protocols.
     session.in_head             whether the client has begun a head, and not completed it
     session.idle                frames without content, and fields over a limit, since the last call of `counts`
     session.counts()            returns `idle` and other numbers (see `misuse.Counts`), which then begin at 0 again
+    Session.compact_idle(age, most)
+                                shrinks the memory of up to `most` sessions that were not used since the last `age`
+                                calls began. Their next use restores it. Returns whether to call it again, because
+                                there still are sessions.
 
 An event is a kind, the number of a stream, and a value:
 
@@ -90,6 +94,16 @@ STREAM_CREDIT: Final = 256 * 1024
 # while the uploads of all clients together use much memory (`UPLOADS` in the extension). If it always applied, one slow
 # backend could stop all uploads of a connection.
 CONNECTION_CREDIT: Final = 1024 * 1024
+# `compact_idle` runs at this interval in seconds. It compacts the sessions that were idle for 5 s. It waits so long
+# because restoring a session costs page faults, and clients send their requests in bursts.
+COMPACT_EVERY: Final = 0.1
+_IDLE_INTERVALS: Final = 50
+_COMPACTED_AT_ONCE: Final = 100  # sessions; they take about 1 ms
+
+
+def compact_idle() -> bool:
+    """Shrink the memory of idle sessions. Return whether any session is left."""
+    return Session.compact_idle(_IDLE_INTERVALS, _COMPACTED_AT_ONCE)
 
 
 def goaway(last: int, code: int) -> bytes:

@@ -3,12 +3,14 @@
 import asyncio
 import math
 import resource
-from operator import methodcaller
+from collections.abc import Callable
+from operator import call, methodcaller
 from typing import TYPE_CHECKING, Any, Final
 
 from balancer.balancing.backend import LoadTable
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_CONNECTIONS, CONNECTION_RATE, CONNECTIONS, Outcome
+from balancer.protocols.http2.session import COMPACT_EVERY
 from balancer.proxy.downstream.busiest_clients import BusiestClients
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.client_connections import ClientConnections
@@ -81,6 +83,7 @@ class ConnectionServer(WorkerContext):
         self.hellos = TlsHandshakeQueue()
         self.request_turns = RequestTurns(self.loop)
         self.lost_connections: Turns[Any] = Turns(self.loop, methodcaller("lose_next"), LOST_STREAMS)
+        self.compaction: Turns[Callable[[], bool]] = Turns(self.loop, call, 1, pause=COMPACT_EVERY)  # of HTTP/2
         self.unread_responses = UnreadResponses(self.wheel, self.floods)
         self.last_accept = monotonic()
         self.downstreams: set[ClientConnection] = set()

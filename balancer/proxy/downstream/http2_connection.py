@@ -30,6 +30,7 @@ from balancer.protocols.http2.session import (
     STREAM_CREDIT,
     TOO_LARGE,
     Session,
+    compact_idle,
     goaway,
 )
 from balancer.proxy.downstream.client_connection import ClientConnection
@@ -151,6 +152,8 @@ class Http2Connection(EndingConnection):
         self.session = Session(
             http2.max_streams, STREAM_CREDIT, CONNECTION_CREDIT, limits.head_bytes, limits.header_count
         )
+        if not self.server.compaction.busy:
+            self.server.compaction.enter(compact_idle)
 
     # Receiving.
 

@@ -294,3 +294,12 @@ def test_a_long_response_does_not_delay_the_refusal_of_another_request() -> None
         client.lose()
 
     run(story, CONFIG)
+
+
+def test_the_first_connection_starts_the_compaction_of_idle_sessions() -> None:
+    async def story(proxy: Proxy) -> None:
+        client = Client(proxy, "/own")
+        assert proxy.server.compaction.busy
+        client.lose()
+
+    run(story, CONFIG)
