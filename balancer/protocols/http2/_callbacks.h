@@ -84,15 +84,11 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     Stream *stream = stream_of(self, frame->hd.stream_id);
     if (stream == NULL && self->refusing) /* the next GOAWAY names an earlier request as the last one */
         return checked(nghttp2.submit_rst_stream(session, FLAG_NONE, frame->hd.stream_id, CODE_REFUSED_STREAM));
-    if ((self->head = calloc(1, sizeof(Head))) == NULL) {
-        PyErr_NoMemory();
+    if ((self->head = new_head()) == NULL)
         return ERR_CALLBACK_FAILURE;
-    }
-    self->head->priority = (nghttp2_extpri){.urgency = 3, .inc = 1};
-    self->head->length = UNKNOWN;
     if (stream != NULL)
         return 0;
-    if ((stream = calloc(1, sizeof(Stream))) == NULL) {
+    if ((stream = PyMem_Calloc(1, sizeof(Stream))) == NULL) {
         PyErr_NoMemory();
         return ERR_CALLBACK_FAILURE;
     }

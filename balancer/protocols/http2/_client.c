@@ -74,7 +74,7 @@ static int append(Buffer *buffer, const void *bytes, size_t size) {
         return 0;
     if (buffer->size + size > buffer->room) {
         size_t room = buffer->size + size > 2 * buffer->room ? buffer->size + size : 2 * buffer->room;
-        char *larger = realloc(buffer->bytes, room);
+        char *larger = PyMem_Realloc(buffer->bytes, room);
         if (larger == NULL) {
             PyErr_NoMemory();
             return -1;
@@ -88,7 +88,7 @@ static int append(Buffer *buffer, const void *bytes, size_t size) {
 }
 
 static void clear(Buffer *buffer) {
-    free(buffer->bytes);
+    PyMem_Free(buffer->bytes);
     *buffer = (Buffer){0};
 }
 
@@ -99,7 +99,7 @@ static void drop_chunk(Call *call) {
     if ((call->first = chunk->next) == NULL)
         call->last = NULL;
     Py_DECREF(chunk->bytes);
-    free(chunk);
+    PyMem_Free(chunk);
 }
 
 static void drop_request(Call *call) {
@@ -124,7 +124,7 @@ static void free_call(Client *self, Call *call) {
         self->calls = call->after;
     if (call->after != NULL)
         call->after->before = call->before;
-    free(call);
+    PyMem_Free(call);
 }
 
 /* Returns the call of an open stream, or NULL. libnghttp2 knows a stream only when it has sent the head. */
@@ -458,7 +458,7 @@ static int add_content(Call *call, PyObject *const *args) {
         free_fields(&fields);
     }
     if (size) {
-        Chunk *chunk = malloc(sizeof(Chunk));
+        Chunk *chunk = PyMem_Malloc(sizeof(Chunk));
         if (chunk == NULL) {
             PyErr_NoMemory();
             return -1;
@@ -489,7 +489,7 @@ static int32_t submit(Client *self, Call *call, PyObject *const *args) {
     all[1] = pseudo(":scheme", args[1]);
     all[2] = pseudo(":path", args[2]);
     for (size_t at = 3; at < fields.count; at++)
-        if (all[at].namelen == 4 && memcmp(all[at].name, "host", 4) == 0) { /* RFC 9113 section 8.3.1 */
+        if (IS_NAMED(&all[at], "host")) { /* RFC 9113 section 8.3.1 */
             nghttp2_nv host = all[at];
             memmove(all + 4, all + 3, (at - 3) * sizeof *all);
             all[3] = (nghttp2_nv){.name = (uint8_t *)":authority", .value = host.value, .namelen = 10, .valuelen = host.valuelen};
@@ -508,7 +508,7 @@ static PyObject *Client_request(Client *self, PyObject *const *args, Py_ssize_t 
         return PyErr_Format(PyExc_TypeError, "request takes a method, a scheme, a target, lines and a body");
     if (self->broken)
         return PyLong_FromLong(0);
-    Call *call = calloc(1, sizeof(Call));
+    Call *call = PyMem_Calloc(1, sizeof(Call));
     if (call == NULL)
         return PyErr_NoMemory();
     call->state = OPEN;

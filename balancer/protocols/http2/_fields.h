@@ -2,26 +2,40 @@
  *
  * `Python.h` and `_nghttp2.h` must be included first.
  */
-/* Fields for libnghttp2, made from lines such as "Name: value\r\n". `names` is a copy of the lines, whose names become
- * lower case. */
+enum { FEW = 64 };
+
+/* Fields for libnghttp2, made from lines such as "Name: value\r\n". They point into these lines. libnghttp2 copies them,
+ * and makes the names lower case. */
 typedef struct {
-    nghttp2_nv few[64], *all;
-    char little[4096], *names;
+    nghttp2_nv few[FEW], *all;
     size_t count;
 } Fields;
 
 static void free_fields(Fields *fields) {
     if (fields->all != fields->few)
         free(fields->all);
-    if (fields->names != fields->little)
-        free(fields->names);
 }
 
+/* Whether a name equals `text` in upper or lower case. `text` has only small letters and hyphens. */
+static int is_same_name(const uint8_t *name, const char *text, size_t size) {
+    for (size_t at = 0; at < size; at++)
+        if ((name[at] | 32) != text[at]) /* only a CR would pass for a hyphen, and no name has one */
+            return 0;
+    return 1;
+}
+
+#define IS_NAMED(field, text) ((field)->namelen == sizeof(text) - 1 && is_same_name((field)->name, text, sizeof(text) - 1))
+
 /* Whether a field concerns only an HTTP/1.1 connection (RFC 9113 section 8.2.2). */
-static int is_of_connection(const char *name, size_t size) {
-#define IS(text) (size == sizeof(text) - 1 && memcmp(name, text, sizeof(text) - 1) == 0)
-    return IS("connection") || IS("transfer-encoding") || IS("keep-alive") || IS("upgrade") || IS("proxy-connection");
-#undef IS
+static int is_of_connection(const nghttp2_nv *field) {
+    return IS_NAMED(field, "connection") || IS_NAMED(field, "transfer-encoding") || IS_NAMED(field, "keep-alive")
+           || IS_NAMED(field, "upgrade") || IS_NAMED(field, "proxy-connection");
+}
+
+/* Whether the value differs in each message. Such values would push useful entries out of the compression table, and
+ * libnghttp2 would compare each new value with all of them. */
+static int is_unique(const nghttp2_nv *field) {
+    return IS_NAMED(field, "x-request-id") || IS_NAMED(field, "grpc-timeout") || IS_NAMED(field, "traceparent");
 }
 
 /* Lines to leave out: `spans` is a sorted list of pairs, or NULL. Each pair begins with the offset of the CR LF before a
@@ -43,47 +57,51 @@ static int is_cut(Cuts *cuts, Py_ssize_t start) {
     return 0;
 }
 
-/* Reads the lines in `text` from the offset `from` up to an empty line or the end, without those in `spans` (see Cuts).
- * `reserved` entries are left free at the beginning. */
-static int read_fields(Fields *fields, const char *text, size_t from, size_t size, size_t reserved, PyObject *spans) {
-    const char *lines = text + from;
-    Cuts cuts = {spans, 0};
-    size_t most = reserved;
-    for (const char *at = lines; (at = memchr(at, '\n', (size_t)(lines + size - at))) != NULL; at++)
-        most++;
-    fields->all = most <= 64 ? fields->few : malloc(most * sizeof(nghttp2_nv));
-    fields->names = size <= sizeof fields->little ? fields->little : malloc(size);
-    fields->count = reserved;
-    if (fields->all == NULL || fields->names == NULL) {
-        free_fields(fields);
+/* Makes room for one more field, and for all lines from `at` to `end`. */
+static int enlarge(Fields *fields, const char *at, const char *end) {
+    size_t most = FEW + 1;
+    for (; at < end; at++)
+        most += *at == '\r';
+    if ((fields->all = malloc(most * sizeof(nghttp2_nv))) == NULL) {
         PyErr_NoMemory();
         return -1;
     }
-    memcpy(fields->names, lines, size);
-    char *at = fields->names, *end = at + size;
+    memcpy(fields->all, fields->few, sizeof fields->few);
+    return 0;
+}
+
+/* Reads the lines in `text` from the offset `from` up to an empty line or the end, without those in `spans` (see Cuts).
+ * `reserved` entries are left free at the beginning. */
+static int read_fields(Fields *fields, const char *text, size_t from, size_t size, size_t reserved, PyObject *spans) {
+    Cuts cuts = {spans, 0};
+    fields->all = fields->few;
+    fields->count = reserved;
+    const char *at = text + from, *end = at + size;
     while (at < end && *at != '\r') {
-        char *name = at;
-        for (; at < end && *at != ':' && *at != '\r'; at++)
-            if (*at >= 'A' && *at <= 'Z')
-                *at |= 32;
-        char *stop = at < end ? memchr(at, '\r', (size_t)(end - at)) : NULL;
-        if (stop == NULL || stop == at || at == name) {
+        const char *name = at, *stop = memchr(at, '\r', (size_t)(end - at));
+        const char *colon = stop == NULL ? NULL : memchr(at, ':', (size_t)(stop - at));
+        if (colon == NULL || colon == name) {
             free_fields(fields);
             PyErr_SetString(PyExc_ValueError, "a header field has no name, no colon or no line end");
             return -1;
         }
-        size_t name_size = (size_t)(at - name);
-        char *value = at + 1, *value_end = stop;
+        const char *value = colon + 1, *value_end = stop;
         while (value < value_end && (*value == ' ' || *value == '\t'))
             value++;
         while (value_end > value && (value_end[-1] == ' ' || value_end[-1] == '\t'))
             value_end--;
         at = stop + 2;
-        if (!is_of_connection(name, name_size) && !is_cut(&cuts, (Py_ssize_t)from + (name - fields->names) - 2))
-            fields->all[fields->count++] = (nghttp2_nv){.name = (uint8_t *)name,
-                                                        .value = (uint8_t *)value,
-                                                        .namelen = name_size,
-                                                        .valuelen = (size_t)(value_end - value)};
+        nghttp2_nv field = {.name = (uint8_t *)name,
+                            .value = (uint8_t *)value,
+                            .namelen = (size_t)(colon - name),
+                            .valuelen = (size_t)(value_end - value)};
+        if (is_of_connection(&field) || is_cut(&cuts, name - text - 2))
+            continue;
+        if (is_unique(&field))
+            field.flags = FIELD_NO_INDEX;
+        if (fields->count == FEW && enlarge(fields, at, end))
+            return -1;
+        fields->all[fields->count++] = field;
     }
     return 0;
 }

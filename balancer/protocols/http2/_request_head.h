@@ -5,6 +5,7 @@
  * `Python.h` and `_priorities.h` must be included first.
  */
 enum { COOKIE_CRUMBS = 1000 }; /* browsers send each cookie as a field of its own */
+enum { SPARE_ROOM = 8192 };    /* bytes of text that the spare head may keep */
 #define UNKNOWN UINT64_MAX     /* the length of a body without Content-Length */
 
 typedef struct {
@@ -26,6 +27,33 @@ typedef struct {
     char refused[64]; /* the name of the field that makes the request malformed, if it is known */
     size_t refused_size;
 } Head;
+
+/* Nearly every head arrives in one read, so all sessions can use the same one in turn. This saves four allocations. */
+static Head *spare_head;
+
+/* Returns an empty head, or NULL with an exception. */
+static Head *new_head(void) {
+    Head *head = spare_head != NULL ? spare_head : calloc(1, sizeof(Head));
+    spare_head = NULL;
+    if (head == NULL) {
+        PyErr_NoMemory();
+        return NULL;
+    }
+    head->lines.size = head->cookies.size = head->pseudo.size = 0;
+    *head = (Head){head->lines, head->cookies, head->pseudo, .length = UNKNOWN, .priority = {.urgency = 3, .inc = 1}};
+    return head;
+}
+
+static void release_head(Head *head) {
+    if (spare_head == NULL && head->lines.room + head->cookies.room + head->pseudo.room <= SPARE_ROOM) {
+        spare_head = head;
+        return;
+    }
+    free(head->lines.text);
+    free(head->cookies.text);
+    free(head->pseudo.text);
+    free(head);
+}
 
 static int make_room(Text *text, size_t more) {
     if (text->size + more <= text->room)

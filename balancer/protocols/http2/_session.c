@@ -53,7 +53,7 @@ static int queue(Session *self, Stream *stream, PyObject *bytes, size_t at) {
     size_t size = (size_t)PyBytes_GET_SIZE(bytes) - at;
     if (size == 0)
         return 0;
-    Chunk *chunk = malloc(sizeof(Chunk));
+    Chunk *chunk = PyMem_Malloc(sizeof(Chunk));
     if (chunk == NULL) {
         PyErr_NoMemory();
         return -1;
@@ -327,6 +327,14 @@ static int send_response(Session *self, Stream *stream, const Fields *fields) {
     return nghttp2.submit_response(engine(self), stream->id, fields->all, fields->count, empty ? NULL : &content);
 }
 
+/* Returns where the first CR LF CR LF begins, or NULL. `memmem` would need longer to prepare than this to search. */
+static const char *find_empty_line(const char *at, const char *end) {
+    for (; end - at >= 4 && (at = memchr(at, '\r', (size_t)(end - at - 3))) != NULL; at++)
+        if (memcmp(at, "\r\n\r\n", 4) == 0)
+            return at;
+    return NULL;
+}
+
 static PyObject *Session_respond(Session *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 5 || count > 6 || !PyBytes_Check(args[1]) || !PyBytes_Check(args[2]) || !PyBytes_Check(args[4])
         || (count == 6 && !PyList_Check(args[5])))
@@ -339,7 +347,7 @@ static PyObject *Session_respond(Session *self, PyObject *const *args, Py_ssize_
         return PyLong_FromLong(-1);
     const char *head = PyBytes_AS_STRING(args[1]);
     size_t size = (size_t)PyBytes_GET_SIZE(args[1]);
-    const char *lines = memchr(head, '\n', size), *end = memmem(head, size, "\r\n\r\n", 4);
+    const char *lines = memchr(head, '\n', size), *end = find_empty_line(head, head + size);
     if (end == NULL || lines > end + 1 || lines < head + 13 || lines[-1] != '\r' || memcmp(head, "HTTP/1.", 7) != 0
         || head[8] != ' ')
         return PyErr_Format(PyExc_ValueError, "the head of a response needs a status line and an empty line");
@@ -463,7 +471,7 @@ static PyObject *Session_pull(Session *self, PyObject *most) {
     if (self->broken || !(self->announcing || nghttp2.session_want_write(engine(self))))
         return PyBytes_FromStringAndSize(NULL, 0);
     self->most = limit;
-    size_t guess = (self->queued < limit ? self->queued : limit) + 512;
+    size_t guess = (self->queued < limit ? self->queued : limit) + 256; /* small enough for Python's fast allocator */
     if ((self->out = PyBytes_FromStringAndSize(NULL, (Py_ssize_t)guess)) == NULL)
         return NULL;
     self->out_size = 0;

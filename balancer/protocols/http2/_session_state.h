@@ -101,13 +101,8 @@ static inline nghttp2_session *engine(Session *self) {
 }
 
 static void free_head(Session *self) {
-    Head *head = self->head;
-    if (head == NULL)
-        return;
-    free(head->lines.text);
-    free(head->cookies.text);
-    free(head->pseudo.text);
-    free(head);
+    if (self->head != NULL)
+        release_head(self->head);
     self->head = NULL;
 }
 
@@ -117,7 +112,7 @@ static void drop_chunk(Stream *stream) {
         stream->last = NULL;
     unread -= (size_t)PyBytes_GET_SIZE(chunk->bytes);
     Py_DECREF(chunk->bytes);
-    free(chunk);
+    PyMem_Free(chunk);
 }
 
 static void drop_content(Session *self, Stream *stream) {
@@ -141,7 +136,7 @@ static void free_stream(Session *self, Stream *stream) {
         self->streams = stream->after;
     if (stream->after != NULL)
         stream->after->before = stream->before;
-    free(stream);
+    PyMem_Free(stream);
 }
 
 static Stream *stream_of(Session *self, int32_t id) {

@@ -69,21 +69,21 @@ class Misuse:
 
     def __init__(self, now: float) -> None:
         self._at = now
-        self._spent = {FRAMES: 0.0, RESETS: 0.0, PROVOKED: 0.0}
+        self._spent = [0.0, 0.0, 0.0]  # of FRAMES, RESETS and PROVOKED
 
     def judge(self, counts: Counts, now: float, free_resets: float = 0.0) -> Allowance | None:
         """Add `counts`. Return the allowance that the client has exceeded, or None."""
         seconds = now - self._at
         self._at = now
-        new = {
-            FRAMES: counts.idle - FRAMES_PAID * (counts.requests + counts.parts),
-            RESETS: counts.resets - counts.responses - free_resets,
-            PROVOKED: counts.provoked,
-        }
+        new = (
+            (FRAMES, counts.idle - FRAMES_PAID * (counts.requests + counts.parts)),
+            (RESETS, counts.resets - counts.responses - free_resets),
+            (PROVOKED, counts.provoked),
+        )
         exceeded = None
-        for allowance, count in new.items():
-            left = max(0.0, self._spent[allowance] - seconds * allowance.rate)
-            self._spent[allowance] = spent = max(0.0, left + count)
+        for place, (allowance, count) in enumerate(new):
+            left = max(0.0, self._spent[place] - seconds * allowance.rate)
+            self._spent[place] = spent = max(0.0, left + count)
             if spent > allowance.burst and exceeded is None:
                 exceeded = allowance
         return exceeded

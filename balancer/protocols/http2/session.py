@@ -69,7 +69,11 @@ An event is a kind, the number of a stream, and a value:
 import struct
 from typing import TYPE_CHECKING, Final
 
-REQUEST, TOO_LARGE, MALFORMED, DATA, CLOSED = range(5)
+REQUEST: Final = 0
+TOO_LARGE: Final = 1
+MALFORMED: Final = 2
+DATA: Final = 3
+CLOSED: Final = 4
 
 # Error codes (RFC 9113 section 7).
 NO_ERROR: Final = 0

@@ -265,3 +265,22 @@ def test_the_end_of_a_complete_response_is_not_held_back() -> None:
     client.talk()
     assert len(client.responses[complete].content) == 100_000
     assert [client.responses[number].ended for number in (complete, other)] == [True, False]
+
+
+@pytest.mark.parametrize("count", [62, 63, 64, 65, 200])
+def test_a_response_may_have_many_fields(count: int) -> None:
+    client = Client()
+    number = begin(client)
+    lines = b"".join(b"X-%d: v\r\nConnection: x\r\n" % each for each in range(count))
+    client.session.respond(number, b"HTTP/1.1 200 OK\r\n" + lines + b"\r\n", b"", True, b"")
+    client.talk()
+    assert client.responses[number].head[1:] == [(b"x-%d" % each, b"v") for each in range(count)]
+
+
+def test_request_ids_stay_out_of_the_compression_table() -> None:
+    client = Client()
+    number = begin(client)
+    client.session.respond(number, b"HTTP/1.1 200 OK\r\nX-Request-Id: 1\r\nServer: a\r\n\r\n", b"", True, b"")
+    client.talk()
+    assert client.responses[number].head[1:] == [(b"x-request-id", b"1"), (b"server", b"a")]
+    assert list(client.h2.decoder.header_table.dynamic_entries) == [(b"server", b"a")]
