@@ -15,6 +15,7 @@ _SECTIONS = {
     },
     "Proxy": {
         "cpu": ("proxy.cpu.command", "CPU time per request, beside nginx and HAProxy."),
+        "versions": ("proxy.versions", "CPU time per request and memory, beside another version."),
         "instructions": ("proxy.instructions.command", "Instructions per request, beside another version."),
         "latency": ("proxy.latency", "The latency that each proxy adds."),
         "workers": ("proxy.workers", "Whether two workers serve twice the requests of one."),

@@ -30,6 +30,7 @@ from loadtest.harness.sites import build_at, running_site
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
 _FIRST_LEAST_TIME = (1, 31)  # the free nginx has this strategy since then
+_WITH_NEWER_PEERS = ("cpu", "uneven")
 _TOOLS = ("wrk", "h2load", "gcc", "openssl", "nginx")
 
 
@@ -53,7 +54,7 @@ def _programs(names: Sequence[str], newer: Mapping[str, str]) -> dict[str, dict[
     for tool in _TOOLS:
         _path_of(tool)
     programs = {
-        name: {peer: _path_of(newer[peer] if name == "uneven" else peer) for peer in PARTS[name].peers}
+        name: {peer: _path_of(newer[peer] if name in _WITH_NEWER_PEERS else peer) for peer in PARTS[name].peers}
         for name in names
     }
     if "uneven" in programs:
@@ -158,9 +159,9 @@ def _measure_parts(
 @click.option("--stored", is_flag=True, help="Measure nothing, and write the page from the stored results.")
 @click.option("--quick", is_flag=True, help="Show that all works: one round of few rows, into a temporary folder.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
-@click.option("--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="nginx for the part uneven.")
-@click.option("--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="HAProxy for it.")
-@click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="Envoy for it.")
+@click.option("--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="nginx for cpu and uneven.")
+@click.option("--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="HAProxy for them.")
+@click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="Envoy for uneven.")
 def main(
     *, names: Sequence[str], rounds: int | None, stored: bool, quick: bool, balancer: str | None, **newer: str
 ) -> None:

@@ -6,9 +6,16 @@ from loadtest.benchmarks import rows
 from loadtest.benchmarks.comparisons import Measure, number, tally
 from loadtest.benchmarks.records import Record
 from loadtest.benchmarks.rows import compared
+from loadtest.harness.bursts import NEW_CLIENTS
 
-_SMALL = {"get64": "as much with keep-alive", "tls": "with TLS", "connect": "on a new connection"}
-_LARGE = {"get1m": "the CPU time of the better peer with default buffers", "get1m buffers": "with tuned buffers"}
+_SMALL = {
+    "get64": "as much with keep-alive",
+    "tls": "with TLS",
+    "connect": "on a new connection",
+    "handshake": "with a full TLS handshake",
+    "http2_single": "with one stream of HTTP/2",
+}
+_LARGE = {"get1m": "the CPU time of the better peer with default buffers", "get1m buffers": "if the peers are tuned"}
 _CLUSTER = {"puts 1": "as fast with one connection", "puts 64": "with 64 connections"}
 
 
@@ -29,6 +36,14 @@ def _example(record: Record, measures: Mapping[str, Measure], key: str, case: st
     return f" If {case}, {ours} % of the requests fail, compared with {best} % behind the best peer."
 
 
+def _burst(record: Record) -> str:
+    one = compared(record, rows.BURST).get("burst")
+    if one is None:
+        return ""
+    ours, best = number(one.median(one.ours)), number(one.median(one.best_peer))
+    return f" At a busy worker, {NEW_CLIENTS} new clients are served in {ours} ms, and by the better peer in {best} ms."
+
+
 def statements(records: Mapping[str, Record]) -> dict[str, str]:
     """One line for each subject."""
     cpu, cluster = records["cpu"], records["cluster"]
@@ -43,8 +58,8 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
         f"balancer is {tally(faults)}.{hangs}",
         "uneven": f"**Slow backends.** Of {len(uneven)} workloads, compared with the best of nginx, HAProxy and Envoy, "
         f"the balancer is {tally(uneven)}.{slow}",
-        "small": "**CPU time.** Compared with the better of nginx and HAProxy, a small request costs "
-        f"{_ratios(cpu, rows.CPU, _SMALL)}.",
+        "small": f"**CPU time.** Compared with the better of nginx {cpu.peers['nginx']} and HAProxy "
+        f"{cpu.peers['haproxy']}, a small request costs {_ratios(cpu, rows.CPU, _SMALL)}.{_burst(cpu)}",
         "large": f"**Large bodies.** A response of 1 MiB costs {_ratios(cpu, rows.CPU, _LARGE)}.",
         "cluster": f"**The cluster.** Compared with etcd, it writes {_ratios(cluster, rows.CLUSTER, _CLUSTER)}"
         f". After the leader is killed, writes resume in {number(fail_over.median('raft'))} ms, and with etcd in "

@@ -63,6 +63,7 @@ def page(records: Records) -> str:
         "machines": _machines(records),
         "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
         "idle": _idle(cpu),
+        "burst": _burst(cpu),
         "latency": _table("µs", compared(records["latency"], rows.LATENCY), NAMES),
         "workers": _workers(records["workers"]),
         "faults": _table("% of requests that fail", compared(records["faults"], rows.FAULTS), NAMES),
@@ -149,6 +150,13 @@ def _table(
 def _idle(record: Record) -> str:
     lines = [[one.measure.title, *_medians(one, NAMES)] for one in compared(record, rows.IDLE).values()]
     return _markdown(["Bytes while idle", *(PRODUCTS[name] for name in NAMES)], lines)
+
+
+def _burst(record: Record) -> str:
+    """The table with its explanation, or nothing if the record lacks the row."""
+    found = compared(record, rows.BURST)
+    method = "The new clients connect at once, and send one request each. A round counts the slowest of four bursts."
+    return f"\n\n{_table('ms until the answer', found, NAMES, ratios=True)}\n\n{method}" if found else ""
 
 
 def _workers(record: Record) -> str:

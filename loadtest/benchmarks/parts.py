@@ -28,14 +28,14 @@ from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
 from loadtest.cluster import coordination, engines
 from loadtest.cluster.trio import GET, PUT, etcd, load
-from loadtest.harness.processes import RunError, come_first
+from loadtest.harness.processes import come_first
 from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
 from loadtest.harness.sites import running_site
 from loadtest.harness.statistics import in_turn
 from loadtest.micro import scrape
 from loadtest.proxy import cache, files, latency, workers
-from loadtest.proxy.cpu.rounds import Plan, Row, measure
-from loadtest.proxy.cpu.workloads import WORKLOADS, Workload
+from loadtest.proxy.cpu.rounds import Plan, Row, measure_waits, valid_rows
+from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS, Workload
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.proxies import Proxy
@@ -63,49 +63,40 @@ class Order:
 
 
 _CPU_SECONDS = 1  # many short rounds: what disturbs the machine for seconds is in few of them
-_CPU_WORKLOADS = ("get64", "tls", "connect", "get10k", "get64_log", "http2_tls", "grpc", "get1m", "put1m")
-_HEADLINES = ("get64", "tls", "connect")  # they get twice the rounds, because the proxies are close in them
-_FILES = ("cached, 10 KB", "not cached, 10 KB", "large, 2 MB")
+_CPU_WORKLOADS = (
+    *("get64", "tls", "connect", "handshake", "get10k", "get64_log"),
+    *("http2_tls", "http2_single", "grpc", "get1m", "put1m"),
+)
 
 
 def _cpu(order: Order) -> Samples:
     samples = Samples(facts={"seconds": _CPU_SECONDS})
-    with running_site(order.balancer) as site:
+    with running_site(order.balancer) as started:
+        site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
         for name in order.some(_CPU_WORKLOADS):
             workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
-            rows = _valid_rows(workload, order.rounds * (2 if name in _HEADLINES else 1), site)
-            for row in rows:
+            for row in _valid_rows(workload, order.rounds * (2 if name in HEADLINES else 1), site):
                 if row.mode != "buffers":
                     samples.add(name, row.proxy, *row.costs)
                 if workload.peers_also and (row.mode == "buffers" or row.proxy == OURS):
                     samples.add(f"{name} buffers", row.proxy, *row.costs)
-        for name in order.some(("idle", "http2_idle", "grpc_idle")):
+        for name in order.some(IDLE_WORKLOADS):
             for row in _valid_rows(WORKLOADS[name], min(order.rounds, 2), site):  # memory hardly varies
                 samples.add(name, row.proxy, *row.costs)
-    for name, (ours, theirs) in files.measured(order.balancer, order.some(_FILES), order.rounds, _CPU_SECONDS).items():
-        samples.add(name, OURS, *ours)
-        samples.add(name, "nginx", *theirs)
-    with tempfile.TemporaryDirectory() as folder:
-        costs = cache.measured(Path(folder), order.balancer, order.rounds, _CPU_SECONDS)
-    samples.add("hit", OURS, *costs[cache.HIT])
-    samples.add("hit", "nginx", *costs[cache.NGINX_HIT])
+        for proxy, waits in measure_waits(NAMES, order.rounds, site).items():
+            samples.add("burst", proxy, *waits)
+    servers = {name: site.command(name) for name in (OURS, "nginx")}
+    costs = files.measured(servers, order.some(files.PUBLISHED), order.rounds, _CPU_SECONDS)
+    costs["hit"] = cache.measured(servers, order.rounds, _CPU_SECONDS)
+    for name, by_server in costs.items():
+        for server, values in by_server.items():
+            samples.add(name, server, *values)
     return samples
 
 
 def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
-    """Measure a workload. A round with an invalid run is left out for all proxies, so the others stay paired."""
     click.echo(f"  {workload.name}")
-    rows = measure(workload, Plan(NAMES, rounds, _CPU_SECONDS), site, lambda _text: None)
-    invalid = {}
-    for row in rows:
-        invalid |= {number: f"{row.label}: {run.void}" for number, run in enumerate(row.runs or row.idle) if run.void}
-    for number in sorted(invalid, reverse=True):
-        click.echo(f"  round {number + 1} is left out: {invalid[number]}")
-        for row in rows:
-            del (row.runs or row.idle)[number]
-    if not rows[0].costs:
-        raise RunError(f"{workload.name} has no valid round")
-    return rows
+    return valid_rows(workload, Plan(NAMES, rounds, _CPU_SECONDS), site, click.echo)
 
 
 _LATENCY_RATE, _LATENCY_SECONDS = 5000, 1.5
@@ -281,7 +272,7 @@ class Part:
 
 
 PARTS = {
-    "cpu": Part(_cpu, PEERS, 6, 110, 56),
+    "cpu": Part(_cpu, PEERS, 6, 150, 67),
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),
     "faults": Part(_faults, PEERS, 3, 10, 60),

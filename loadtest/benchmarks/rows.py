@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.benchmarks.comparisons import Comparison, Measure
 from loadtest.benchmarks.records import Record
+from loadtest.harness.bursts import BUSY_CLIENTS, NEW_CLIENTS
 from loadtest.harness.proxies import OURS
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.verdicts import TOLERANCE
@@ -18,8 +19,10 @@ CPU = {
         "get64": "GET, 64 B",
         "tls": "GET, 64 B, TLS 1.3",
         "connect": "GET, 64 B, new connection",
+        "handshake": "GET, 64 B, full TLS handshake",
         "get64_log": "GET, 64 B, access log",
         "http2_tls": "GET, 64 B, HTTP/2 and TLS",
+        "http2_single": "GET, 64 B, HTTP/2, one stream",
         "grpc": "Unary call of gRPC, 64 B",
         "get10k": "GET, 10 KiB",
         "get1m": "GET, 1 MiB",
@@ -34,9 +37,11 @@ CPU = {
 }
 IDLE = {
     "idle": Measure("Connection of HTTP/1.1", "B"),
+    "tls_idle": Measure("Connection of HTTP/1.1 with TLS", "B"),
     "http2_idle": Measure("Connection of HTTP/2", "B"),
     "grpc_idle": Measure("Stream of gRPC", "B"),
 }
+BURST = {"burst": Measure(f"The last of {NEW_CLIENTS} new clients, beside {BUSY_CLIENTS} busy ones", "ms")}
 LATENCY = {figure: Measure(f"Added to {figure}", "µs", margin=10) for figure in ("p50", "p99")}
 
 FAULTS = {

@@ -26,6 +26,9 @@ CALL_FIELDS: Fields = (
     ("grpc-accept-encoding", "gzip"),
 )
 DEADLINE: Fields = (("grpc-timeout", "29999876u"),)
+# What each proxy must agree on in a full handshake, in the words of h2load.
+_CIPHER = "TLS_AES_128_GCM_SHA256"
+_TERMS = ("TLS Protocol: TLSv1.3", f"Cipher: {_CIPHER}", "Server Temp Key: X25519 ", "Application protocol: http/1.1")
 _FINISHED = re.compile(r"^finished in ([\d.]+)(us|ms|s),", re.MULTILINE)
 _REQUESTS = re.compile(r"(\d+) succeeded, (\d+) failed, (\d+) errored, (\d+) timeout$", re.MULTILINE)
 _STATUS = re.compile(r"^status codes: \d+ 2xx, (\d+) 3xx, (\d+) 4xx, (\d+) 5xx", re.MULTILINE)
@@ -43,6 +46,20 @@ def h2load_argv(url: str, streams: int, connections: int, requests: int, log: Pa
     fields = FIELDS if call is None else (*CALL_FIELDS, *DEADLINE)
     body = [] if call is None else [f"-d{call}"]
     return ["h2load", *options, *body, *(f"-H{name}: {value}" for name, value in fields), url]
+
+
+def handshakes_argv(url: str, requests: int, per_second: int, log: Path) -> list[str]:
+    """Each request of HTTP/1.1 has its own client, and so a full handshake. A client of wrk or h2load that connects
+    again resumes its session.
+    """
+    rate = [f"--rate={min(requests, per_second // 100)}", "--rate-period=10ms"]
+    terms = ["--h1", "-Hconnection: close", f"--tls13-ciphers={_CIPHER}", "--groups=X25519"]
+    return [*h2load_argv(url, 1, requests, requests, log, call=None), *rate, *terms]
+
+
+def why_other_terms(printed: str) -> str | None:
+    """Why the handshakes of a run cannot be compared with those of other proxies. None if they can."""
+    return next((f"the handshake lacks {term!r}" for term in _TERMS if term not in printed), None)
 
 
 def h2load_result(printed: str, log: Path) -> dict[str, int] | None:

@@ -1,10 +1,13 @@
 """Idle client connections and streams: how much memory each one adds to a proxy."""
 
 import socket
+import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 
+from loadtest.harness.certificate import trusting
 from loadtest.harness.http2_client import Http2Client
 from loadtest.harness.http2_load import CALL_FIELDS, FIELDS
 from loadtest.harness.origin import CALL, FILES, MESSAGE, Origin
@@ -20,6 +23,9 @@ REQUEST = (
     "GET /64 HTTP/1.1\r\nHost: 127.0.0.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in FIELDS) + "\r\n"
 ).encode("ascii")
 
+Connect = Callable[[RunningProxy, list[socket.socket]], Callable[[], None]]
+"""Adds a connection to the list. Returns a function that sends one request on it, and receives the answer."""
+
 
 @dataclass(frozen=True, slots=True)
 class IdleRun:
@@ -31,15 +37,12 @@ class IdleRun:
     void: str | None = None
 
 
-def run_idle(
-    proxy: RunningProxy, origin: Origin, connections: int = IDLE_CONNECTIONS, *, http2: bool = False
-) -> IdleRun:
+def run_idle(proxy: RunningProxy, origin: Origin, connect: Connect, connections: int = IDLE_CONNECTIONS) -> IdleRun:
     """Resident memory that `connections` clients add after one request each, one after the other.
 
     200 requests on one connection come first, so that code and pools which load once are not counted as theirs.
     """
     held: list[socket.socket] = []
-    connect = _http2_client if http2 else _http1_client
     try:
         request = connect(proxy, held)
         for _ in range(_FIRST_REQUESTS):
@@ -101,13 +104,23 @@ def _connect(port: int, held: list[socket.socket]) -> socket.socket:
     return client
 
 
-def _http1_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
-    """Connect, and return a function that sends one request and receives its answer."""
+def http1_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
     client = _connect(proxy.plain_port, held)
     return lambda: _exchange(client, proxy)
 
 
-def _http2_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
+def tls_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
+    client = _tls_context().wrap_socket(_connect(proxy.tls_port, held))
+    held[-1] = client  # it has taken the descriptor over
+    return lambda: _exchange(client, proxy)
+
+
+@cache
+def _tls_context() -> ssl.SSLContext:
+    return trusting("http/1.1")
+
+
+def http2_client(proxy: RunningProxy, held: list[socket.socket]) -> Callable[[], None]:
     client = Http2Client(_connect(proxy.http2_port, held), ((":authority", "127.0.0.1"), (":scheme", "http"), *FIELDS))
 
     def request() -> None:
@@ -132,8 +145,8 @@ def _exchange(client: socket.socket, proxy: RunningProxy) -> None:
 def _is_closed(client: socket.socket) -> bool:
     client.setblocking(False)
     try:
-        return client.recv(1, socket.MSG_PEEK) == b""
-    except BlockingIOError:
+        return client.recv(1) == b""
+    except (BlockingIOError, ssl.SSLWantReadError):
         return False
     except ConnectionResetError:
         return True

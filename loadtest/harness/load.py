@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import math
 import socket
 import subprocess
 import time
@@ -10,7 +11,14 @@ from pathlib import Path
 
 from loadtest.harness.certificate import trusting
 from loadtest.harness.http2_client import Http2Client
-from loadtest.harness.http2_load import CALL_FIELDS, FIELDS, h2load_argv, h2load_result
+from loadtest.harness.http2_load import (
+    CALL_FIELDS,
+    FIELDS,
+    h2load_argv,
+    h2load_result,
+    handshakes_argv,
+    why_other_terms,
+)
 from loadtest.harness.origin import CALL, FILES, MESSAGE, Origin
 from loadtest.harness.processes import RunError, core_busy_seconds, cpu_seconds, environment, on_core
 from loadtest.harness.proxies import RunningProxy
@@ -27,7 +35,8 @@ FORWARDED = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forw
 @dataclass(frozen=True, slots=True)
 class Request:
     """What wrk sends: `script` under wrk/ and its arguments. With `streams`, h2load sends GET requests over
-    HTTP/2, so many at a time on each connection, and `per_second` times the seconds of a run.
+    HTTP/2, so many at a time on each connection, and `per_second` times the seconds of a run. It also sends the
+    requests that need `handshakes`.
     """
 
     target: str
@@ -38,6 +47,15 @@ class Request:
     script: str = "request.lua"
     streams: int = 0
     per_second: int = 5000
+
+    @property
+    def handshakes(self) -> bool:
+        """Whether each request has a full handshake of TLS."""
+        return self.tls and self.connection == "close"
+
+    @property
+    def by_h2load(self) -> bool:
+        return self.streams > 0 or self.handshakes
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,21 +71,29 @@ class Run:
     void: str | None = None
 
 
-def wrk_argv(request: Request, proxy: RunningProxy, seconds: int, mode: str) -> list[str]:
-    """wrk's command line. One thread: the load has one core, which it shares with the origin."""
+def wrk_for(seconds: float, connections: int) -> list[str]:
+    """The beginning of wrk's command line. One thread: the load has one core, which it shares with the origin."""
+    argv = ["wrk", "-t1", f"-c{connections}", f"-d{math.ceil(seconds)}s"]
+    # wrk knows only whole seconds, but it also prints its results after SIGINT.
+    return ["timeout", "--foreground", "--preserve-status", "-sINT", str(seconds), *argv] if seconds % 1 else argv
+
+
+def wrk_argv(
+    request: Request, proxy: RunningProxy, seconds: float, mode: str, connections: int = CONNECTIONS
+) -> list[str]:
     scheme, port = ("https", proxy.tls_port) if request.tls else ("http", proxy.plain_port)
     host = f"127.0.0.1:{port}"
     script = str(Path(__file__).with_name("wrk") / request.script)
-    options = ["-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "--timeout", "10s", "--latency", "-s", script]
+    options = ["--timeout", "10s", "--latency", "-s", script]
     arguments = [request.method, request.target, str(request.body_bytes), host, request.connection, mode]
-    return ["wrk", *options, f"{scheme}://{host}{request.target}", "--", *arguments]
+    return [*wrk_for(seconds, connections), *options, f"{scheme}://{host}{request.target}", "--", *arguments]
 
 
-def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: int, mode: str = "") -> Run:
+def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: float, mode: str = "") -> Run:
     """One run of wrk against `proxy`: what its processes spent, and whether every answer was right."""
     served, logged = origin.settled(), _lines(proxy.access_log)
     busy, cpu = core_busy_seconds(PROXY_CORE), cpu_seconds(proxy.pid)
-    client, log = ("h2load", proxy.folder / "h2load.log") if request.streams else ("wrk", None)
+    client, log = ("h2load", proxy.folder / "h2load.log") if request.by_h2load else ("wrk", None)
     argv = wrk_argv(request, proxy, seconds, mode) if log is None else _h2load_argv(request, proxy, seconds, log)
     with on_core(LOAD_CORE):
         try:
@@ -83,6 +109,7 @@ def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: int, mod
         raise RunError(f"{client} failed against {proxy.name}: {finished.stderr.strip() or finished.stdout.strip()}")
     wall = result["microseconds"] / 1e6
     completed = result["requests"]
+    void = _why_void(result, served, request) or (why_other_terms(finished.stdout) if request.handshakes else None)
     return Run(
         cpu_us=1e6 * cpu / max(1, completed),
         requests_per_second=completed / wall,
@@ -90,17 +117,19 @@ def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: int, mod
         p99_ms=result["p99_us"] / 1e3,
         requests=completed,
         others_share=max(0.0, busy - cpu) / wall,
-        void=_why_void(result, served, request) or _why_log_void(proxy.access_log, logged + completed),
+        void=void or _why_log_void(proxy.access_log, logged + completed),
     )
 
 
-def _h2load_argv(request: Request, proxy: RunningProxy, seconds: int, log: Path) -> list[str]:
+def _h2load_argv(request: Request, proxy: RunningProxy, seconds: float, log: Path) -> list[str]:
     url = f"https://127.0.0.1:{proxy.tls_port}" if request.tls else f"http://127.0.0.1:{proxy.http2_port}"
-    call = None
+    requests, call = round(seconds * request.per_second), None
+    if request.handshakes:
+        return handshakes_argv(url + request.target, requests, request.per_second, log)
     if request.target == CALL:
         url, call = f"http://127.0.0.1:{proxy.grpc_port}", proxy.folder / "message"
         call.write_bytes(MESSAGE)
-    return h2load_argv(url + request.target, request.streams, CONNECTIONS, seconds * request.per_second, log, call=call)
+    return h2load_argv(url + request.target, request.streams, CONNECTIONS, requests, log, call=call)
 
 
 def wrk_result(printed: str) -> dict[str, int] | None:
@@ -110,9 +139,14 @@ def wrk_result(printed: str) -> dict[str, int] | None:
     return result
 
 
+def wrk_errors(result: dict[str, int]) -> dict[str, int]:
+    """The kinds of errors that have occurred, with their counts."""
+    return {name: result[name] for name in ("connect", "read", "write", "timeout", "status") if result[name]}
+
+
 def _why_void(result: dict[str, int], served: int, request: Request) -> str | None:
     """Why a run's figures do not count: an error, an answer that is too short, or counts that do not meet."""
-    errors = {name: result[name] for name in ("connect", "read", "write", "timeout", "status") if result[name]}
+    errors = wrk_errors(result)
     completed = result["requests"]
     if errors:
         return "errors: " + ", ".join(f"{name} {count}" for name, count in errors.items())
@@ -121,7 +155,7 @@ def _why_void(result: dict[str, int], served: int, request: Request) -> str | No
     if result["bytes"] < completed * (FILES | {CALL: len(MESSAGE)}).get(request.target, 0):
         return f"{result['bytes']} bytes are too few for {completed} answers"
     each = 2 if request.target in (UPLOAD, CALL) else 1  # the origin counts an upload and its own inner request
-    in_flight = 0 if request.streams else CONNECTIONS
+    in_flight = 0 if request.by_h2load else CONNECTIONS
     if not completed * each <= served <= (completed + in_flight) * each:
         return f"the client completed {completed} requests, the origin got {served} (x{each} due)"
     return None

@@ -4,9 +4,9 @@ import re
 import select
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from loadtest.harness.builds import CHECKOUT
@@ -15,13 +15,16 @@ from loadtest.harness.processes import RunError, free_port, running, said, wait_
 from loadtest.harness.templates import fill
 
 OURS = "balancer"
-# An access log to a file; larger buffers, for the peers only; without and with all that watches backends, ours only.
-VARIANTS = ("log", "buffers", "bare", "guarded")
+EARLIER = "earlier"  # another version of it
+# An access log to a file. For the peers only: tuned for large bodies, and for bursts of new clients. Ours only: without
+# and with all that watches backends.
+VARIANTS = ("log", "buffers", "bursts", "bare", "guarded")
 _READY_SECONDS = 60.0  # starts are slow on a busy machine
 _NGINX_BUFFERS = (
     "proxy_buffer_size 64k; proxy_buffers 4 256k; proxy_busy_buffers_size 512k; proxy_max_temp_file_size 0;"
     " client_body_buffer_size 256k;"
 )
+_HAPROXY_OPTIONS = {"log": "log global\n  option httplog", "buffers": "option splice-request\n  option splice-response"}
 _GUARDS = {
     "bare": "outlier_detection: off\n    retry: off",
     "guarded": "outlier_detection: {}\n    retry: {}\n    health_check: {type: tcp, interval: 1s, timeout: 900ms}",
@@ -32,7 +35,8 @@ _GUARDS = {
 class Site:
     """What every proxy of a run is given: the origin, a certificate, the core (None = any), and a folder for its files.
 
-    The last three are for this balancer only.
+    `balancer`, `workers` and `strategy` are for this balancer only. `others` has the command of EARLIER, and of each
+    peer that is not the one in PATH.
     """
 
     origin: Origin
@@ -43,6 +47,10 @@ class Site:
     balancer: tuple[str, ...] = CHECKOUT
     workers: int = 1
     strategy: str = "round_robin"
+    others: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+
+    def command(self, name: str) -> tuple[str, ...]:
+        return self.balancer if name == OURS else self.others.get(name, (name,))
 
     def values(self) -> dict[str, object]:
         """The names that all configurations share."""
@@ -71,9 +79,10 @@ def _nginx(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
     access = f"access_log {folder}/access.log combined buffer=64k flush=1s;" if variant == "log" else "access_log off;"
     buffers = _NGINX_BUFFERS if variant == "buffers" else ""
     ports = {"PLAIN": plain, "TLS": tls, "HTTP2": http2, "GRPC": grpc}
-    values = site.values() | ports | {"ACCESS": access, "BUFFERS": buffers}
+    accept = "on" if variant == "bursts" else "off"
+    values = site.values() | ports | {"ACCESS": access, "BUFFERS": buffers, "ACCEPT": accept}
     config = fill("peers/bench_nginx.conf", folder / "nginx.conf", values)
-    argv = ["nginx", "-p", str(folder), "-e", "stderr", "-c", str(config)]
+    argv = [*site.command("nginx"), "-p", str(folder), "-e", "stderr", "-c", str(config)]
     with running(argv, core=site.core, folder=folder, stdout=folder / "nginx.out") as process:
         wait_listening(plain, process, folder)
         log = folder / "access.log" if variant == "log" else None
@@ -91,12 +100,12 @@ def _haproxy(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
         "HTTP2": http2,
         "GRPC": grpc,
         "PEM": pem,
-        "BUFFERS": "tune.bufsize 65536" if variant == "buffers" else "",
+        "BUFFERS": "tune.pipesize 262144" if variant == "buffers" else "",
         "LOG": "log stdout format raw local0" if variant == "log" else "",
-        "OPTIONS": "log global\n  option httplog" if variant == "log" else "",
+        "OPTIONS": _HAPROXY_OPTIONS.get(variant, ""),
     }
     config = fill("peers/bench_haproxy.conf", folder / "haproxy.cfg", values)
-    argv = ["haproxy", "-db", "-f", str(config)]
+    argv = [*site.command("haproxy"), "-db", "-f", str(config)]
     with running(argv, core=site.core, folder=folder, stdout=folder / "access.log") as process:
         wait_listening(plain, process, folder)
         log = folder / "access.log" if variant == "log" else None
@@ -149,5 +158,7 @@ def running_proxy(name: str, site: Site, variant: str = "") -> Iterator[RunningP
     """Starts the proxy `name` on the site's core in its own folder, as `variant` (one of VARIANTS) or as packaged."""
     folder = site.folder / f"{name}-{time.monotonic_ns()}"
     folder.mkdir()
-    with _STARTERS[name](site, folder, variant) as proxy:
-        yield proxy
+    if name == EARLIER:
+        site = replace(site, balancer=site.command(EARLIER))
+    with _STARTERS[OURS if name == EARLIER else name](site, folder, variant) as proxy:
+        yield replace(proxy, name=name)

@@ -38,5 +38,5 @@ pools:
   origin:
     strategy: @STRATEGY@                 # round_robin, as the others
     backends: ["127.0.0.1:@PORT1@", "127.0.0.1:@PORT2@", "127.0.0.1:@PORT3@"]
-    keepalive: {idle: 600s, max_idle: 256, max_requests: 1000000000}   # as nginx's `keepalive 256` above
+    keepalive: {idle: 600s, max_idle: 1024, max_requests: 1000000000}   # as nginx's `keepalive 1024`
     @GUARDS@

@@ -7,21 +7,21 @@ more than 1.3 times a hit of nginx, or more than 0.7 times a request that is pas
 
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import click
 
 from loadtest.harness.builds import balancer_option
 from loadtest.harness.origin import Origin, nginx_user, running_origin
 from loadtest.harness.processes import RunError, free_port, running, wait_listening
+from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import in_turn, mean, ratio
-from loadtest.proxy.files import LOAD_CORE, SERVER_CORE, measure, shown
+from loadtest.proxy.files import LOAD_CORE, SERVER_CORE, fetch, measure, shown
 
-HIT, NGINX_HIT, PASSED = "hit", "hit of nginx", "passed on"
-GATES = {NGINX_HIT: 1.3, PASSED: 0.7}
+PASSED = "passed on"  # each other case is a hit, and has the name of its proxy
+GATES = {"nginx": 1.3, PASSED: 0.7}
 TARGET = "/10k"
 NGINX = """
 daemon off;
@@ -44,7 +44,7 @@ http {{
 """
 BALANCER = """
 workers: 1
-runtime_dir: {folder}/run
+runtime_dir: {folder}/run{cached}
 admin: {{bind: "127.0.0.1:{admin}"}}
 log: {{access: "off"}}
 listeners:
@@ -58,28 +58,38 @@ pools: {{origin: {{backends: ["127.0.0.1:{origin}"]}}}}
 
 
 @contextmanager
-def proxies(folder: Path, origin: Origin, command: Sequence[str]) -> Iterator[dict[str, tuple[int, int]]]:
-    """Start nginx and the balancer. Yields the process id and the port for each case."""
-    port, cached, passed, admin = (free_port() for _ in range(4))
-    conf, yaml = folder / "nginx.conf", folder / "balancer.yaml"
-    conf.write_text(NGINX.format(folder=folder, user=nginx_user(), port=port, origin=origin.ports[0]))
-    yaml.write_text(BALANCER.format(folder=folder, admin=admin, cached=cached, passed=passed, origin=origin.ports[0]))
-    argv = ["nginx", "-c", str(conf), "-e", str(folder / "nginx.log")]
-    with (
-        running(argv, core=SERVER_CORE, folder=folder, stdout=folder / "nginx.out") as nginx,
-        running([*command, "run", str(yaml)], core=SERVER_CORE, folder=folder, stdout=folder / "out") as balancer,
-    ):
-        wait_listening(port, nginx, folder)
-        wait_listening(cached, balancer, folder, 60.0)
-        yield {HIT: (balancer.pid, cached), NGINX_HIT: (nginx.pid, port), PASSED: (balancer.pid, passed)}
+def proxy(name: str, folder: Path, origin: Origin, command: Sequence[str]) -> Iterator[dict[str, tuple[int, int]]]:
+    """Start nginx, or a balancer under any other name. Yields the process id and the port for each of its cases."""
+    cached, passed, admin = (free_port() for _ in range(3))
+    config = folder / f"{name}.conf"
+    if name == "nginx":
+        config.write_text(NGINX.format(folder=folder, user=nginx_user(), port=cached, origin=origin.ports[0]))
+        argv = [*command, "-c", str(config), "-e", str(folder / "nginx.log")]
+    else:
+        ports = {"admin": admin, "cached": cached, "passed": passed, "origin": origin.ports[0]}
+        config.write_text(BALANCER.format(folder=folder, **ports))
+        argv = [*command, "run", str(config)]
+    with running(argv, core=SERVER_CORE, folder=folder, stdout=folder / f"{name}.out") as process:
+        wait_listening(cached, process, folder, 60.0)
+        yield {name: (process.pid, cached)} | ({PASSED: (process.pid, passed)} if name == OURS else {})
 
 
-def measured(folder: Path, command: Sequence[str], rounds: int, seconds: int) -> dict[str, list[float]]:
-    """Return the CPU times per request of each case in microseconds, one for each round."""
-    with running_origin(folder, LOAD_CORE) as origin, proxies(folder, origin, command) as cases:
+def measured(
+    commands: Mapping[str, Sequence[str]], rounds: int, seconds: float, *, passed: bool = False
+) -> dict[str, list[float]]:
+    """Return the CPU times per request in microseconds, one for each round: of a hit for each proxy of `commands`, and
+    of PASSED if it is asked for.
+    """
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        origin = stack.enter_context(running_origin(folder, LOAD_CORE))
+        cases: dict[str, tuple[int, int]] = {}
+        for name, command in commands.items():
+            cases |= stack.enter_context(proxy(name, folder, origin, command))
+        if not passed:
+            del cases[PASSED]
         for _, port in cases.values():  # the first request fills the cache
-            with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}{TARGET}", timeout=60) as response:
-                response.read()
+            fetch(port, TARGET)
         costs: dict[str, list[float]] = {case: [] for case in cases}
         for number in range(rounds):
             for case in in_turn(list(cases), number):
@@ -96,13 +106,12 @@ def measured(folder: Path, command: Sequence[str], rounds: int, seconds: int) ->
 @click.option("--gate", is_flag=True, help="Exit with 1 if a limit is exceeded.")
 @balancer_option
 def main(rounds: int, seconds: int, gate: bool, balancer: tuple[str, ...]) -> None:
-    with tempfile.TemporaryDirectory() as name:
-        costs = measured(Path(name), balancer, rounds, seconds)
+    costs = measured({OURS: balancer, "nginx": ("nginx",)}, rounds, seconds, passed=True)
     print(f"CPU time per request of 10 KB in microseconds, {rounds} rounds of {seconds} s")
     print(f"{'case':16}{'time':>8}   hit / case [95 % interval]")
     for case, times in costs.items():
-        print(f"{case:16}{mean(times).value:8.1f}   {'' if case == HIT else shown(ratio(costs[HIT], times))}")
-    missed = [case for case, limit in GATES.items() if gate and ratio(costs[HIT], costs[case]).value > limit]
+        print(f"{case:16}{mean(times).value:8.1f}   {'' if case == OURS else shown(ratio(costs[OURS], times))}")
+    missed = [case for case, limit in GATES.items() if gate and ratio(costs[OURS], costs[case]).value > limit]
     for case in missed:
         print(f"missed: a hit costs more than {GATES[case]} times the case {case!r}")
     sys.exit(1 if missed else 0)

@@ -8,14 +8,16 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
+from urllib.request import ProxyHandler, build_opener
 
 import click
 
 from loadtest.harness.builds import CHECKOUT
+from loadtest.harness.load import wrk_for
 from loadtest.harness.processes import (
     RunError,
     cpu_seconds,
@@ -24,7 +26,8 @@ from loadtest.harness.processes import (
     running,
     wait_listening,
 )
-from loadtest.harness.statistics import Estimate, mean, ratio
+from loadtest.harness.proxies import OURS
+from loadtest.harness.statistics import Estimate, in_turn, mean, ratio
 
 GATE = 1.5
 SERVER_CORE, LOAD_CORE = 0, 1
@@ -48,7 +51,7 @@ http {{
 """
 BALANCER = """
 workers: 1
-runtime_dir: {folder}/run
+runtime_dir: {folder}/run{port}
 admin: {{bind: "127.0.0.1:{admin}"}}
 log: {{access: "off"}}
 listeners: {{web: {{bind: "127.0.0.1:{port}", limits: {{max_requests_per_connection: 100000000}}}}}}
@@ -68,6 +71,7 @@ WORKLOADS = {
     "not cached, 10 KB": "",
     "large, 2 MB": "/2m.bin",
 }
+PUBLISHED = ("cached, 10 KB", "not cached, 10 KB", "large, 2 MB")
 
 
 def make_site(folder: Path) -> None:
@@ -87,24 +91,30 @@ def make_site(folder: Path) -> None:
 
 @contextmanager
 def server(name: str, folder: Path, command: Sequence[str]) -> Iterator[tuple[int, int]]:
-    """Start nginx or the balancer. Yields its process id and port."""
+    """Start nginx, or a balancer under any other name. Yields its process id and port."""
     port = free_port()
     if name == "nginx":
         (folder / "nginx.conf").write_text(NGINX.format(folder=folder, port=port))
-        argv = ["nginx", "-c", str(folder / "nginx.conf"), "-e", str(folder / "nginx.log")]
+        argv = [*command, "-c", str(folder / "nginx.conf"), "-e", str(folder / "nginx.log")]
     else:
-        (folder / "balancer.yaml").write_text(BALANCER.format(folder=folder, port=port, admin=free_port()))
-        argv = [*command, "run", str(folder / "balancer.yaml")]
+        (folder / f"{name}.yaml").write_text(BALANCER.format(folder=folder, port=port, admin=free_port()))
+        argv = [*command, "run", str(folder / f"{name}.yaml")]
     with running(argv, core=SERVER_CORE, folder=folder, stdout=folder / "out") as process:
         wait_listening(port, process, folder, 60.0)
+        fetch(port, "/10k.html")  # the balancer listens before its worker is ready
         yield process.pid, port
+
+
+def fetch(port: int, path: str) -> None:
+    with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
+        response.read()
 
 
 def measure(pid: int, port: int, path: str, folder: Path, seconds: float) -> float:
     """Return the CPU time per request in microseconds."""
     script = [] if path else ["-s", str(folder / "many.lua")]
     connections = FOR_LARGE_FILES if path.endswith(".bin") else CONNECTIONS
-    argv = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", *script, f"http://127.0.0.1:{port}{path}"]
+    argv = [*wrk_for(seconds, connections), *script, f"http://127.0.0.1:{port}{path}"]
     before = cpu_seconds(pid)
     with on_core(LOAD_CORE):
         told = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=60 + seconds).stdout
@@ -116,20 +126,19 @@ def measure(pid: int, port: int, path: str, folder: Path, seconds: float) -> flo
 
 
 def measured(
-    command: Sequence[str], workloads: Sequence[str], rounds: int, seconds: int
-) -> dict[str, tuple[list[float], list[float]]]:
-    """Return the CPU times of the balancer and of nginx in each workload, one for each round."""
-    results: dict[str, tuple[list[float], list[float]]] = {workload: ([], []) for workload in workloads}
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
+    commands: Mapping[str, Sequence[str]], workloads: Sequence[str], rounds: int, seconds: float
+) -> dict[str, dict[str, list[float]]]:
+    """Return the CPU times of each server of `commands` in each workload, one for each round."""
+    results: dict[str, dict[str, list[float]]] = {workload: {name: [] for name in commands} for workload in workloads}
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         folder.chmod(0o755)
         make_site(folder)
-        with server("nginx", folder, command) as nginx, server("balancer", folder, command) as balancer:
-            for number in range(rounds):
-                for workload in workloads:
-                    for which in (0, 1) if number % 2 else (1, 0):
-                        cost = measure(*(balancer, nginx)[which], WORKLOADS[workload], folder, seconds)
-                        results[workload][which].append(cost)
+        servers = {name: stack.enter_context(server(name, folder, command)) for name, command in commands.items()}
+        for number in range(rounds):
+            for workload in workloads:
+                for name in in_turn(list(servers), number):
+                    results[workload][name].append(measure(*servers[name], WORKLOADS[workload], folder, seconds))
     return results
 
 
@@ -138,7 +147,8 @@ def measured(
 @click.option("--seconds", default=2, type=click.IntRange(1), show_default=True, help="Length of a run.")
 @click.option("--gate", is_flag=True, help="Exit with 1 if a limit is exceeded.")
 def main(rounds: int, seconds: int, gate: bool) -> None:
-    results = measured(CHECKOUT, list(WORKLOADS), rounds, seconds)
+    costs = measured({OURS: CHECKOUT, "nginx": ("nginx",)}, list(WORKLOADS), rounds, seconds)
+    results = {workload: (row[OURS], row["nginx"]) for workload, row in costs.items()}
     print(f"CPU time per request in microseconds, {rounds} rounds of {seconds} s")
     print(f"{'file':20}{'balancer':>10}{'nginx':>10}   ratio [95 % interval]")
     for workload, (ours, theirs) in results.items():

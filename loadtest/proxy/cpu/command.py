@@ -5,7 +5,7 @@ loadtest/README.md describes the method and the limits.
 
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,7 +13,7 @@ import click
 from rich.console import Console
 
 from loadtest.harness import report
-from loadtest.harness.builds import balancer_option
+from loadtest.harness.builds import balancer_option, command_words
 from loadtest.harness.proxies import NAMES, OURS
 from loadtest.harness.sites import build_at, running_site
 from loadtest.harness.templates import LOADTEST
@@ -43,11 +43,13 @@ def _for_gates(workload: Workload, plan: Plan) -> tuple[Workload, Plan]:
 
 
 def _measure_all(
-    work: Sequence[tuple[Workload, Plan]], balancer: tuple[str, ...], host: dict[str, object], console: Console
-) -> dict[str, list[Row]]:
+    work: Sequence[tuple[Workload, Plan]], balancer: tuple[str, ...], peers: Mapping[str, tuple[str, ...]],
+    host: dict[str, object], console: Console,
+) -> dict[str, list[Row]]:  # fmt: skip
     """Runs the workloads and prints each table as soon as it is known. Adds the balancer's build to `host`."""
     results: dict[str, list[Row]] = {}
-    with running_site(balancer) as site:
+    with running_site(balancer) as started:
+        site = replace(started, others=peers)
         build = build_at(site) if any(OURS in plan.proxies for _, plan in work) else None
         host.update(build.facts() if build else {})
         report.print_host(console, host, build)
@@ -78,10 +80,12 @@ def _measure_all(
     help="Exit 1 when a gate is unmet. Without --workload and --proxy, only what the gates compare is measured.",
 )
 @click.option("--json", "target", type=click.Path(path_type=Path, dir_okay=False), help="Where the JSON goes.")
+@click.option("--nginx", metavar="PATH", help="Measure this nginx, and not the one in PATH.")
+@click.option("--haproxy", metavar="PATH", help="The same for HAProxy.")
 @balancer_option
 def main(
     *, workload: str | None, proxy: str | None, rounds: int | None, seconds: int | None,
-    quick: bool, gates: bool, target: Path | None, balancer: tuple[str, ...],
+    quick: bool, gates: bool, target: Path | None, balancer: tuple[str, ...], **paths: str | None,
 ) -> None:  # fmt: skip
     console = Console(width=None if sys.stdout.isatty() else 200)
     names = _chosen(tuple(WORKLOADS), workload)
@@ -93,8 +97,9 @@ def main(
     work = [(WORKLOADS[name], plan) for name in names]
     if gates and proxy is None:
         work = [_for_gates(*each) for each in work]
-    host = report.machine()
-    results = _measure_all(work, balancer, host, console)
+    peers = {name: command_words(path) for name, path in paths.items() if path}
+    host = report.machine() | {name: report.first_line(*command, "-v") for name, command in peers.items()}
+    results = _measure_all(work, balancer, peers, host, console)
     rulings = rule(results) if OURS in plan.proxies or gates else []
     if rulings:
         tables.print_rulings(console, rulings)

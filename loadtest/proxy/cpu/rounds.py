@@ -4,13 +4,16 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from loadtest.harness.idle import IdleRun, run_idle, run_idle_streams
+from loadtest.harness.bursts import longest_wait
+from loadtest.harness.idle import IdleRun, http1_client, http2_client, run_idle, run_idle_streams, tls_client
 from loadtest.harness.load import Run, run, verify
-from loadtest.harness.proxies import OURS, VARIANTS, RunningProxy, Site, running_proxy
+from loadtest.harness.processes import RunError
+from loadtest.harness.proxies import PEERS, VARIANTS, RunningProxy, Site, running_proxy
 from loadtest.harness.statistics import in_turn
 from loadtest.proxy.cpu.workloads import Workload
 
 _WARM_UP_SECONDS = 1
+_IDLE_CLIENTS = {"idle": http1_client, "tls_idle": tls_client, "http2_idle": http2_client}
 Progress = Callable[[str], None]
 
 
@@ -20,7 +23,7 @@ class Plan:
 
     proxies: tuple[str, ...]
     rounds: int
-    seconds: int
+    seconds: float
 
 
 @dataclass(slots=True)
@@ -61,7 +64,7 @@ def measure(workload: Workload, plan: Plan, site: Site, progress: Progress) -> l
             if key not in started:
                 started[key] = stack.enter_context(running_proxy(row.proxy, site, key[1]))
                 verify(started[key])
-                run(workload.request, started[key], site.origin, _WARM_UP_SECONDS, row.mode)
+                run(workload.request, started[key], site.origin, min(plan.seconds, _WARM_UP_SECONDS), row.mode)
         for number in range(plan.rounds):
             for row in in_turn(rows, number):
                 progress(f"{workload.name}: round {number + 1} of {plan.rounds}, {row.label}")
@@ -70,9 +73,36 @@ def measure(workload: Workload, plan: Plan, site: Site, progress: Progress) -> l
     return rows
 
 
+def valid_rows(workload: Workload, plan: Plan, site: Site, say: Progress) -> list[Row]:
+    """Measure a workload. A round with an invalid run is left out for all proxies, so the others stay paired."""
+    rows = measure(workload, plan, site, lambda _text: None)
+    invalid = {}
+    for row in rows:
+        invalid |= {number: f"{row.label}: {one.void}" for number, one in enumerate(row.runs or row.idle) if one.void}
+    for number in sorted(invalid, reverse=True):
+        say(f"  {workload.name}: round {number + 1} is left out: {invalid[number]}")
+        for row in rows:
+            del (row.runs or row.idle)[number]
+    if not rows[0].costs:
+        raise RunError(f"{workload.name} has no valid round")
+    return rows
+
+
+def measure_waits(proxies: Sequence[str], rounds: int, site: Site) -> dict[str, list[float]]:
+    """Proxy -> the milliseconds that the last client of a burst waits, by round."""
+    waits: dict[str, list[float]] = {name: [] for name in proxies}
+    with ExitStack() as stack:
+        started = [stack.enter_context(running_proxy(name, site, "bursts")) for name in proxies]
+        for number in range(rounds):
+            for proxy in in_turn(started, number):
+                site.origin.settled()
+                waits[proxy.name].append(1000 * longest_wait(proxy))
+    return waits
+
+
 def modes(workload: Workload, proxy: str) -> tuple[str, ...]:
     """The modes in which `proxy` takes part."""
-    if proxy == OURS:
+    if proxy not in PEERS:
         return workload.modes
     return () if workload.ours_only else workload.modes + workload.peers_also
 
@@ -90,4 +120,4 @@ def _measure_idle(rows: Sequence[Row], plan: Plan, site: Site, progress: Progres
                 if name == "grpc_idle":
                     row.idle.append(run_idle_streams(proxy, site.origin))
                 else:
-                    row.idle.append(run_idle(proxy, site.origin, http2=name == "http2_idle"))
+                    row.idle.append(run_idle(proxy, site.origin, _IDLE_CLIENTS[name]))

@@ -40,6 +40,11 @@ _ALL = (
     ),
     Workload("connect", "GET of 64 B, a new connection for each", Request("/64", connection="close")),
     Workload("tls", "GET of 64 B over TLS 1.3, kept alive", Request("/64", tls=True)),
+    Workload(
+        "handshake",
+        "GET of 64 B over TLS 1.3, a new connection and a full handshake for each",
+        Request("/64", connection="close", tls=True, per_second=1000),
+    ),
     Workload("get64_log", "GET of 64 B without and with an access log to a file", Request("/64"), ("off", "log")),
     Workload(
         "get64_guarded",
@@ -58,7 +63,10 @@ _ALL = (
     ),
     Workload("grpc", "Unary call of gRPC with 64 B each way and a deadline, 10 streams", Request(CALL, streams=10)),
     Workload("idle", "1,000 idle keep-alive clients after one request each", None),
+    Workload("tls_idle", "1,000 idle keep-alive clients over TLS 1.3 after one request each", None),
     Workload("http2_idle", "1,000 idle clients of HTTP/2 after one request each", None),
     Workload("grpc_idle", "1,000 idle streams of gRPC on 10 connections", None),
 )
 WORKLOADS: dict[str, Workload] = {workload.name: workload for workload in _ALL}
+IDLE_WORKLOADS = tuple(workload.name for workload in _ALL if workload.request is None)
+HEADLINES = ("get64", "tls", "connect")  # they get twice the time of others, because the proxies are close in them

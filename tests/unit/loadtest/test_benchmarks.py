@@ -85,6 +85,22 @@ def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     assert readme.endswith("\n<!-- /benchmarks -->\nb")
 
 
+@pytest.mark.parametrize(("ours", "factor", "verdict"), [(50, "0.50", "better"), (200, "2.00", "**worse**")])
+def test_each_row_of_the_part_cpu_is_shown_as_it_was_measured(ours: int, factor: str, verdict: str) -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["cpu"] = replace(records["cpu"], peers={"nginx": "1.2.3", "haproxy": "4.5.6"})
+    for key in rows.CPU | rows.IDLE | rows.BURST:
+        records["cpu"].samples.rows[key] = {"balancer": [ours] * 3, "nginx": [300] * 3, "haproxy": [100] * 3}
+    text, readme = page(records), with_headlines("<!-- benchmarks -->\n<!-- /benchmarks -->", records)
+    for measure in (rows.CPU | rows.BURST).values():
+        assert f"| {measure.title} | {ours} | 300 | 100 | {factor} [{factor} - {factor}] | {verdict} |" in text
+    assert f"| Connection of HTTP/1.1 with TLS | {ours} | 300 | 100 |" in text
+    for each in (text, readme):
+        assert "the better of nginx 1.2.3 and HAProxy 4.5.6" in each
+        assert f"{factor} times with a full TLS handshake" in each
+        assert f"300 new clients are served in {ours} ms, and by the better peer in 100 ms." in each
+
+
 def test_the_page_marks_unreliable_parts() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["cpu"] = replace(records["cpu"], rounds=2, other_load=0.9)
