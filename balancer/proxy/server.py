@@ -214,9 +214,9 @@ class ProxyServer(ConnectionServer):
         """
         return connections.max_age * (0.9 + 0.2 * self.rng.random())
 
-    async def listen(self, listener: str, bind: model.Bind, sock: socket.socket) -> int:
+    async def listen(self, listener: str, sock: socket.socket) -> int:
         """Accept connections for `listener` on a bound socket. Return a key for `listeners.unlisten`."""
-        return await self.listeners.listen(listener, bind, sock)
+        return await self.listeners.listen(listener, sock)
 
     # For the supervisor.
 

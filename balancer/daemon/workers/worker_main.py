@@ -345,7 +345,7 @@ class Worker:
         server = self._serving()
         for each in message.sockets:
             sock = socket.socket(fileno=descriptors.pop(0))
-            self._keys[each.key] = await server.listen(each.listener, each.bind, sock)
+            self._keys[each.key] = await server.listen(each.listener, sock)
         if not self._settled:
             self._settled = True
             settle_memory()

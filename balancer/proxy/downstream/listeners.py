@@ -7,10 +7,10 @@ socket, the kernel resets all connections that are still in the queue.
 import asyncio
 import itertools
 import socket
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from balancer.clock import monotonic
-from balancer.config import model
 from balancer.proxy.downstream.downstream import Downstream
 from balancer.proxy.downstream.handshakes import Handshakes
 from balancer.proxy.downstream.protocol_choice import PriorKnowledge, ProtocolChoice
@@ -20,7 +20,7 @@ from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets import listening as sockets
-from balancer.transport.sockets.connection_balancing import SocketServer, UnreadConnection
+from balancer.transport.sockets.acceptor import Acceptor, accept_socket
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 if TYPE_CHECKING:
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
 log = get_logger()
 
-# nginx uses 511, and HAProxy uses its maxconn. The kernel caps the value at net.core.somaxconn (default 4096).
-BACKLOG = 4096
 QUEUE_SECONDS = 2.0  # the time limit for emptying the accept queues, after new connections were blocked
 QUEUE_POLL = 0.005
 GREETING_SECONDS = 2.0  # a stopping worker waits at most this many seconds for handshakes in progress
@@ -38,38 +36,37 @@ GREETING_SECONDS = 2.0  # a stopping worker waits at most this many seconds for 
 class WorkerListeners:
     def __init__(self, server: "ConnectionServer") -> None:
         self._server = server
-        self._listening: dict[int, tuple[str, bool, asyncio.Server | SocketServer, socket.socket]] = {}
+        self._listening: dict[int, tuple[str, bool, Acceptor]] = {}
         self._keys = itertools.count(1)
         self._handshakes = Handshakes(server)
         self._greetings: set[asyncio.Task[None]] = set()
 
-    async def listen(self, listener: str, bind: model.Bind, sock: socket.socket) -> int:
+    async def listen(self, listener: str, sock: socket.socket) -> int:
         """Accept connections for `listener` on a bound socket. Return a key for `unlisten`."""
         sockets.allow_new(sock)
         tls = self._server.snapshot.listeners[listener].tls is not None
-
-        def accepted() -> asyncio.Protocol:
-            plan = self._plan(listener, tls=tls)
-            if plan.proxy_protocol is not None:  # a reload has added `proxy_protocol`, so a header comes first
-                return UnreadConnection(lambda connection: self._greet(listener, connection))
-            return self._downstream(plan)
-
-        handover = self._server.handover
-        factory = accepted if handover is None else handover.balanced(listener, accepted)
-        server: asyncio.Server | SocketServer
-        if tls or self._server.snapshot.listeners[listener].proxy_protocol is not None:
-            sock.listen(BACKLOG)
-            if handover is not None:
-                server = handover.accept(listener, sock, _accept_failed)
-            else:
-                server = SocketServer(sock, lambda connection: self._greet(listener, connection), _accept_failed)
-        elif bind.path:
-            server = await self._server.loop.create_unix_server(factory, sock=sock, backlog=BACKLOG)
-        else:
-            server = await self._server.loop.create_server(factory, sock=sock, backlog=BACKLOG)
+        sock.listen(sockets.BACKLOG)
         key = next(self._keys)
-        self._listening[key] = (listener, tls, server, sock)
+        accept = partial(accept_socket, sock, partial(self._accepted, listener, tls))
+        self._listening[key] = (listener, tls, Acceptor(sock, accept, _accept_failed))
         return key
+
+    def _accepted(self, listener: str, tls: bool, connection: socket.socket) -> None:
+        plan = self._plan(listener, tls)
+        if self._server.handover is None or (plan is not None and plan.outdated):
+            self._greet(plan, connection)
+        else:
+            self._server.handover.arrived(listener, connection)
+
+    def _plan(self, listener: str, tls: bool | None = None) -> ListenerPlan | None:
+        """Return the plan for a connection of `listener`, even if a reload has removed the listener meanwhile. `tls`
+        says whether the listener had TLS when it got the socket, if that is known.
+        """
+        plan = self._server.snapshot.listeners.get(listener)
+        if plan is not None and tls in (None, plan.tls is not None):
+            return plan
+        retired = self._server.retired
+        return retired.plan(listener, tls=bool(tls)) or plan or retired.plan(listener, tls=not tls)
 
     def _downstream(self, plan: ListenerPlan, ends: ConnectionEnds | None = None) -> asyncio.Protocol:
         """Return the object for a new connection. `ends` are the addresses that a load balancer reported."""
@@ -83,15 +80,7 @@ class WorkerListeners:
 
     def listening(self) -> set[tuple[str, bool]]:
         """Return the listeners that have sockets in this worker. For each listener, also return whether it uses TLS."""
-        return {(listener, tls) for listener, tls, _, _ in self._listening.values()}
-
-    def _plan(self, listener: str, *, tls: bool) -> ListenerPlan:
-        """Return the plan for a connection that `listener` accepted, even if this listener was removed meanwhile."""
-        plan = self._server.snapshot.listeners.get(listener)
-        if plan is None or (plan.tls is not None) is not tls:
-            plan = self._server.retired.plan(listener, tls=tls) or plan
-        assert plan is not None
-        return plan
+        return {(listener, tls) for listener, tls, _ in self._listening.values()}
 
     async def adopt(self, listener: str, connection: socket.socket) -> None:
         """Serve a connection that this worker or another one accepted. Raises OSError."""
@@ -99,14 +88,11 @@ class WorkerListeners:
         assert task is not None
         self._greetings.add(task)
         try:
-            await self._adopt(listener, connection)
+            await self._adopt(self._plan(listener), connection)
         finally:
             self._greetings.discard(task)
 
-    async def _adopt(self, listener: str, connection: socket.socket) -> None:
-        plan = self._server.snapshot.listeners.get(listener)
-        for tls in (False, True):
-            plan = plan or self._server.retired.plan(listener, tls=tls)
+    async def _adopt(self, plan: ListenerPlan | None, connection: socket.socket) -> None:
         if plan is None:  # the worker that sent the connection uses a much older configuration
             connection.close()
             return
@@ -127,14 +113,14 @@ class WorkerListeners:
                 return
         await self._handshakes.shake(plan, connection, lambda: self._downstream(plan, ends), client)
 
-    def _greet(self, listener: str, connection: socket.socket) -> None:
-        task = self._server.loop.create_task(self._adopt_or_close(listener, connection))
+    def _greet(self, plan: ListenerPlan | None, connection: socket.socket) -> None:
+        task = self._server.loop.create_task(self._adopt_or_close(plan, connection))
         self._greetings.add(task)
         task.add_done_callback(self._greetings.discard)
 
-    async def _adopt_or_close(self, listener: str, connection: socket.socket) -> None:
+    async def _adopt_or_close(self, plan: ListenerPlan | None, connection: socket.socket) -> None:
         try:
-            await self.adopt(listener, connection)
+            await self._adopt(plan, connection)
         except OSError:
             connection.close()  # the client closed the connection meanwhile
 
@@ -154,27 +140,27 @@ class WorkerListeners:
 
         Serve its queued connections, because there may be no other process for them.
         """
-        listener, _, server, sock = self._listening.pop(key)
-        last = sockets.accept_all(sock)
-        server.close()
+        listener, _, acceptor = self._listening.pop(key)
+        last = sockets.accept_all(acceptor.sock)
+        acceptor.close()
         for connection in last:
-            self._greet(listener, connection)
+            self._greet(self._plan(listener), connection)
 
     async def close(self) -> None:
         """Block new connections, accept the connections that are already queued, and close the sockets."""
         listening = list(self._listening.values())
         self._listening.clear()
-        for *_, sock in listening:
-            sockets.refuse_new(sock)
+        for *_, acceptor in listening:
+            sockets.refuse_new(acceptor.sock)
         give_up = monotonic() + QUEUE_SECONDS
-        while any(sockets.queued(sock) for *_, sock in listening) and monotonic() < give_up:
+        while any(sockets.queued(acceptor.sock) for *_, acceptor in listening) and monotonic() < give_up:
             await asyncio.sleep(QUEUE_POLL)
         last = []
-        for listener, _, server, sock in listening:
+        for listener, _, acceptor in listening:
             # Some sockets cannot block new connections. So the event loop must not run between the last accept and the
             # close.
-            last += [self.adopt(listener, connection) for connection in sockets.accept_all(sock)]
-            server.close()
+            last += [self.adopt(listener, connection) for connection in sockets.accept_all(acceptor.sock)]
+            acceptor.close()
         await asyncio.gather(*last, return_exceptions=True)  # an OSError means that the client closed its connection
         await self.greeted()
         await asyncio.sleep(QUEUE_POLL)  # give the last connections time to reach their protocol

@@ -10,12 +10,13 @@ import contextlib
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from balancer.transport.scheduling.client_time import UNLIMITED, answering_within
-from balancer.transport.sockets.connection_balancing import SocketServer
+from balancer.transport.sockets.acceptor import Acceptor, accept_socket
 from balancer.transport.sockets.last_answer import send_last
 from balancer.transport.sockets.socket_state import hung_up
 from balancer.transport.tls.handshake_queue import TlsHandshakeQueue
@@ -65,7 +66,8 @@ class TlsServer:
         # The clients that have not finished their handshake, in the order in which they connected.
         self._strangers: dict[asyncio.Task[None], None] = {}
         sock.setblocking(False)
-        self._server = SocketServer(sock, self._accepted, lambda error: tls.refused("", str(error)))
+        accept = partial(accept_socket, sock, self._accepted)
+        self._server = Acceptor(sock, accept, lambda error: tls.refused("", str(error)))
 
     def close(self) -> None:
         """Stop accepting, and disconnect all clients that are in their handshake."""

@@ -1,6 +1,6 @@
 """Listening sockets and accepted connections.
 
-`listening` opens sockets, and `connection_balancing` spreads their connections over the workers. `proxy_protocol` reads
-and writes PROXY headers. `socket_state` asks the kernel about a connection, and `linux` has the system calls that some
-builds of Python lack.
+`listening` opens sockets, `acceptor` accepts their connections, and `connection_balancing` spreads these over the
+workers. `proxy_protocol` reads and writes PROXY headers. `socket_state` asks the kernel about a connection, and `linux`
+has the system calls that some builds of Python lack.
 """

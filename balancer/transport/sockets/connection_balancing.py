@@ -19,7 +19,6 @@ import contextlib
 import math
 import socket
 from collections.abc import Awaitable, Callable, Iterable, MutableSequence, Sequence
-from typing import cast
 
 import msgspec
 
@@ -32,8 +31,7 @@ SLACK_SHARE = 0.5
 SLACK_SPREADS = 3.0
 # The longest message in bytes. It has the number of its sender and the name of the listener.
 _NAME_MAX = 1024
-_AT_ONCE = 64  # at most this many connections are received or accepted in one turn of the event loop
-_PAUSE = 0.1  # seconds to wait if a connection cannot be accepted, for example because there are no free descriptors
+_AT_ONCE = 64  # at most this many connections are received in one turn of the event loop
 _FDS = socket.CMSG_SPACE(array.array("i").itemsize)
 _GIVER = 2  # a message begins with the number of its sender, which has this many bytes
 # The sender number in two kinds of messages: wake-up messages ("rings"), and connections that the supervisor forwards.
@@ -169,27 +167,17 @@ class ConnectionBalancing:
         self._loads.given[self._own][worker] += 1
         return True
 
-    def balanced(self, listener: str, factory: Callable[[], asyncio.Protocol]) -> Callable[[], asyncio.Protocol]:
-        """Return a factory that passes some connections to other workers, and uses `factory` for the rest."""
-
-        def accepted() -> asyncio.Protocol:
-            better = self.better()
-            return factory() if better is None else _PassedConnection(self, better, listener, factory)
-
-        return accepted
-
-    def accept(self, listener: str, sock: socket.socket, failed: Callable[[OSError], None]) -> "SocketServer":
-        """Accept connections from `sock`, whose clients begin with TLS. Other workers get some of these connections,
-        and `take` serves the rest. For `failed`, see `SocketServer`.
-        """
-        return SocketServer(sock, lambda connection: self._arrived(listener, connection), failed)
-
-    def _arrived(self, listener: str, connection: socket.socket) -> None:
+    def passes(self, listener: str, descriptor: int) -> bool:
+        """Pass a new, unread connection to a less busy worker, if there is one. The caller must then close it."""
         better = self.better()
-        if better is not None and self.give(better, listener, connection.fileno()):
+        return better is not None and self.give(better, listener, descriptor)
+
+    def arrived(self, listener: str, connection: socket.socket) -> None:
+        """Pass a new, unread connection to a less busy worker, or let `take` serve it here."""
+        if self.passes(listener, connection.fileno()):
             connection.close()
             return
-        # Until the TLS handshake is complete, count the connection as on its way to this worker.
+        # Until `take` ends, which includes a TLS handshake, count the connection as on its way to this worker.
         self._loads.given[self._own][self._own] += 1
         self._accept(_Message(self._own, listener, connection))
 
@@ -284,88 +272,3 @@ def forward(inbox: socket.socket, outlet: socket.socket) -> int:
 def _slack(total: int, workers: int) -> float:
     mean = total / workers
     return max(SLACK_MIN, min(SLACK_SHARE * mean, SLACK_SPREADS * math.sqrt(mean)))
-
-
-class _PassedConnection(asyncio.Protocol):
-    """A temporary protocol that passes a new connection to another worker. If the other worker's inbox is full, the
-    connection stays here, and `factory` makes the protocol that serves it.
-    """
-
-    def __init__(
-        self, handover: ConnectionBalancing, worker: int, listener: str, factory: Callable[[], asyncio.Protocol]
-    ) -> None:
-        self._handover = handover
-        self._worker = worker
-        self._listener = listener
-        self._factory = factory
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Pass the connection on before a byte is read, so that the other worker gets it unchanged."""
-        connection = cast("asyncio.Transport", transport)  # uvloop's transports do not inherit from asyncio.Transport
-        sock = connection.get_extra_info("socket")
-        if self._handover.give(self._worker, self._listener, sock.fileno()):
-            connection.abort()
-            return
-        protocol = self._factory()
-        connection.set_protocol(protocol)
-        protocol.connection_made(connection)
-
-
-class UnreadConnection(asyncio.Protocol):
-    """A temporary protocol that takes the socket from its transport before any data is read, and passes it to
-    `accepted`.
-    """
-
-    def __init__(self, accepted: Callable[[socket.socket], None]) -> None:
-        self._accepted = accepted
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the socket away from its transport before the transport reads a byte."""
-        connection = socket.socket(fileno=socket.dup(transport.get_extra_info("socket").fileno()))
-        connection.setblocking(False)
-        cast("asyncio.Transport", transport).abort()
-        self._accepted(connection)
-
-
-class SocketServer:
-    """Accepts connections as plain sockets, so that they can be passed to another worker.
-
-    `create_server` is not suitable: it reports a TLS connection only after the handshake, which is too late.
-
-    This class costs about 50 us more per connection than `create_server`. A handshake costs about 1,000 us.
-    """
-
-    def __init__(
-        self, sock: socket.socket, accepted: Callable[[socket.socket], None], failed: Callable[[OSError], None]
-    ) -> None:
-        """`accepted` gets each new connection. `failed` is called, at most every 100 ms, if a connection cannot be
-        accepted, for example because there are no free descriptors.
-        """
-        self._sock = sock
-        self._accepted = accepted
-        self._failed = failed
-        self._loop = asyncio.get_running_loop()
-        self._resume: asyncio.TimerHandle | None = None
-        self._fd = sock.fileno()
-        self._loop.add_reader(self._fd, self._readable)
-
-    def close(self) -> None:
-        """Stop accepting, and close this process's descriptor of the listening socket."""
-        if self._resume is not None:
-            self._resume.cancel()
-        self._loop.remove_reader(self._fd)
-        self._sock.close()
-
-    def _readable(self) -> None:
-        for _ in range(_AT_ONCE):
-            try:
-                connection, _ = self._sock.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                self._failed(error)
-                self._loop.remove_reader(self._fd)
-                self._resume = self._loop.call_later(_PAUSE, self._loop.add_reader, self._fd, self._readable)
-                return
-            connection.setblocking(False)
-            self._accepted(connection)

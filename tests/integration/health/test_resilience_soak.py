@@ -252,7 +252,7 @@ def test_faults_leave_no_task_and_no_object(rounds: int) -> None:
 
         async def scenario() -> None:
             path = DataPath(ports)
-            await path.server.listen("web", path.bind, path.socket)
+            await path.server.listen("web", path.socket)
             for _ in range(rounds):
                 await one_round(path.socket.getsockname()[1])
             loop = asyncio.get_running_loop()

@@ -488,7 +488,7 @@ def test_no_object_of_an_old_generation_is_left(count: int) -> None:
         async def scenario() -> None:
             path = Generations(ports, pairs)
             path.commit_next()
-            await path.server.listen("web", path.bind, path.socket)
+            await path.server.listen("web", path.socket)
             port = path.socket.getsockname()[1]
 
             async def generations(rounds: int) -> Counter[str]:

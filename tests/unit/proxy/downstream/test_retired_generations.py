@@ -168,7 +168,7 @@ class Scene:
         for listener in listeners or ("web",):
             [sock] = bind_sockets(BIND, 1)
             self.ports[listener] = sock.getsockname()[1]
-            self.keys[listener] = await self.server.listen(listener, BIND, sock)
+            self.keys[listener] = await self.server.listen(listener, sock)
 
     async def client(self, listener: str = "web") -> Client:
         client = Client(*await asyncio.open_connection("127.0.0.1", self.ports[listener]))

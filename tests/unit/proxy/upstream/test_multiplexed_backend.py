@@ -89,7 +89,7 @@ class Scene:
         [sock] = bind_sockets(BIND, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER)
         self.port = sock.getsockname()[1]
-        await self.server.listen("web", BIND, sock)
+        await self.server.listen("web", sock)
 
     async def stop(self) -> None:
         for client in self.clients:

@@ -5,19 +5,21 @@ import os
 import random
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, cast
 
 import pytest
 import uvloop
 
+from balancer.transport.sockets.acceptor import BATCH, Acceptor, accept_socket
 from balancer.transport.sockets.connection_balancing import (
     SLACK_MIN,
     ConnectionBalancing,
     Loads,
-    SocketServer,
     forward,
     pair,
 )
+from balancer.transport.sockets.listening import queued
 from tests.support.running.rows import failing
 
 DEADLINE = 10.0
@@ -213,8 +215,6 @@ def test_connections_for_a_slot_without_a_worker_are_forwarded() -> None:
 
 
 def test_a_connection_is_passed_to_another_worker_before_any_byte_is_read() -> None:
-    """The transport of the first worker releases the connection, and the second worker reads its first byte."""
-
     async def test() -> None:
         loop = asyncio.get_running_loop()
         opened = [[100], [0]]
@@ -240,11 +240,10 @@ def test_a_connection_is_passed_to_another_worker_before_any_byte_is_read() -> N
         )
         taker.start()
 
-        def refused() -> asyncio.Protocol:
-            raise AssertionError("this worker has too many")
-
-        server = await loop.create_server(giver.balanced("web", refused), "127.0.0.1", 0)
-        address = server.sockets[0].getsockname()
+        listening = socket.create_server(("127.0.0.1", 0))
+        listening.setblocking(False)
+        server = Acceptor(listening, partial(accept_socket, listening, partial(giver.arrived, "web")), print)
+        address = listening.getsockname()
         for _ in range(20):
             reader, writer = await asyncio.open_connection(*address)
             writer.write(b"hello")
@@ -253,12 +252,12 @@ def test_a_connection_is_passed_to_another_worker_before_any_byte_is_read() -> N
         assert loads.given[0][1] == loads.taken[1][0] == 20
         assert seen == [b"hello"] * 20
         opened[0][0] = 0
-        kept = await loop.create_server(giver.balanced("web", Echo), "127.0.0.1", 0)
-        reader, writer = await asyncio.open_connection(*kept.sockets[0].getsockname())
+        reader, writer = await asyncio.open_connection(*address)
         writer.write(b"kept")
         assert await reader.readexactly(4) == b"kept"
         assert loads.given[0][1] == 20
         writer.close()
+        server.close()
 
     run(test)
 
@@ -279,7 +278,7 @@ def test_connections_in_their_handshake_count_as_load() -> None:
         handover = ConnectionBalancing(0, loads, inbox=boxes[0][0], outlets=[outlet for _, outlet in boxes], take=take)
         listening = socket.create_server(("127.0.0.1", 0))
         listening.setblocking(False)
-        server = handover.accept("secure", listening, lambda error: None)
+        server = Acceptor(listening, partial(accept_socket, listening, partial(handover.arrived, "secure")), print)
         clients = [socket.create_connection(listening.getsockname()) for _ in range(20)]
         async with asyncio.timeout(DEADLINE):
             while loads.given[0][0] + loads.given[0][1] < 20:
@@ -313,7 +312,7 @@ def test_workers_accept_connections_again_after_a_lack_of_descriptors() -> None:
         listening.bind(("127.0.0.1", 0))
         listening.listen()
         listening.setblocking(False)
-        server = SocketServer(listening, accepted.append, failures.append)
+        server = Acceptor(listening, partial(accept_socket, listening, accepted.append), failures.append)
         client = socket.create_connection(listening.getsockname())
         async with asyncio.timeout(DEADLINE):
             while len(failures) < 2:
@@ -327,6 +326,29 @@ def test_workers_accept_connections_again_after_a_lack_of_descriptors() -> None:
         server.close()
         client.close()
         accepted[0].close()
+
+    run(test)
+
+
+def test_a_burst_of_clients_is_accepted_in_batches() -> None:
+    """With one connection in each turn of the event loop, the last client of a busy worker would wait for seconds."""
+
+    async def test() -> None:
+        listening = socket.create_server(("127.0.0.1", 0), backlog=2 * BATCH)
+        listening.setblocking(False)
+        clients = [socket.create_connection(listening.getsockname()) for _ in range(BATCH + 10)]
+        while queued(listening) < len(clients):
+            await asyncio.sleep(0.001)
+        accepted: list[socket.socket] = []
+        server = Acceptor(listening, partial(accept_socket, listening, accepted.append), print)
+        counts = {0}
+        while len(accepted) < len(clients):
+            await asyncio.sleep(0)
+            counts.add(len(accepted))
+        assert counts == {0, BATCH, len(clients)}
+        server.close()
+        for each in clients + accepted:
+            each.close()
 
     run(test)
 

@@ -121,7 +121,7 @@ class Scene:
         self.load()
         [sock] = bind_sockets(BIND, 1)
         self.port = sock.getsockname()[1]
-        await self.server.listen("web", BIND, sock)
+        await self.server.listen("web", sock)
 
     async def stop(self) -> None:
         for client in self.clients:
