@@ -206,6 +206,13 @@ with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
                 ["balancer/routing/rate_limits/_shared_counts.c"],
                 optional=True,
             ),
+            Extension(
+                "balancer.transport.sockets.layer._layer",
+                ["balancer/transport/sockets/layer/_layer.c"],
+                depends=sorted(map(str, Path("balancer/transport/sockets/layer").glob("*.h"))),
+                libraries=["dl"] if sys.platform == "linux" else [],
+                optional=True,
+            ),
             Extension("balancer.telemetry._access_line", ["balancer/telemetry/_access_line.c"], optional=True),
         ],
         cmdclass={"build_py": BuildModules, "build_ext": BuildExtensions, "sdist": SourceArchive},

@@ -24,6 +24,7 @@ from balancer.admin.changes import (
     UnknownBackendError,
 )
 from balancer.admin.coalescing import Coalesced
+from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
@@ -33,7 +34,6 @@ from balancer.admin.status import CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.compiled_parts import COMPILED_PARTS
 from balancer.transport.api.host_check import HostCheck
 from balancer.transport.api.http_server import Request, Response, error_response
 

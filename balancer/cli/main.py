@@ -80,14 +80,18 @@ class LazyGroup(click.Group):
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:
     if wanted:
         from balancer import __version__
+        from balancer.admin.compiled_parts import COMPILED_PARTS, in_words
         from balancer.protocols.http2 import client_session, session
-        from balancer.telemetry.compiled_parts import COMPILED_PARTS, in_words
+        from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 
         click.echo(f"balancer, version {__version__} ({in_words(COMPILED_PARTS)})")
         if session.MISSING:
             click.echo(f"clients can only use HTTP/1.1, because {session.MISSING}")
         if client_session.MISSING:
             click.echo(f"HTTP/2 to backends is not available, because {client_session.MISSING}")
+        if TLS_MISSING:
+            served = "all connections" if MISSING else "TLS"
+            click.echo(f"uvloop's slower transports serve {served}, because {TLS_MISSING}")
         context.exit()
 
 

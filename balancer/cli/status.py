@@ -12,6 +12,7 @@ from rich.table import Table
 
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
+from balancer.admin.compiled_parts import in_words
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
 from balancer.admin.status import (
@@ -28,7 +29,6 @@ from balancer.cli.pool_lines import failures, milliseconds, pool_lines, rate
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.terminal import printable, table_console
 from balancer.clock import time_left, wall
-from balancer.telemetry.compiled_parts import in_words
 
 # The maximum number of rows per pool without --all. So a pool fills at most one or two screens.
 _ROWS_MAX = 50

@@ -15,6 +15,7 @@ from typing import Any
 
 from balancer import __version__
 from balancer.admin.changes import RefusedChangeError
+from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.daemon.components import Components
@@ -35,7 +36,6 @@ from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shutdown import finish, longest, shut_down, step_down
 from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 from balancer.telemetry import events
-from balancer.telemetry.compiled_parts import COMPILED_PARTS
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import HttpServer
 

@@ -27,6 +27,7 @@ from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.turns import Turns
 from balancer.transport.sockets.connection_balancing import ConnectionBalancing
+from balancer.transport.sockets.transports import transports
 from balancer.transport.tls.handshake_queue import TlsHandshakeQueue
 
 if TYPE_CHECKING:
@@ -37,9 +38,8 @@ if TYPE_CHECKING:
 # At most this many refused clients keep their connection until they have read the answer. These connections use
 # reserved file descriptors.
 REFUSED_LINGERING: Final = 128
-# If fewer descriptors than this are free, new clients are refused. If no descriptor were free, uvloop would close new
-# connections silently, and we could not count them. If the descriptor limit is low, a quarter of the limit is kept free
-# instead.
+# If fewer descriptors than this are free, new clients are refused. If no descriptor were free, new clients could get
+# no answer, and we could not count them. If the descriptor limit is low, a quarter of the limit is kept free instead.
 FREE_DESCRIPTORS: Final = 128
 RESERVE: Final = 16  # idle connections close when less than 1/16 of the connection budget is free, as in nginx
 # After HTTP/2 clients disconnect, the worker ends at most this many of their streams per turn of the event loop. Ending
@@ -80,6 +80,7 @@ class ConnectionServer(WorkerContext):
         self.floods = Floods(registry)
         self.busiest = BusiestClients(monotonic())
         self.idle = IdleConnections(self)
+        self.transports = transports()
         self.hellos = TlsHandshakeQueue()
         self.request_turns = RequestTurns(self.loop)
         self.lost_connections: Turns[Any] = Turns(self.loop, methodcaller("lose_next"), LOST_STREAMS)

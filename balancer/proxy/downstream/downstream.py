@@ -40,6 +40,7 @@ from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from balancer.transport.sockets.socket_state import hung_up, unsent
+from balancer.transport.sockets.transports import yield_to_others
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
@@ -374,8 +375,7 @@ class Downstream(ClientConnection):
             if not self._paused:
                 self._watch_until(monotonic() + self.listener.timeouts.body_idle)
                 if len(data) >= FULL_READ and body.chunked:
-                    self.transport.pause_reading()  # see Upstream._yield_to_others
-                    self.server.loop.call_soon(self._read_on)
+                    yield_to_others(self.transport, self._read_on)
             return
         self.state = BUSY
         if self._stalled_size >= 0:

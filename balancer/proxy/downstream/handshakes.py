@@ -1,8 +1,5 @@
 """Performs the TLS handshakes with clients, limits their number, and informs a client why its handshake failed. If a
 load balancer sends a header of the PROXY protocol, this module reads that header first, even on a listener without TLS.
-
-uvloop closes the connection after a failed handshake and drops the alert that OpenSSL created for the client. So this
-module keeps a second descriptor of the socket until the handshake ends, and sends the alert through it.
 """
 
 import asyncio
@@ -20,7 +17,7 @@ from balancer.proxy.downstream.proxy_headers import ProxyHeaders, peer_of
 from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.exchange.local_replies import edited
 from balancer.telemetry import metrics
-from balancer.transport.scheduling.client_time import UNLIMITED, answering_within, received_within
+from balancer.transport.scheduling.client_time import received_within
 from balancer.transport.sockets.last_answer import send_last
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.socket_state import hung_up
@@ -144,24 +141,20 @@ class Handshakes:
             self._gone(plan, client)
             connection.close()
             return
-        with connection.dup() as kept:
-            try:
-                async with answering_within(kept, plan.timeouts.head, self._server.is_busy):
-                    await self._server.loop.connect_accepted_socket(
-                        protocol,
-                        connection,
-                        ssl=plan.tls,
-                        ssl_handshake_timeout=UNLIMITED,
-                        ssl_shutdown_timeout=UNLIMITED,
-                    )
-            except HandshakeError as error:
-                self._failures.happened(plan.name, client, *explained(error.cause))
-                await send_last(kept, error.alert)
-            except TimeoutError:
-                detail = f"it took more than {plan.timeouts.head:g} s"
-                self._failures.happened(plan.name, client, TLS_HANDSHAKE_TIMEOUT, detail)
-            except OSError:
-                self._gone(plan, client)
+        assert plan.tls is not None
+
+        def refused(error: HandshakeError) -> None:
+            self._failures.happened(plan.name, client, *explained(error.cause))
+
+        patience = plan.timeouts.head, self._server.is_busy
+        try:
+            await self._server.transports.serve_tls(connection, protocol, plan.tls, patience, refused)
+        except TimeoutError:
+            detail = f"it took more than {plan.timeouts.head:g} s"
+            self._failures.happened(plan.name, client, TLS_HANDSHAKE_TIMEOUT, detail)
+        except OSError:
+            self._gone(plan, client)
+            connection.close()
 
     def _gone(self, plan: ListenerPlan, client: str) -> None:
         self._failures.happened(plan.name, client, TLS_CLIENT_GONE, "the client closed the connection")

@@ -58,6 +58,7 @@ from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry import metrics
 from balancer.transport.sockets.socket_state import limit_unsent
+from balancer.transport.sockets.transports import yield_to_others
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
@@ -183,9 +184,8 @@ class Http2Connection(EndingConnection):
         if session.behind:
             self.transport.pause_reading()
             self.server.loop.call_soon(self._read_rest)
-        elif len(data) >= FULL_READ and not self.transport.is_closing():
-            self.transport.pause_reading()  # see Upstream._yield_to_others
-            self.server.loop.call_soon(self._read_on)
+        elif len(data) >= FULL_READ:
+            yield_to_others(self.transport, self._read_on)
 
     def _read_rest(self) -> None:
         """Process the remaining frames, which were too many for one turn of the event loop."""
@@ -502,6 +502,7 @@ class Http2Connection(EndingConnection):
             self._reader.end()
             self._reader = None
         if len(self._streams) > LOST_STREAMS:
+            self.transport.get_extra_info("sockname")  # for the access log; the socket will be closed by then
             self.server.lost_connections.enter(self)
         else:
             while self.lose_next():

@@ -46,17 +46,29 @@ class WorkerListeners:
         sockets.allow_new(sock)
         tls = self._server.snapshot.listeners[listener].tls is not None
         sock.listen(sockets.BACKLOG)
+        sockets.send_at_once(sock)
         key = next(self._keys)
-        accept = partial(accept_socket, sock, partial(self._accepted, listener, tls))
+        accept = partial(self._accept, listener, tls, sock)
         self._listening[key] = (listener, tls, Acceptor(sock, accept, _accept_failed))
         return key
 
-    def _accepted(self, listener: str, tls: bool, connection: socket.socket) -> None:
+    def _accept(self, listener: str, tls: bool, sock: socket.socket) -> bool:
+        """Accept one connection. Return False if none waits."""
         plan = self._plan(listener, tls)
-        if self._server.handover is None or (plan is not None and plan.outdated):
-            self._greet(plan, connection)
+        accept, handover = self._server.transports.accept, self._server.handover
+        if plan is not None and plan.outdated:  # another worker would take the newer plan
+            handover = None
+        if accept is None or plan is None or plan.tls is not None or plan.proxy_protocol is not None:
+            greet = partial(self._greet, plan) if handover is None else partial(handover.arrived, listener)
+            return accept_socket(sock, greet)
+        transport = accept(sock.fileno())
+        if transport is None:
+            return False
+        if handover is not None and handover.passes(listener, transport.fileno()):
+            transport.abort()
         else:
-            self._server.handover.arrived(listener, connection)
+            transport.start(self._downstream(plan))
+        return True
 
     def _plan(self, listener: str, tls: bool | None = None) -> ListenerPlan | None:
         """Return the plan for a connection of `listener`, even if a reload has removed the listener meanwhile. `tls`
@@ -98,7 +110,7 @@ class WorkerListeners:
             return
         ends = await self._handshakes.ends(plan, connection)
         if plan.tls is None:
-            await self._server.loop.connect_accepted_socket(lambda: self._downstream(plan, ends), connection)
+            await self._server.transports.serve(connection, lambda: self._downstream(plan, ends))
             return
         client = "" if ends is None else ends.client
         if not self._handshakes.may_open(plan, connection, client):
@@ -109,7 +121,7 @@ class WorkerListeners:
             route = plan.passthrough.find(head_for(name), client)
             if route is not None:
                 passed = TcpConnection(self._server, plan, ends, passed=(name, route))
-                await self._server.loop.connect_accepted_socket(lambda: cast(asyncio.Protocol, passed), connection)
+                await self._server.transports.serve(connection, lambda: cast(asyncio.Protocol, passed))
                 return
         await self._handshakes.shake(plan, connection, lambda: self._downstream(plan, ends), client)
 

@@ -151,7 +151,7 @@ class TlsServer:
         address = _address(connection)
         with connection.dup() as kept:
             try:
-                async with answering_within(kept, HANDSHAKE_TIMEOUT, lambda: self._queue.busy):
+                async with answering_within(kept.fileno, HANDSHAKE_TIMEOUT, lambda: self._queue.busy):
                     await self._loop.connect_accepted_socket(
                         self._create,
                         connection,

@@ -5,7 +5,6 @@ reads late. So the two functions in this module look for unread data before they
 """
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
@@ -31,18 +30,18 @@ async def received_within(seconds: float, receive: Callable[[], Awaitable[T]]) -
 
 
 @asynccontextmanager
-async def answering_within(connection: socket.socket, seconds: float, busy: Callable[[], bool]) -> AsyncIterator[None]:
+async def answering_within(fileno: Callable[[], int], seconds: float, busy: Callable[[], bool]) -> AsyncIterator[None]:
     """Cancel the code inside of the `async with` after `seconds`, and raise TimeoutError.
 
     The timeout is extended once by `seconds` if the delay may be our fault. That is the case if the server is `busy`,
-    or if `connection` has data that we have not read and answered yet.
+    or if the socket `fileno()` has data that we have not read and answered yet.
     """
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
 
     def over() -> None:
         nonlocal timer
-        if busy() or readable(connection.fileno()):
+        if busy() or (fileno() >= 0 and readable(fileno())):
             timer = loop.call_later(seconds, end)
         else:
             end()

@@ -1,6 +1,8 @@
 """Listening sockets and accepted connections.
 
 `listening` opens sockets, `acceptor` accepts their connections, and `connection_balancing` spreads these over the
-workers. `proxy_protocol` reads and writes PROXY headers. `socket_state` asks the kernel about a connection, and `linux`
+workers. `transports` chooses between the socket layer (`layer`) and `loop_transports`.
+
+`proxy_protocol` reads and writes PROXY headers. `socket_state` asks the kernel about a connection, and `linux`
 has the system calls that some builds of Python lack.
 """

@@ -120,6 +120,12 @@ def allow_new(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
 
 
+def send_at_once(sock: socket.socket) -> None:
+    """Set TCP_NODELAY on a listening socket. Its connections inherit the option, which saves each a system call."""
+    if sock.family != socket.AF_UNIX:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
 def queued(sock: socket.socket) -> int:
     """Return the number of connections in the queue of a TCP socket, or 0 for a Unix socket, where it is unknown."""
     if sock.family == socket.AF_UNIX:
@@ -174,6 +180,7 @@ def _bound_tcp(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        send_at_once(sock)
         if not exclusive:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if family == socket.AF_INET6:

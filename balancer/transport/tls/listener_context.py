@@ -103,6 +103,7 @@ class _Connection(ssl.SSLObject):
             raise
         except ssl.SSLError as error:
             raise HandshakeError(error, self.outgoing.read()) from error
+        del self.outgoing  # its memory stays as large as the certificates were
 
 
 class ListenerContext(ssl.SSLContext):
@@ -141,11 +142,6 @@ class ListenerContext(ssl.SSLContext):
         connection = super().wrap_bio(incoming, outgoing, *args, **options)
         assert isinstance(connection, _Connection)
         connection.outgoing = outgoing
-        inner = getattr(connection, "_sslobj", None)
-        if inner is not None:
-            # With these attributes, uvloop calls OpenSSL directly, without a Python method in between. This saves 1.5 %
-            # of the instructions of a small request.
-            vars(connection).update(read=inner.read, write=inner.write, pending=inner.pending)
         if self.validations:
             connection.incoming, connection.expected = incoming, self.validations
         return connection

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from balancer import __version__
-from balancer.telemetry.compiled_parts import COMPILED_PARTS
+from balancer.admin.compiled_parts import COMPILED_PARTS
 from tests.support.daemons.daemon import Daemon, DaemonFailedError, wait_until
 from tests.support.daemons.queries import HELLO, PATIENCE, configuration, get, metric
 

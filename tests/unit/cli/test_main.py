@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from balancer import __version__
+from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.cli.main import _COMMANDS, LazyGroup, main
-from balancer.telemetry.compiled_parts import COMPILED_PARTS
 from tests.support.running.rows import failing
 
 

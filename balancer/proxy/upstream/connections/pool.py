@@ -1,7 +1,6 @@
 """The connections of this worker to one backend. Idle connections are reused, the newest first."""
 
 import asyncio
-import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
@@ -30,6 +29,7 @@ from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import LATE, TimerWheel
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
 from balancer.transport.sockets.socket_state import machine_is_full
+from balancer.transport.sockets.transports import transports
 from balancer.transport.tls.contexts import requested_name
 
 P = TypeVar("P")
@@ -308,17 +308,10 @@ class BackendConnections:
             limit = min(limit, most)
 
         make = cast("Callable[[], asyncio.Protocol]", factory)
+        header = b"" if self.proxy_protocol == "off" else header_for(self.proxy_protocol, client)
         try:
             async with asyncio.timeout(limit):
-                if self.proxy_protocol != "off":
-                    header = header_for(self.proxy_protocol, client)
-                    made = await self._open_with(header, make, name)
-                elif address.path:
-                    _, made = await loop.create_unix_connection(make, address.path, ssl=self.tls, server_hostname=name)
-                else:
-                    _, made = await loop.create_connection(
-                        make, address.host, address.port, ssl=self.tls, server_hostname=name
-                    )
+                made = await transports().connect(address, make, self.tls, name, header)
         except TimeoutError:
             self.connects["timeout"][0] += 1
             late = loop.time() - began > limit + LATE
@@ -334,23 +327,3 @@ class BackendConnections:
             raise ConnectError(outcome, f"cannot connect to {address}: {error}") from None
         self.connects["ok"][0] += 1
         return cast(P, made)
-
-    async def _open_with(
-        self, header: bytes, make: Callable[[], asyncio.Protocol], name: str | None
-    ) -> asyncio.Protocol:
-        """Open a connection that begins with `header`, before TLS. Raises OSError."""
-        loop = asyncio.get_running_loop()
-        host, port, path = self.backend.address
-        family = socket.AF_UNIX if path else socket.AF_INET6 if ":" in host else socket.AF_INET
-        sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        try:
-            if not path:  # without this option, the request would wait until the backend has confirmed the header
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await loop.sock_connect(sock, path or (host, port))
-            await loop.sock_sendall(sock, header)
-            create = loop.create_unix_connection if path else loop.create_connection
-            _, made = await create(make, sock=sock, ssl=self.tls, server_hostname=name)
-        except (OSError, asyncio.CancelledError):
-            sock.close()
-            raise
-        return made

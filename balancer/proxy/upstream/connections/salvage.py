@@ -1,16 +1,21 @@
 """Reads what a backend has sent before a write to it failed.
 
 A backend that refuses an upload answers and closes the connection, which resets it. If our next write comes before our
-next read, the event loop gives up the connection, although the kernel still has the response.
+next read, the event loop gives up the connection, although the kernel still has the response. The socket layer can read
+it then. The transports of the event loop need a `Salvage`.
 """
 
 import asyncio
 import socket
 import ssl
-from contextlib import suppress
-from typing import Final
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Final, cast
 
+from balancer.transport.sockets.transports import is_layer
 from balancer.transport.tls.contexts import ClientConnection
+
+if TYPE_CHECKING:
+    from balancer.transport.sockets.layer._layer import Transport
 
 SALVAGE_BYTES: Final = 256 * 1024
 
@@ -36,13 +41,26 @@ class Salvage:
         self._socket.close()
 
 
+def unread(transport: asyncio.BaseTransport, prepared: Salvage | None) -> tuple[bytes, bool]:
+    """Call this in `connection_lost`. The result is that of `Salvage.read`."""
+    if is_layer(transport):
+        return cast("Transport", transport).read_rest()
+    if prepared is not None:
+        return prepared.read()
+    salvage = salvage_for(transport) if transport.get_extra_info("ssl_object") is None else None
+    if salvage is None:
+        return b"", False
+    with closing(salvage):
+        return salvage.read()
+
+
 def salvage_for(transport: asyncio.BaseTransport) -> Salvage | None:
-    """Return None if the socket is closed, or no descriptor is free.
+    """Return None if the transport needs none, if the socket is closed, or if no descriptor is free.
 
     Without TLS, the socket is still open in `connection_lost`. With TLS, it is closed by then.
     """
     sock = transport.get_extra_info("socket")
-    if sock is None:
+    if sock is None or is_layer(transport):
         return None
     try:
         copy = socket.socket(fileno=socket.dup(sock.fileno()))

@@ -26,11 +26,12 @@ from balancer.errors import (
 )
 from balancer.protocols.http1.message import ResponseHead
 from balancer.protocols.http1.response import announced_idle_timeout
-from balancer.proxy.upstream.connections.salvage import Salvage, salvage_for
+from balancer.proxy.upstream.connections.salvage import Salvage, salvage_for, unread
 from balancer.proxy.upstream.connections.small_reads import SmallReads
 from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 from balancer.transport.sockets.socket_state import RESET, readable, unsent
+from balancer.transport.sockets.transports import yield_to_others
 from balancer.transport.tls.contexts import hold_unread
 
 if TYPE_CHECKING:
@@ -45,8 +46,7 @@ ANSWERED: Final = 4
 # With TLS, a request of more bytes than this gets a `Salvage` in advance. Smaller ones are not worth a descriptor: they
 # need few writes, so a reset rarely comes just before one.
 LARGE_REQUEST: Final = 64 * 1024
-# When a read returns this number of bytes, there is usually more to read. Unless we pause reading, the event loop then
-# reads up to 32 times in a row before it serves other connections.
+# When a read returns this number of bytes, there is usually more to read (see `yield_to_others`).
 FULL_READ: Final = 64 * 1024
 # If a backend does not read the last data of a tunnel for this number of seconds, we abort the connection.
 FLUSH_SECONDS: Final = 5.0
@@ -177,11 +177,7 @@ class Upstream(BackendStream):
 
     def _read_rest(self) -> None:
         """Pass on the part of the response that the kernel still has."""
-        if self.connections.tls is None:
-            self._salvage = salvage_for(self.transport)
-        if self._salvage is None:
-            return
-        data, ended = self._salvage.read()
+        data, ended = unread(self.transport, self._salvage)
         if data:
             # A reset can look like a FIN here, and must not complete a body that was already under way.
             ended = ended and self.state == AWAITING_HEAD
@@ -257,10 +253,8 @@ class Upstream(BackendStream):
             self.transport.write_eof()
 
     def _yield_to_others(self) -> None:
-        """After a full read, let the event loop serve other connections."""
-        if self.state == IN_BODY and not self.paused and not self.closed and not self.transport.is_closing():
-            self.transport.pause_reading()
-            asyncio.get_running_loop().call_soon(self._read_on)
+        if self.state == IN_BODY and not self.paused and not self.closed:
+            yield_to_others(self.transport, self._read_on)
 
     def _read_on(self) -> None:
         if not self.paused and not self.closed and not self.transport.is_closing():

@@ -55,7 +55,7 @@ def test_the_timeout_of_a_client_is_extended_once_if_the_server_is_late_or_busy(
     async def story() -> float:
         began = time.monotonic()
         with pytest.raises(TimeoutError):
-            async with answering_within(ours, 0.05, lambda: busy):
+            async with answering_within(ours.fileno, 0.05, lambda: busy):
                 await asyncio.sleep(20)
         return time.monotonic() - began
 

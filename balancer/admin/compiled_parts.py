@@ -13,6 +13,7 @@ from balancer.protocols.http1 import plain_heads
 from balancer.protocols.http2 import session
 from balancer.routing.rate_limits import shared_counts
 from balancer.telemetry import access_line
+from balancer.transport.sockets.layer import extension as socket_layer
 
 COMPILED_PARTS = {
     # It is enough to check one module, because either all modules of the data path are compiled, or none.
@@ -20,6 +21,8 @@ COMPILED_PARTS = {
     "plain_heads": plain_heads.COMPILED,
     "access_line": access_line.COMPILED,
     "rate_limits": shared_counts.COMPILED,
+    "socket_layer": not socket_layer.MISSING,
+    "socket_layer_tls": not socket_layer.TLS_MISSING,
     "http2": not session.MISSING,
     # The extension is not loaded here, because most supervisors never need it.
     "http2_backends": not session.MISSING and find_spec("balancer.protocols.http2._client") is not None,

@@ -1,0 +1,129 @@
+/* Reads from a socket, and gives the protocol the data and the end. A transport reads once in a turn, so that a fast
+ * peer does not hold up the others.
+ */
+#define NOTHING (-2)
+
+/* Ends the connection when all is sent. With TLS, it also waits for the peer's close_notify or FIN: closing with unread
+ * data would reset the connection, and could destroy the last response. */
+static int begin_close(Transport *self) {
+    if (self->closing)
+        return 0;
+    self->closing = true;
+    self->reading = false;
+    if (self->ssl != NULL && (send_close_notify(self) < 0 || (self->readable && enqueue(self) < 0)))
+        return -1;
+    return self->unsent == 0 ? drained(self) : 0;
+}
+
+static bool wants_input(Transport *self) {
+    return self->reading || (self->closing && !self->ended && self->ssl != NULL && !self->peer_closed);
+}
+
+/* Returns the number of bytes, 0 at the end, or NOTHING, also after an error of the socket. */
+static ssize_t receive(Transport *self, void *target, size_t most) {
+    ssize_t size = recv(self->fd, target, most, 0);
+    if (size < 0 && !would_block())
+        return lose_by_errno(self, errno) < 0 ? -1 : NOTHING;
+    /* A short read has emptied the socket (epoll(7)), which saves a system call for each request. */
+    if (size < 0 || (size > 0 && (size_t)size < most && !self->has_mark))
+        self->readable = false;
+    return size < 0 ? NOTHING : size;
+}
+
+/* Steals the reference to `argument`. */
+static int deliver(Transport *self, PyObject *method, PyObject *argument) {
+    int result = argument == NULL ? -1 : notify(self, method, argument);
+    Py_XDECREF(argument);
+    return result < 0 ? -1 : 0;
+}
+
+/* If the protocol keeps the connection open, and resumes reading, it gets the end again. */
+static int deliver_end(Transport *self) {
+    self->reading = false;
+    int stays_open = notify(self, names.eof_received, NULL);
+    return stays_open < 0 ? -1 : stays_open && self->ssl == NULL ? 0 : begin_close(self);
+}
+
+static int read_plain(Transport *self) {
+    ssize_t size = receive(self, incoming.data, READ);
+    if (size > 0)
+        return deliver(self, names.data_received, PyBytes_FromStringAndSize(incoming.data, size));
+    return size == 0 ? deliver_end(self) : size == NOTHING ? 0 : -1;
+}
+
+static int read_into_buffer(Transport *self) {
+    Py_buffer view;
+    PyObject *buffer = PyObject_CallMethod(self->protocol, "get_buffer", "i", -1);
+    int result = buffer == NULL ? -1 : PyObject_GetBuffer(buffer, &view, PyBUF_WRITABLE);
+    Py_XDECREF(buffer);
+    if (result < 0)
+        return -1;
+    if (view.len == 0)
+        PyErr_SetString(PyExc_ValueError, "get_buffer() returned an empty buffer");
+    ssize_t size = view.len == 0 ? -1 : receive(self, view.buf, (size_t)view.len);
+    PyBuffer_Release(&view);
+    if (size > 0)
+        return deliver(self, names.buffer_updated, PyLong_FromSsize_t(size));
+    return size == 0 ? deliver_end(self) : size == NOTHING ? 0 : -1;
+}
+
+/* Like `receive` into `incoming`, but the records that came with the handshake are first. */
+static ssize_t receive_records(Transport *self) {
+    if (self->early == NULL)
+        return receive(self, incoming.data, READ);
+    ssize_t size = PyBytes_GET_SIZE(self->early);
+    memcpy(incoming.data, PyBytes_AS_STRING(self->early), (size_t)size);
+    Py_CLEAR(self->early);
+    return size;
+}
+
+/* Only a close_notify is an end for the protocol. After a bare FIN, it gets just `connection_lost`, because anybody on
+ * the way could have cut the data short. */
+static int read_encrypted(Transport *self) {
+    if (self->peer_closed)
+        return deliver_end(self);
+    ssize_t size = receive_records(self);
+    if (size < 0)
+        return size == NOTHING ? 0 : -1;
+    if (size == 0) {
+        self->peer_closed = self->closing = true;
+        self->reading = false;
+        return self->unsent == 0 ? drained(self) : 0;
+    }
+    bool was_reading = self->reading; /* content before a bad record is still delivered */
+    const char *reason;
+    PyObject *data = decrypt(self, (size_t)size, &reason);
+    if (data == NULL || (reason != NULL && lose_by_reason(self, reason) < 0)) {
+        Py_XDECREF(data);
+        return -1;
+    }
+    if (!was_reading || PyBytes_GET_SIZE(data) == 0)
+        Py_DECREF(data);
+    else if (deliver(self, names.data_received, data) < 0)
+        return -1;
+    if (!self->peer_closed || self->ended)
+        return 0;
+    self->readable = true; /* a protocol that has paused gets the end when it resumes */
+    if (self->reading)
+        return deliver_end(self);
+    return self->closing && self->unsent == 0 ? drained(self) : 0;
+}
+
+static int read_once(Transport *self) {
+    int result = self->ssl != NULL ? read_encrypted(self) : self->is_buffered ? read_into_buffer(self) : read_plain(self);
+    return result == 0 && self->readable && wants_input(self) ? enqueue(self) : result;
+}
+
+/* Returns what has arrived before the connection failed, and whether an end follows it. */
+static PyObject *read_rest(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    char next;
+    const char *reason;
+    ssize_t size = self->fd < 0 || !self->ended ? -1 : recv(self->fd, incoming.data, READ, 0);
+    if (self->ssl != NULL) {
+        PyObject *data = decrypt(self, size < 0 ? 0 : (size_t)size, &reason);
+        return data == NULL ? NULL : Py_BuildValue("NO", data, self->peer_closed ? Py_True : Py_False);
+    }
+    PyObject *data = PyBytes_FromStringAndSize(incoming.data, Py_MAX(size, 0));
+    bool is_end = size == 0 || (size > 0 && recv(self->fd, &next, 1, 0) == 0);
+    return data == NULL ? NULL : Py_BuildValue("NO", data, is_end ? Py_True : Py_False);
+}

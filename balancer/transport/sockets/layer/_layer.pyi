@@ -1,0 +1,42 @@
+"""The compiled part of the socket layer."""
+
+import asyncio
+import ssl
+from collections.abc import Callable
+
+def load(path: bytes, make_error: Callable[[str], ssl.SSLError], /) -> str:
+    """Find OpenSSL through the loaded file `path`. Return the name of a missing function, or ""."""
+
+def take_newest() -> int:
+    """Return the address of the TLS connection that this thread has created since the last call, or 0."""
+
+class Transport(asyncio.Transport):
+    """It is its own `get_extra_info("socket")`. A write after `close` or `connection_lost` does nothing."""
+
+    @property
+    def family(self) -> int: ...
+    def fileno(self) -> int: ...
+    def setsockopt(self, level: int, option: int, value: int | bytes, /) -> None: ...
+    def start(self, protocol: asyncio.BaseProtocol, /) -> None:
+        """Call `connection_made` now, and begin to read. Raises OSError."""
+
+    def start_when_connected(self, protocol: asyncio.BaseProtocol, /) -> None:
+        """Like `start`, for a socket that is still connecting. A failure is reported by `connection_lost` alone."""
+
+    def start_tls(self, tls: ssl.SSLObject, address: int, early: bytes, /) -> None:
+        """Encrypt from now on. `tls` has completed its handshake, and `early` has arrived behind it."""
+
+    def read_rest(self) -> tuple[bytes, bool]:
+        """In `connection_lost`: return unread content, and whether a FIN follows it, or a close_notify with TLS."""
+
+class Poller:
+    """The event loop must call `turn` while `fileno` is readable. `failed` gets the exceptions of protocols."""
+
+    def __init__(self, call_soon: Callable[..., object], failed: Callable[[BaseException], None], /) -> None: ...
+    def fileno(self) -> int: ...
+    def turn(self) -> None: ...
+    def accept(self, listening: int, /) -> Transport | None:
+        """Return None if no connection waits. Raises OSError."""
+
+    def adopt(self, descriptor: int, family: int, /) -> Transport:
+        """Take over a non-blocking socket."""

@@ -1,0 +1,105 @@
+/* Sends bytes, and queues what the kernel does not take. The queue holds references, so many slow clients of one large
+ * response share its memory.
+ */
+#define PARTS 128 /* items of the queue in one system call */
+
+static bool would_block(void) { return errno == EAGAIN || errno == EWOULDBLOCK; }
+
+/* Ends what waited for the queue to become empty. */
+static int drained(Transport *self) {
+    if (self->closing)
+        return self->ssl == NULL || self->peer_closed ? lose(self, NULL) : 0;
+    if (self->sends_fin && shutdown(self->fd, SHUT_WR) < 0)
+        return lose_by_errno(self, errno);
+    return 0;
+}
+
+/* Appends `bytes` to the queue. */
+static int keep(Transport *self, PyObject *bytes) {
+    if (self->output == NULL) {
+        PyObject *list = PyList_New(0); /* may start a garbage collection, whose finalizers can do anything */
+        if (list == NULL)
+            return -1;
+        if (self->output == NULL)
+            self->output = Py_NewRef(list);
+        Py_DECREF(list);
+    }
+    if (PyList_Append(self->output, bytes) < 0)
+        return -1;
+    self->unsent += (size_t)PyBytes_GET_SIZE(bytes);
+    return 0;
+}
+
+/* Sends `size` bytes behind all earlier ones. `owner` is the `bytes` object with exactly this content, or NULL. */
+static int transmit(Transport *self, const char *data, size_t size, PyObject *owner) {
+    size_t taken = 0;
+    if (self->unsent == 0) {
+        ssize_t result = send(self->fd, data, size, MSG_NOSIGNAL);
+        if (result == (ssize_t)size)
+            return 0;
+        if (result < 0 && !would_block())
+            return lose_by_errno(self, errno);
+        taken = result < 0 ? 0 : (size_t)result;
+        if (!self->watches_output) {
+            self->watches_output = true;
+            if (watch(self, EPOLL_CTL_MOD) < 0)
+                return lose_by_errno(self, errno);
+        }
+    }
+    PyObject *rest = owner != NULL ? Py_NewRef(owner) : PyBytes_FromStringAndSize(data + taken, size - taken);
+    int result = rest == NULL ? -1 : keep(self, rest);
+    Py_XDECREF(rest);
+    if (result == 0 && owner != NULL) {
+        self->sent += taken;
+        self->unsent -= taken;
+    }
+    return result;
+}
+
+/* Removes the first `size` bytes from the queue. */
+static int consume(Transport *self, size_t size) {
+    self->unsent -= size;
+    if (self->unsent == 0) {
+        self->sent = self->answers = 0;
+        Py_CLEAR(self->output);
+        return 0;
+    }
+    Py_ssize_t whole = 0;
+    self->sent += size;
+    for (size_t next; (next = (size_t)PyBytes_GET_SIZE(PyList_GET_ITEM(self->output, whole))) <= self->sent; whole++)
+        self->sent -= next;
+    return PyList_SetSlice(self->output, 0, whole, NULL);
+}
+
+/* Sends the queue until the kernel refuses more. Only after that does it report the socket as writable again. */
+static int flush(Transport *self) {
+    while (self->unsent > 0) {
+        struct iovec parts[PARTS];
+        Py_ssize_t count = Py_MIN(PyList_GET_SIZE(self->output), PARTS);
+        for (Py_ssize_t at = 0; at < count; at++) {
+            PyObject *bytes = PyList_GET_ITEM(self->output, at);
+            size_t skipped = at == 0 ? self->sent : 0;
+            parts[at] = (struct iovec){PyBytes_AS_STRING(bytes) + skipped, (size_t)PyBytes_GET_SIZE(bytes) - skipped};
+        }
+        ssize_t taken = sendmsg(self->fd, &(struct msghdr){.msg_iov = parts, .msg_iovlen = count}, MSG_NOSIGNAL);
+        if (taken < 0 && would_block())
+            break;
+        if (taken < 0)
+            return lose_by_errno(self, errno);
+        if (consume(self, (size_t)taken) < 0)
+            return -1;
+    }
+    if (self->unsent == 0 && drained(self) < 0)
+        return -1;
+    if (!self->writing_paused || self->unsent > self->high_water / 4 || self->ended)
+        return 0;
+    self->writing_paused = false;
+    return notify(self, names.resume_writing, NULL) < 0 ? -1 : 0;
+}
+
+static int apply_back_pressure(Transport *self) {
+    if (self->writing_paused || self->unsent <= self->high_water)
+        return 0;
+    self->writing_paused = true;
+    return notify(self, names.pause_writing, NULL) < 0 ? -1 : 0;
+}

@@ -1,0 +1,145 @@
+/* Encrypts and decrypts the records of a connection whose handshake Python's `ssl` has completed.
+ *
+ * OpenSSL never touches the socket. It reads from `incoming` and writes to `outgoing`, through a BIO of ours. So one
+ * system call carries many records, no write of OpenSSL has to be repeated, and a connection holds only the start of an
+ * incomplete record.
+ *
+ * Invariant: all connections share these buffers. Nothing that can run Python code, or release the GIL, comes between
+ * filling a buffer and using it.
+ */
+#define READ (256 * 1024)   /* bytes in one read; fewer make large bodies dearer */
+#define RECORD (16 * 1024)  /* the most content of a record (RFC 8446 section 5.1) */
+#define ANSWERS (64 * 1024) /* bytes of alerts that may wait for a peer that provokes them and does not read */
+
+static struct {
+    char data[READ];
+    size_t at, size;
+} incoming;
+
+static struct {
+    char data[READ + 2 * RECORD]; /* encryption stops when READ bytes are there */
+    size_t size;
+} outgoing;
+
+static char content[READ + 2 * RECORD]; /* a record that began in an earlier read adds to the content of this one */
+
+static BIO_METHOD *buffers;      /* NULL until `load` has found OpenSSL */
+static PyObject *make_tls_error; /* returns the exception for a reason of OpenSSL */
+static _Thread_local SSL *newest;
+
+static int read_incoming(BIO *bio, char *target, int most) {
+    size_t size = Py_MIN((size_t)most, incoming.size - incoming.at);
+    if (size == 0) {
+        openssl.BIO_set_flags(bio, BIO_FLAGS_READ | BIO_FLAGS_SHOULD_RETRY);
+        return -1;
+    }
+    memcpy(target, incoming.data + incoming.at, size);
+    incoming.at += size;
+    return (int)size;
+}
+
+static int write_outgoing(BIO *bio, const char *source, int size) {
+    if ((size_t)size > sizeof outgoing.data - outgoing.size) { /* only a flood of alerts can do this */
+        openssl.BIO_clear_flags(bio, BIO_FLAGS_READ | BIO_FLAGS_SHOULD_RETRY);
+        return -1;
+    }
+    memcpy(outgoing.data + outgoing.size, source, (size_t)size);
+    outgoing.size += (size_t)size;
+    return size;
+}
+
+static long control(BIO *Py_UNUSED(bio), int command, long Py_UNUSED(number), void *Py_UNUSED(pointer)) {
+    return command == BIO_CTRL_FLUSH;
+}
+
+/* Python does not reveal the address of a connection. OpenSSL does, to this callback for each new one. */
+static void note_newest(void *ssl, void *Py_UNUSED(value), void *Py_UNUSED(values), int Py_UNUSED(index),
+                        long Py_UNUSED(number), void *Py_UNUSED(pointer)) {
+    newest = ssl;
+}
+
+static bool prepare_openssl(void) {
+    BIO_METHOD *method = openssl.BIO_meth_new(openssl.BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "balancer");
+    if (method != NULL && openssl.BIO_meth_set_read(method, read_incoming) &&
+        openssl.BIO_meth_set_write(method, write_outgoing) && openssl.BIO_meth_set_ctrl(method, control) &&
+        openssl.CRYPTO_get_ex_new_index(CRYPTO_EX_INDEX_SSL, 0, NULL, note_newest, NULL, NULL) >= 0)
+        buffers = method;
+    return buffers != NULL;
+}
+
+/* Returns the reason of the last failure, and empties OpenSSL's queue of errors for the next connection. */
+static const char *take_reason(void) {
+    const char *reason = openssl.ERR_reason_error_string(openssl.ERR_peek_last_error());
+    openssl.ERR_clear_error();
+    return reason != NULL ? reason : "unknown error";
+}
+
+static int lose_by_reason(Transport *self, const char *reason) {
+    PyObject *error = PyObject_CallFunction(make_tls_error, "s", reason);
+    int result = error == NULL ? -1 : lose(self, error);
+    Py_XDECREF(error);
+    return result;
+}
+
+static int transmit_outgoing(Transport *self) {
+    size_t size = outgoing.size;
+    outgoing.size = 0;
+    return size == 0 || self->ended ? 0 : transmit(self, outgoing.data, size, NULL);
+}
+
+static int encrypt_and_transmit(Transport *self, const char *data, size_t size) {
+    for (size_t at = 0; at < size && !self->ended;) {
+        int taken = openssl.SSL_write(self->ssl, data + at, (int)Py_MIN(size - at, RECORD));
+        if (taken <= 0) {
+            outgoing.size = 0;
+            return lose_by_reason(self, take_reason());
+        }
+        at += (size_t)taken;
+        if ((at == size || outgoing.size >= READ) && transmit_outgoing(self) < 0)
+            return -1;
+    }
+    return 0;
+}
+
+static int send_close_notify(Transport *self) {
+    if (openssl.SSL_shutdown(self->ssl) < 0) { /* the connection is broken, so no answer can come */
+        openssl.ERR_clear_error();
+        self->peer_closed = true;
+    }
+    return transmit_outgoing(self);
+}
+
+/* Returns the content of the first `size` bytes of `incoming`, up to a close_notify or a failure. Sets `reason` to that
+ * of the failure, or to NULL. */
+static PyObject *decrypt(Transport *self, size_t size, const char **reason) {
+    size_t total = 0;
+    *reason = NULL;
+    incoming.at = 0;
+    incoming.size = size;
+    if (openssl.ERR_peek_error() != 0) /* left by other code; SSL_get_error would take it for ours */
+        openssl.ERR_clear_error();
+    while (incoming.at < size) {
+        int result = openssl.SSL_read(self->ssl, content + total, (int)(sizeof content - total));
+        if (result > 0) {
+            total += (size_t)result;
+            continue;
+        }
+        int kind = openssl.SSL_get_error(self->ssl, result);
+        if (kind == SSL_ERROR_ZERO_RETURN)
+            self->peer_closed = true;
+        else if (kind != SSL_ERROR_WANT_READ)
+            *reason = take_reason();
+        else if (incoming.at < size) /* OpenSSL may stop after a record without content */
+            continue;
+        break;
+    }
+    incoming.at = incoming.size = 0;
+    if (self->unsent > 0 && (self->answers += (uint32_t)outgoing.size) > ANSWERS)
+        *reason = "too many unread alerts";
+    PyObject *data = PyBytes_FromStringAndSize(content, (Py_ssize_t)total);
+    if (data == NULL)
+        outgoing.size = 0;
+    else if (transmit_outgoing(self) < 0)
+        Py_CLEAR(data);
+    return data;
+}

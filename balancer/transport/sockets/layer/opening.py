@@ -1,0 +1,90 @@
+"""Leads a new connection of the socket layer to the point at which its protocol can have it.
+
+Python's `ssl` makes the handshake, so contexts, names, verification and errors are the same as with the event loop's
+transports. The layer takes over the records afterwards.
+"""
+
+import asyncio
+import ssl
+from collections.abc import Callable
+
+from balancer.transport.sockets.last_answer import LINGER
+from balancer.transport.sockets.layer import _layer
+from balancer.transport.tls.listener_context import HandshakeError
+
+
+class Handshake:
+    """One side of a TLS handshake. A server has no `name`."""
+
+    __slots__ = ("address", "incoming", "outgoing", "tls")
+
+    def __init__(self, context: ssl.SSLContext, *, server_side: bool, name: str | None = None) -> None:
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = context.wrap_bio(self.incoming, self.outgoing, server_side=server_side, server_hostname=name)
+        self.address = _layer.take_newest()
+
+
+class Opening(asyncio.Protocol):
+    """The first protocol of a transport. It sends `header`, makes the `handshake`, and then gives the transport to a
+    protocol from `factory`. `done` gets that protocol, or an OSError.
+    """
+
+    __slots__ = ("_factory", "_handshake", "_header", "_lost", "_transport", "done")
+
+    def __init__(
+        self,
+        transport: _layer.Transport,
+        factory: Callable[[], asyncio.Protocol],
+        handshake: Handshake | None,
+        header: bytes = b"",
+    ) -> None:
+        self._transport = transport
+        self._factory = factory
+        self._handshake = handshake
+        self._header = header
+        self._lost: asyncio.Future[None] | None = None
+        self.done: asyncio.Future[asyncio.Protocol] = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport.write(self._header)
+        if self._handshake is None:
+            self._hand_over()
+        elif not self._handshake.tls.server_side:
+            self.data_received(b"")
+
+    def data_received(self, data: bytes) -> None:
+        handshake = self._handshake
+        if handshake is None or self.done.done():
+            return
+        handshake.incoming.write(data)
+        try:
+            handshake.tls.do_handshake()
+        except ssl.SSLWantReadError:
+            self._transport.write(handshake.outgoing.read())
+        except ssl.SSLError as error:
+            self._transport.write(error.alert if isinstance(error, HandshakeError) else handshake.outgoing.read())
+            self.done.set_exception(error)
+        else:
+            self._transport.write(handshake.outgoing.read())
+            self._transport.start_tls(handshake.tls, handshake.address, handshake.incoming.read())
+            self._hand_over()
+
+    def _hand_over(self) -> None:
+        if not self.done.done():  # otherwise the task that waits was cancelled, and will abort the transport
+            protocol = self._factory()
+            self._transport.set_protocol(protocol)
+            self.done.set_result(protocol)
+            protocol.connection_made(self._transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if not self.done.done():
+            self.done.set_exception(exc or ConnectionResetError("the peer closed the connection"))
+        if self._lost is not None:
+            self._lost.set_result(None)
+
+    async def linger(self) -> None:
+        """After a failed handshake, give the peer time to read the alert, as `send_last` does."""
+        if not self._transport.is_closing():
+            self._lost = asyncio.get_running_loop().create_future()
+            self._transport.write_eof()
+            await asyncio.wait([self._lost], timeout=LINGER)

@@ -1,0 +1,39 @@
+"""Chooses the transports of the data path: those of the socket layer if it is there, otherwise the event loop's."""
+
+import asyncio
+from collections.abc import Callable
+from weakref import WeakValueDictionary
+
+import uvloop
+
+from balancer.transport.sockets.layer.extension import MISSING
+from balancer.transport.sockets.loop_transports import LoopTransports
+
+_layers: WeakValueDictionary[asyncio.AbstractEventLoop, LoopTransports] = WeakValueDictionary()
+
+
+def transports() -> LoopTransports:
+    """Return the transports of the running event loop. The first call takes a descriptor."""
+    loop = asyncio.get_running_loop()
+    if MISSING or not isinstance(loop, uvloop.Loop):  # a simulated loop has no sockets
+        return LoopTransports(loop)
+    layer = _layers.get(loop)
+    if layer is None:
+        from balancer.transport.sockets.layer.transports import LayerTransports
+
+        layer = _layers[loop] = LayerTransports(loop)
+    return layer
+
+
+def is_layer(transport: asyncio.BaseTransport) -> bool:
+    return hasattr(transport, "read_rest")
+
+
+def yield_to_others(transport: asyncio.Transport, read_on: Callable[[], None]) -> None:
+    """After a large read, let other connections have their turn, and then call `read_on`, which resumes reading.
+
+    uvloop reads up to 32 times in a row from one connection. The socket layer reads once, and needs no pause.
+    """
+    if not is_layer(transport) and not transport.is_closing():
+        transport.pause_reading()
+        asyncio.get_running_loop().call_soon(read_on)
