@@ -28,6 +28,8 @@ transport/scheduling: timers turns
 protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
        plain_heads proxy_fields request request_fields response trusted_proxies
 protocols: grpc
+telemetry: cells
+health: retry_budget
 routing: condition table
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
@@ -48,6 +50,8 @@ An interpreted class cannot inherit from a compiled one.
 """
 
 GROUP = "balancer.data_path"
+DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
+"""Options of gcc and clang. Without them, each call between two compiled functions goes through a table of symbols."""
 
 
 def data_path() -> list[str]:
@@ -124,7 +128,7 @@ class BuildDataPath(build_ext):
 
     def _compile(self, source: str, extension: Extension) -> str:
         headers = [*extension.include_dirs, f"{extension.include_dirs[1]}/balancer"]  # mypyc forgets the second folder
-        options = extension.extra_compile_args
+        options = [*extension.extra_compile_args, *DIRECT_CALLS]
         (made,) = self.compiler.compile([source], self.build_temp, include_dirs=headers, extra_postargs=options)
         return str(made)
 

@@ -105,7 +105,7 @@ class Adaptive:
             self._candidates.append(candidate)
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         candidates = self._candidates
         count = len(candidates)

@@ -86,7 +86,7 @@ class ConsistentHash:
         self._reader = LoadReader(self._loads, sorted(backend.slot for backend in self._backends))
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         """Return the backend for `key`. Without a key, each backend gets its share at random."""
         backends = self._backends

@@ -108,7 +108,7 @@ class LeastConnections:
         return {backend: (rank + 0.5) / count for rank, (backend, _) in enumerate(self._ranked)}
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         if self._scan is not None:
             return self._scan.pick(exclude)

@@ -85,7 +85,7 @@ class Pick(Protocol):
     """The signature of `PoolState.pick` and `Strategy.pick`."""
 
     def __call__(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         """Return the backend for one attempt, or None."""
 
@@ -313,7 +313,7 @@ class PoolState:
         return errors.POOL_DOWN if self.down else errors.POOL_EMPTY
 
     def _pick_by_share(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         """Pick with a strategy that ignores weights. A backend in slow start is skipped for some requests."""
         left_out = exclude
@@ -327,7 +327,7 @@ class PoolState:
         return self.strategy.pick(now=now, key=key, exclude=exclude, rng=rng)
 
     def _pick_below_limits(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         left_out = exclude
         for _ in range(FULL_MET_MAX):

@@ -34,7 +34,7 @@ class RandomChoice:
         self._backends = list(eligible)
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         backends = self._backends
         if not backends:

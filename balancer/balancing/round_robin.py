@@ -51,7 +51,7 @@ class RoundRobin:
         self._next = next((place[backend] for backend in in_turn if backend in place), 0)
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         backends = self._backends
         index = self._next
@@ -60,7 +60,7 @@ class RoundRobin:
             index += 1
             if index == len(backends):
                 index = 0
-            if backend not in exclude:
+            if not exclude or backend not in exclude:
                 self._next = index
                 return backend
         return None

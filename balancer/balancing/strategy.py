@@ -28,7 +28,7 @@ class Strategy(Protocol):
         """Use a new list of eligible backends. `weights` has their weights in the same order, each at least 1."""
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         """Return the backend for one attempt, or None if all eligible ones are in `exclude`."""
 

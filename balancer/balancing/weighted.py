@@ -139,7 +139,7 @@ class Weighted:
         return [max(-total, min(total, ahead[each] - mean)) if each in ahead else 0 for each in backends]
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         if exclude:
             return self._pick_outside(exclude)

@@ -67,7 +67,7 @@ class WeightedRandom:
         self._share, self._alias = alias_table(weights)
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
     ) -> BackendState | None:
         """The integer part of one random number selects the column, and its fraction the backend."""
         backends = self._backends

@@ -11,15 +11,15 @@ all cells. A cell may be negative, because one worker may use tokens that anothe
 
 import math
 from collections.abc import MutableSequence
-from typing import Protocol
+from typing import Final, Protocol
 
 # Seconds in which tokens lose 63 % of their value. If this time were longer, tokens from a quiet night would allow too
 # many retries in the morning.
-LIFETIME = 10.0
+LIFETIME: Final = 10.0
 # At most this many tokens can be borrowed from the future. Without this limit, one broken backend could build up a
 # large debt. No retries would then be left if the whole pool fails later.
-DEBT_MAX = 50
-TOKEN = 1000  # the value of one token in the cells, which count thousandths of a token
+DEBT_MAX: Final = 50
+TOKEN: Final = 1000  # the value of one token in the cells, which count thousandths of a token
 
 
 class SharedCells(Protocol):

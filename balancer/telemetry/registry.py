@@ -1,12 +1,4 @@
-"""The metrics of one worker: lists of numbers. The request path increments these numbers directly.
-
-The layout of a list depends on the kind of its family (`telemetry.metrics`):
-
-- COUNTER and GAUGE: [value].
-- CODES: [none, 1xx, 2xx, 3xx, 4xx, 5xx], incremented by `cells[status // 100] += 1`.
-- HISTOGRAM: one cell for each bound in BOUNDS, one cell for larger values, and the sum of all values:
-  `cells[bisect_left(BOUNDS, s)] += 1; cells[-1] += s`.
-"""
+"""The metrics of one worker: lists of numbers, which the request path changes directly (see `cells`)."""
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -14,9 +6,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 import msgspec
 
 from balancer.config.model import Config
+from balancer.telemetry.cells import Cells
 from balancer.telemetry.metrics import BOUNDS, FAMILIES, PROBLEM_EFFECTS, PROBLEMS, Kind
-
-Cells = list[float]
 
 CELL_COUNTS = {Kind.COUNTER: 1, Kind.GAUGE: 1, Kind.CODES: 6, Kind.HISTOGRAM: len(BOUNDS) + 2}
 
@@ -42,12 +33,6 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     family: str
     labels: tuple[str, ...]
     values: list[float]
-
-
-def observe(histogram: Cells, seconds: float) -> None:
-    """Add a value to a histogram. The path of usual requests has these lines inline, which saves a call."""
-    histogram[bisect_left(BOUNDS, seconds)] += 1
-    histogram[-1] += seconds
 
 
 def in_buckets(histogram: list[float], given: Sequence[float], wanted: Sequence[float]) -> list[float]:

@@ -42,7 +42,7 @@ class PowerOfTwo(Adaptive):
         self.weights = dict(zip(eligible, weights, strict=True))
 
     def pick(
-        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
+        self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random
     ) -> BackendState | None:
         free = [backend for backend in self.weights if backend not in exclude]
         return min(rng.sample(free, min(len(free), 2)), key=partial(self.load, now), default=None)

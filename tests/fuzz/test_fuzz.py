@@ -178,9 +178,9 @@ def test_the_fuzzer_finds_the_reuse_of_a_connection_that_should_be_closed(monkey
 
 
 def test_the_fuzzer_finds_a_forwarded_request_that_should_be_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    def parse(raw: bytes, *_: object) -> RequestHead:
+    def parse(_: object, raw: bytes) -> RequestHead:
         line_end = raw.find(b"\r\n")
         return RequestHead(raw, line_end, b"GET", b"/", 1, host_field=b"a.example", host=b"a.example")
 
-    monkeypatch.setattr("balancer.proxy.downstream.downstream.parse_request_head", parse)
+    monkeypatch.setattr("balancer.protocols.http1.request.RequestParser.parse", parse)
     _fails("requests", "should be refused|h11|is|are")

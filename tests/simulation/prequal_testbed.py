@@ -135,7 +135,7 @@ class Rule:
     def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
         self.backends = eligible
 
-    def pick(self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random) -> BackendState:
+    def pick(self, now: float, key: bytes | None, exclude: Collection[BackendState], rng: Random) -> BackendState:
         return self.backends[self.choose(now, rng)]
 
     def choose(self, now: float, rng: Random) -> int:

@@ -15,10 +15,10 @@ from balancer.diagnosis.simulation.clients import Clients
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.errors import CLIENT_GONE, COMPLETED, OVERTAKEN, POOL_FULL, Outcome
 from balancer.health.retry import IDEMPOTENT, SAFE
-from balancer.proxy.upstream.backend_counters import CODES_CELL
 from balancer.proxy.upstream.judging import judge, note_listed_status
 from balancer.proxy.upstream.stopwatch import Stopwatch
 from balancer.proxy.upstream.wait_queue import RETRIES
+from balancer.telemetry.cells import count_status
 
 if TYPE_CHECKING:
     from balancer.diagnosis.simulation.worker import Worker
@@ -305,7 +305,7 @@ class Attempt:
             self._stop_waiting(outcome, status, now)
         if worker.state.counts_attempts:
             worker.state.strategy.finished(backend, outcome, now - self.started, self._first_byte, now)
-        backend.counters.codes[CODES_CELL[status]] += 1
+        count_status(backend.counters.codes, status)
         worker.used(backend)
         judge(
             worker,

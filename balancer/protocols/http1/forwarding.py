@@ -45,8 +45,12 @@ def replace_host(lines: bytes, host: bytes) -> bytes:
     return lines[:at] + b"\r\nHost: " + host + (lines[end:] if end >= 0 else b"")
 
 
-def response_head(head: ResponseHead, minor: int, close: bool, date: bytes, edit: Edit | None) -> bytes:
-    """Return the head to send downstream to a client of HTTP/1.`minor`. `date` is used if the backend sent no Date."""
+def response_head(
+    head: ResponseHead, minor: int, close: bool, date: bytes, edit: Edit | None, *, body: bytes = b""
+) -> bytes:
+    """Return the head to send downstream to a client of HTTP/1.`minor`, followed by `body`. `date` is used if the
+    backend sent no Date.
+    """
     raw = head.raw
     lines = remaining_lines(raw, head.line_end, head.cuts) if head.cuts else raw[head.line_end : -4]
     if edit is not None:
@@ -55,7 +59,7 @@ def response_head(head: ResponseHead, minor: int, close: bool, date: bytes, edit
     if head.status < 200:
         if head.upgrade and head.status == 101:
             extra = b"\r\nConnection: upgrade\r\nUpgrade: websocket"
-        return b"".join((head.status_line, lines, extra, b"\r\n\r\n"))
+        return b"%b%b%b\r\n\r\n%b" % (head.status_line, lines, extra, body)
     if head.length < 0:  # CHUNKED or UNTIL_CLOSE
         if minor:
             extra = b"\r\nTransfer-Encoding: chunked"
@@ -67,4 +71,4 @@ def response_head(head: ResponseHead, minor: int, close: bool, date: bytes, edit
         extra += b"\r\nConnection: close"
     elif not minor:
         extra += b"\r\nConnection: keep-alive"  # Without this, an HTTP/1.0 client does not keep its connection.
-    return b"".join((head.status_line, lines, extra, b"\r\n\r\n"))
+    return b"%b%b%b\r\n\r\n%b" % (head.status_line, lines, extra, body)

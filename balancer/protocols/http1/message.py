@@ -153,6 +153,7 @@ class RequestHead:
         *,
         host_field: bytes = b"",
         host: bytes = b"",
+        cuts: list[tuple[int, int]] | None = None,
     ) -> None:
         self.raw = raw
         self.line_end = line_end
@@ -163,7 +164,7 @@ class RequestHead:
         self.host = host
         self.request_id = b""
         self.length = NO_BODY
-        self.cuts: list[tuple[int, int]] = []
+        self.cuts = [] if cuts is None else cuts
         self.keep_alive = True
         self.rare = PLAIN
         self._path: bytes | None = None
@@ -278,6 +279,7 @@ class ResponseHead:
         status_line: bytes,
         *,
         length: int = UNTIL_CLOSE,
+        cuts: list[tuple[int, int]] | None = None,
         has_date: bool = False,
         keep_alive: bool = True,
         rewritten_length: bool = False,
@@ -287,7 +289,7 @@ class ResponseHead:
         self.line_end = line_end
         self.status_line = status_line
         self.length = length
-        self.cuts: list[tuple[int, int]] = []
+        self.cuts = [] if cuts is None else cuts
         self.has_date = has_date
         self.keep_alive = keep_alive
         self.upgrade = b""

@@ -72,33 +72,51 @@ class HeadLimits(Protocol):
         """The methods that are accepted although llhttp does not know them."""
 
 
+class RequestParser:
+    """Parses the heads of one listener."""
+
+    __slots__ = ("_header_count", "_host", "_host_field", "_limits", "_uri_bytes")
+
+    def __init__(self, limits: HeadLimits) -> None:
+        self._limits = limits
+        self._uri_bytes = limits.uri_bytes
+        self._header_count = limits.header_count
+        # The latest Host, and its checked form. Most requests repeat it, and a comparison costs less than a look-up.
+        self._host_field = self._host = b""
+
+    def parse(self, raw: bytes) -> RequestHead:
+        """Parses the head in `raw`, which begins with the request line and ends with the empty line.
+
+        Raises ProtocolError with the outcome for the client. O(head).
+        """
+        plain = plain_request(raw, self._uri_bytes, self._header_count)
+        if plain is None:
+            _check_grammar(raw, self._limits)
+            return _read_head(raw, self._uri_bytes, self._header_count)
+        line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers = plain
+        if host_field != self._host_field:  # a plain head never has an empty one
+            self._host = check_host(host_field)
+            self._host_field = host_field
+        head = RequestHead(
+            raw, line_end, method, target, minor, host_field=self._host_field, host=self._host, cuts=cuts
+        )
+        head.request_id = request_id
+        head.length = length
+        head.keep_alive = keep_alive
+        if te_trailers:
+            head.rare = TE_TRAILERS
+        return head
+
+    def parse_translated(self, raw: bytes) -> RequestHead:
+        """Parses the head of an HTTP/2 request that `balancer.protocols.http2` translated. Raises ProtocolError."""
+        head = self.parse(raw)
+        head.minor = 2
+        return head
+
+
 def parse_request_head(raw: bytes, limits: HeadLimits) -> RequestHead:
-    """Parses the head in `raw`, which begins with the request line and ends with the empty line.
-
-    Raises ProtocolError with the outcome for the client. O(head).
-    """
-    plain = plain_request(raw, limits.uri_bytes, limits.header_count)
-    if plain is None:
-        _check_grammar(raw, limits)
-        return _read_head(raw, limits.uri_bytes, limits.header_count)
-    line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers = plain
-    head = RequestHead(raw, line_end, method, target, minor)
-    head.host_field = host_field
-    head.host = check_host(host_field)
-    head.request_id = request_id
-    head.length = length
-    head.cuts = cuts
-    head.keep_alive = keep_alive
-    if te_trailers:
-        head.rare = TE_TRAILERS
-    return head
-
-
-def parse_translated_head(raw: bytes, limits: HeadLimits) -> RequestHead:
-    """Parses the head of an HTTP/2 request that `balancer.protocols.http2` translated. Raises ProtocolError."""
-    head = parse_request_head(raw, limits)
-    head.minor = 2
-    return head
+    """Parses a single head, as `RequestParser.parse` does."""
+    return RequestParser(limits).parse(raw)
 
 
 def _check_grammar(raw: bytes, limits: HeadLimits) -> None:

@@ -63,12 +63,7 @@ def parse_response_head(raw: bytes, method: bytes) -> ResponseHead:
         line = _lawful_line(line)
     if method == b"HEAD":
         length = NO_BODY
-    head = ResponseHead(raw, status, line_end, line)
-    head.length = length
-    head.cuts = cuts
-    head.has_date = has_date
-    head.keep_alive = keep_alive
-    return head
+    return ResponseHead(raw, status, line_end, line, length=length, cuts=cuts, has_date=has_date, keep_alive=keep_alive)
 
 
 _WITHOUT_REASON: Final = len(b"HTTP/1.1 200 ")  # Tomcat, for example, sends no reason phrase

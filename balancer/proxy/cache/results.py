@@ -1,7 +1,8 @@
 """What the cache did with a request: the field `cache` of the access log, and the label of a metric."""
 
 from balancer.telemetry import metrics
-from balancer.telemetry.registry import Cells, Registry
+from balancer.telemetry.cells import Cells
+from balancer.telemetry.registry import Registry
 
 
 class Result:

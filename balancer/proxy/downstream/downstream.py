@@ -29,7 +29,6 @@ from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chun
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.partial import LINE_SLACK, PartialRequest
 from balancer.protocols.http1.plain_heads import head_end
-from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.handshake_failures import PROXY_HEADER
 from balancer.proxy.downstream.refused_requests import refuse
@@ -38,6 +37,7 @@ from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.upstream.connections.upstream import FULL_READ
+from balancer.telemetry.cells import add
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from balancer.transport.sockets.socket_state import hung_up, unsent
 from balancer.transport.sockets.transports import yield_to_others
@@ -121,11 +121,11 @@ class Downstream(ClientConnection):
             self.refused = True
             self._refuse(refusal)
             return
-        self.deadline = now + self.listener.timeouts.head
+        self.deadline = now + self.listener.head_seconds
         self.server.wheel.watch(self)
 
     def data_received(self, data: bytes) -> None:
-        self.listener.bytes_in[0] += len(data)
+        add(self.listener.bytes_in, 0, len(data))
         state = self.state
         if state == AWAITING_HEAD:
             if self._partial is None:
@@ -252,7 +252,6 @@ class Downstream(ClientConnection):
         listener = self.listener
         if listener.outdated:
             listener = self.server.retired.renew(self)
-        limits = listener.limits
         while True:
             if data[offset] == 13:  # CR
                 offset = self._skip_empty_lines(data, offset)
@@ -264,20 +263,20 @@ class Downstream(ClientConnection):
             if end < 0:
                 self._begin_partial(data[offset:] if offset else data)
                 return
-            if end - offset > limits.head_bytes:
-                long_line = data.find(b"\r\n", offset) - offset > limits.uri_bytes + LINE_SLACK
+            if end - offset > listener.head_bytes:
+                long_line = data.find(b"\r\n", offset) - offset > listener.limits.uri_bytes + LINE_SLACK
                 outcome, limit = (URI_TOO_LONG, "uri_bytes") if long_line else (HEAD_TOO_LARGE, "head_bytes")
                 self._refuse(outcome, f"over {limit}", data[offset:])
                 return
             self._empty_lines = 0
             self.requests += 1
-            if self.requests >= limits.max_requests_per_connection or self.server.closing:
+            if self.requests >= listener.max_requests or self.server.closing:
                 self.must_close = True
             spare = self.server.spare_exchanges
             exchange = self.exchange = spare.pop() if spare else Exchange(self, self.server)
             exchange.downstream = self
             try:
-                head = parse_request_head(data[offset:end] if offset or end != len(data) else data, limits)
+                head = listener.parser.parse(data[offset:end] if offset or end != len(data) else data)
                 self.state = BUSY
                 self.bytes_in = end - offset
                 self.bytes_out = 0
@@ -419,14 +418,12 @@ class Downstream(ClientConnection):
         length = head.length
         if exchange.uploading or self.must_close or self.server.closing or (length < 0 and not minor):
             self.closes = True
-        out = response_head(head, minor, self.closes, b"" if head.has_date else self.server.date.refresh(), edit)
-        if exchange.route.chosen_log is not None:  # type: ignore[union-attr]  # only exchanges with a route get here
-            self.head_out = len(out)
-        if last and length >= 0:
-            out += content
-        else:
+        if not last or length < 0:
             self._chunked = length < 0 and minor == 1
-            out += self._framed(content, last, trailers)
+            content = self._framed(content, last, trailers)
+        date = b"" if head.has_date else self.server.date.refresh()
+        out = response_head(head, minor, self.closes, date, edit, body=content)
+        self.head_out = len(out) - len(content)
         self._count_out(len(out))
         self.transport.write(out)
 
@@ -481,7 +478,7 @@ class Downstream(ClientConnection):
 
     def _count_out(self, size: int) -> None:
         self.bytes_out += size
-        self.listener.bytes_out[0] += size
+        add(self.listener.bytes_out, 0, size)
 
     # Called by the exchange and the server.
 
@@ -553,7 +550,7 @@ class Downstream(ClientConnection):
         self.state = AWAITING_HEAD
         if self._stalled_size >= 0:
             return  # `timeouts.send` keeps running; the next request begins when the client reads again
-        idle = self._idle_seconds() if self.must_close else self.listener.timeouts.keepalive_idle
+        idle = self._idle_seconds() if self.must_close else self.listener.idle_seconds
         self.deadline = deadline = now + idle
         if deadline < self.slot_at:
             self.server.wheel.watch(self)
@@ -588,7 +585,7 @@ class Downstream(ClientConnection):
     def open_tunnel(self, head: ResponseHead, edit: Edit | None, early: bytes) -> bytes:
         """Send the backend's 101 response, followed by the data in `early`. Return what the client has already sent."""
         self._chunked = False
-        self._write(response_head(head, 1, False, b"", edit) + early)
+        self._write(response_head(head, 1, False, b"", edit, body=early))
         self.state = IN_TUNNEL
         ahead, self._ahead = self._ahead, b""
         self.bytes_in += len(ahead)

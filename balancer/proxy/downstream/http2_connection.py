@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final, cast
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_STALLED, FRAME_FLOOD, HEAD_TOO_LARGE, Outcome, ProtocolError
 from balancer.protocols.grpc import without_socket_path
-from balancer.protocols.http1.request import parse_translated_head
 from balancer.protocols.http2.misuse import CHECK_EVERY, PATIENT, Counts, Misuse
 from balancer.protocols.http2.session import (
     CANCEL,
@@ -289,14 +288,13 @@ class Http2Connection(EndingConnection):
             listener = self.server.retired.renew(self)
         self.requests = count = self.requests + 1
         self._counter[0] += 1
-        limits = listener.limits
-        ends = self._state != OPEN or count >= limits.max_requests_per_connection or self.server.closing
+        ends = self._state != OPEN or count >= listener.max_requests or self.server.closing
         if (ends or self._refusal is not None) and not self._may_begin(number, raw):
             return
         if not self.peer and not self.trusted:
             raw = without_socket_path(raw)
         try:
-            head = parse_translated_head(raw, limits)
+            head = listener.parser.parse_translated(raw)
             if listener.passthrough is not None:
                 check_name(listener, head, self.peer)
         except ProtocolError as error:

@@ -20,7 +20,6 @@ from balancer.errors import BAD_BODY, BODY_TIMEOUT, Outcome, ProtocolError
 from balancer.protocols import grpc
 from balancer.protocols.http1.forwarding import Edit, response_head
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
-from balancer.protocols.http1.request import parse_translated_head
 from balancer.protocols.http2.session import CANCEL, HTTP_1_1_REQUIRED, INTERNAL_ERROR, without_body
 from balancer.proxy.exchange.client_side import ClientSide
 from balancer.proxy.exchange.exchange import Exchange
@@ -29,6 +28,7 @@ from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, LoginConnections
 from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.stream import HIGH_WATER
+from balancer.telemetry.cells import add
 
 if TYPE_CHECKING:
     from balancer.protocols.http1.client_view import ClientView
@@ -125,7 +125,7 @@ class Http2Stream(ClientSide):
             self._upload = True
             self._watch_until(monotonic() + self.listener.timeouts.body_idle)
         else:
-            head = parse_translated_head(without_body(head.raw), self.listener.limits)
+            head = self.listener.parser.parse_translated(without_body(head.raw))
             self.bytes_in = len(head.raw)
             self.deadline = math.inf
         exchange = self.exchange
@@ -396,7 +396,7 @@ class Http2Stream(ClientSide):
 
     def _count_out(self, size: int) -> None:
         self.bytes_out += size
-        self.listener.bytes_out[0] += size
+        add(self.listener.bytes_out, 0, size)
 
     def _slow_down(self, queued: int) -> None:
         self._stalled_size = queued

@@ -14,15 +14,15 @@ An exchange knows neither the protocol of its client (`ClientSide`) nor that of 
 """
 
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from balancer import errors
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.errors import (
     BAD_REQUEST,
     BODY_TOO_LARGE,
     CLIENT_CONNECTIONS,
-    COMPLETED,
     CONNECTION_LOGIN,
     DEADLINE_EXCEEDED,
     DESTINATION_ELSEWHERE,
@@ -56,6 +56,8 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
     from balancer.routing.edits import RouteEdits
+
+COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
 
 
 class Exchange(BaseExchange):
@@ -244,7 +246,7 @@ class Exchange(BaseExchange):
         if head.request_id:
             return fields
         made = self.request_id = self.request_id or self.server.next_request_id()
-        return fields + (b"\r\nX-Request-Id: " + made)
+        return b"%b\r\nX-Request-Id: %b" % (fields, made)
 
     def request_for(self, destination: "Destination") -> BackendRequest:
         head, route = self.head, self.route

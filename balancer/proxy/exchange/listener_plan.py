@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 from balancer.config import model
 from balancer.config.model.effective_access_log import log_of
 from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.request import RequestParser
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.protocols.http2.session import MISSING
 from balancer.proxy.exchange.route_plan import RoutePlan
@@ -55,13 +56,18 @@ class ListenerPlan:
         "forwarded",
         "gauge",
         "half_close",
+        "head_bytes",
+        "head_seconds",
         "http2",
         "http10_keepalive",
+        "idle_seconds",
         "limits",
         "log_head",
         "lookup_tables",
+        "max_requests",
         "name",
         "outdated",
+        "parser",
         "passthrough",
         "proxy_protocol",
         "reads_names",
@@ -106,6 +112,12 @@ class ListenerPlan:
         self.table = self.tables[self.scheme]  # for clients that connect directly
         self.limits = listener.limits
         self.timeouts = listener.timeouts
+        self.parser = RequestParser(listener.limits)
+        # Copies of what each request needs, because compiled code looks up the fields of the model by name.
+        self.head_bytes = listener.limits.head_bytes
+        self.max_requests = listener.limits.max_requests_per_connection
+        self.head_seconds = listener.timeouts.head
+        self.idle_seconds = listener.timeouts.keepalive_idle
         self.connection_limits = connection_limits
         self.half_close = listener.half_close == "allow"
         self.http10_keepalive = listener.http10_keepalive

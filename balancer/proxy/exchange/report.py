@@ -1,18 +1,17 @@
 """Counts ended exchanges, writes them to the access log, and passes unusual ones to the recorder. Hot path."""
 
-from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
+from balancer import errors
 from balancer.clock import wall
-from balancer.errors import COMPLETED, Outcome
+from balancer.errors import Outcome
 from balancer.protocols import grpc
-from balancer.proxy.upstream.backend_counters import CODES_CELL
 from balancer.telemetry import metrics
 from balancer.telemetry.access_line import ENDINGS, format_line, with_protocol
+from balancer.telemetry.cells import add, count_status, observe
 from balancer.telemetry.chosen_log import ChosenLog
 from balancer.telemetry.failures import error_reason, request_failed
 from balancer.telemetry.logged_request import PROTOCOLS, WORDS, LoggedRequest
-from balancer.telemetry.metrics import BOUNDS
 from balancer.telemetry.registry import Registry
 from balancer.telemetry.request_record import SLOW
 
@@ -23,7 +22,11 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
 
-_SLOW: Final[float] = SLOW  # a local copy, because compiled code looks up constants of interpreted modules at each use
+# Local copies, because compiled code looks up the names of interpreted modules at each use.
+COMPLETED: Final = errors.COMPLETED
+_SLOW: Final[float] = SLOW
+_format_line: Final = format_line
+_COMPLETED_ENDING: Final = ENDINGS[COMPLETED.reason]
 _GRPC_FIELDS: Final = tuple([b',"grpc_status":%d}\n' % status for status in range(len(grpc.NAMES))])
 
 
@@ -31,15 +34,11 @@ def count_request(exchange: "BaseExchange", seconds: float) -> None:
     """Count a request by its status, and add `seconds` to the durations of its route."""
     route = exchange.route
     if route is not None:
-        attempt, duration = exchange.attempt, route.duration
-        # If the last attempt took exactly as long as the exchange, its cell in the histogram is already known. This
-        # saves 2 % of the time that Python needs for a request.
-        duration[attempt.latency_cell if seconds == attempt.latency else bisect_left(BOUNDS, seconds)] += 1
-        duration[-1] += seconds
+        observe(route.duration, seconds)
     cached = exchange.cached
     if cached is not None:
-        cached.requests[0] += 1
-    _plan_of(exchange).requests[CODES_CELL[exchange.status]] += 1
+        add(cached.requests, 0)
+    count_status(_plan_of(exchange).requests, exchange.status)
 
 
 def _plan_of(exchange: "BaseExchange") -> "Destination | RoutePlan | ListenerPlan":
@@ -78,7 +77,7 @@ def report(exchange: "BaseExchange", seconds: float) -> None:
         _log_as_chosen(exchange, status, seconds)
         return
     head = exchange.head
-    line = format_line(
+    line = _format_line(
         wall(),
         exchange.request_id,
         downstream.client_bytes(head) if downstream.trusted else downstream.peer_bytes,
@@ -88,7 +87,7 @@ def report(exchange: "BaseExchange", seconds: float) -> None:
         head.method,
         head.target,
         status or (499 if outcome.status == 499 else 0),
-        ENDINGS[outcome.reason],
+        _COMPLETED_ENDING if outcome is COMPLETED else ENDINGS[outcome.reason],
         downstream.bytes_in,
         downstream.bytes_out,
         attempt.connect_s,

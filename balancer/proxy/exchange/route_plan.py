@@ -13,8 +13,8 @@ from balancer.routing.edits import RouteEdits, VaryingEdits
 from balancer.routing.error_pages import ErrorPages
 from balancer.routing.late_edits import LateEdits
 from balancer.routing.route_answer import RouteAnswer
+from balancer.telemetry.cells import Cells
 from balancer.telemetry.chosen_log import ChosenLog
-from balancer.telemetry.registry import Cells
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.base_exchange import BaseExchange

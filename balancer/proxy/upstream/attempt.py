@@ -18,9 +18,9 @@ Invariants:
 import asyncio
 import math
 import re
-from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
+from balancer import errors
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, GiveUp, Next, Request, Retry, WaitFor, takes_any_backend
 from balancer.clock import monotonic
@@ -29,7 +29,6 @@ from balancer.errors import (
     BACKEND_UNHEALTHY,
     BAD_RESPONSE,
     BODY_IDLE_TIMEOUT,
-    COMPLETED,
     CONNECT_TIMEOUT,
     DEADLINE_EXCEEDED,
     DEADLINE_IN_RESPONSE,
@@ -55,7 +54,7 @@ from balancer.errors import (
 from balancer.health.retry import IDEMPOTENT, SAFE
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
-from balancer.proxy.upstream.backend_counters import CODES_CELL, BackendCounters
+from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.buffered_upload import BufferedUpload, needs_buffer
 from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError
 from balancer.proxy.upstream.connections.upstream import CUT_HEAD
@@ -68,8 +67,7 @@ from balancer.proxy.upstream.stopwatch import Stopwatch
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver, deadline_after
 from balancer.proxy.upstream.wait_queue import RETRIES, WaitQueue
 from balancer.telemetry import metrics
-from balancer.telemetry.metrics import BOUNDS
-from balancer.telemetry.registry import observe
+from balancer.telemetry.cells import count_status, observe
 from balancer.telemetry.request_record import QUEUE, UPLOAD
 
 if TYPE_CHECKING:
@@ -78,6 +76,7 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.hedge import Hedge
     from balancer.proxy.upstream.requester import Requester
 
+COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
 AWAY: Final = 0.5  # a client that sends or reads nothing for this number of seconds counts as away
 REPLAY_BYTES: Final = 64 * 1024  # of a body are kept for a retry; Pingora and Linkerd have the same limit
 RESENDS_MAX: Final = 2  # of a refused request to the same backend, which may only be replacing its connection
@@ -96,7 +95,7 @@ class Attempt(ResponseReceiver):
     - `number` counts the attempts from 1. While it is 0, `backend` is left over from an earlier request.
     - `started` is the time of the pick. `asked` is the time when the whole request was sent, or math.inf until then.
     - `connect_s` and `first_byte_s` are the seconds until the connection and the response head, or negative.
-    - `latency` is the duration of the last attempt that ended, and `latency_cell` its cell in a histogram.
+    - `latency` is the duration of the last attempt that ended.
     - `session` is the valid code in the client's cookie. It is only set in pools with session cookies.
     - `reset_code` is the code with which the backend has reset the stream of the last attempt, or -1. Only for calls.
     - `slow_since` is the time at which the client began to read too slowly, or 0.
@@ -131,7 +130,6 @@ class Attempt(ResponseReceiver):
         "first_byte_s",
         "hedge",
         "latency",
-        "latency_cell",
         "number",
         "queue",
         "request",
@@ -165,7 +163,6 @@ class Attempt(ResponseReceiver):
         self.session = b""
         self.started = self.asked = self.latency = self.slow_since = 0.0
         self.connect_s = self.first_byte_s = -1.0
-        self.latency_cell = 0
         self.hedge: Hedge | None = None
         self.queue: WaitQueue | None = None  # set while the request waits there
         self._queued_at = 0.0
@@ -263,7 +260,7 @@ class Attempt(ResponseReceiver):
         state, queue = pool.state, pool.queue
         is_usual = not again and pool.affinity is None and self.requester.logins() is None
         if is_usual and takes_any_backend(state) and (queue is None or not queue.is_busy(now)):
-            backend = state.pick(now=now, key=None, exclude=NONE, rng=self._context.rng)
+            backend = state.pick(now, None, NONE, self._context.rng)
             if backend is None:
                 return self._wait_or_refuse(state.explain(now), now)
             self._start(backend, now, False, False)
@@ -424,7 +421,8 @@ class Attempt(ResponseReceiver):
             if logins is not None:
                 stream = logins.take(backend, name)
             if stream is None:
-                stream = connections.take(now, name, request.method not in IDEMPOTENT or requester.uploading)
+                idempotent = request.method == b"GET" or request.method in IDEMPOTENT  # a comparison needs no hash
+                stream = connections.take(now, name, not idempotent or requester.uploading)
         if stream is None:
             if requester.uploading:
                 self.asked = math.inf
@@ -1171,16 +1169,12 @@ class Attempt(ResponseReceiver):
         return outcome is STALE_CONNECTION and self.request is not None and self.requester.is_repeatable()
 
     def _count(self, counters: BackendCounters, outcome: Outcome, status: int, now: float) -> None:
-        latency = self.latency
-        self.latency_cell = cell = bisect_left(BOUNDS, latency)
         if self._is_counted:
             self._is_counted = False
             counters.stream_ended(status)
         elif status or outcome is not OVERTAKEN:
-            counters.codes[CODES_CELL[status]] += 1
-            duration = counters.duration
-            duration[cell] += 1
-            duration[-1] += latency
+            count_status(counters.codes, status)
+            observe(counters.duration, self.latency)
         else:
             counters.count_overtaken()
         if status < 500 and outcome is COMPLETED:

@@ -1,20 +1,15 @@
 """The counters of one backend in this worker: for the metrics, and for the reports to the supervisor."""
 
 import math
-from typing import Final
 
 from balancer.errors import Outcome
 from balancer.health.latency_outliers import NO_TIMES, AnswerTimes
 from balancer.health.retry import TIMEOUTS
 from balancer.health.streak import NO_STREAK, Streak, one_failure
 from balancer.telemetry import metrics
+from balancer.telemetry.cells import Cells, count_status, observe
 from balancer.telemetry.failures import attempt_failure, shows_trouble
-from balancer.telemetry.registry import Cells, Registry, observe
-
-CODES_CELL: Final = tuple(min(status // 100, 5) for status in range(1000))
-"""Maps each status to its cell in a counter of kind CODES. For example, cell 2 counts the statuses 2xx. Cell 0 counts
-attempts without a status.
-"""
+from balancer.telemetry.registry import Registry
 
 
 class BackendCounters:
@@ -101,7 +96,7 @@ class BackendCounters:
 
     def count_stream(self, status: int, seconds: float, answered_at: float) -> None:
         self.succeeded_at = max(self.succeeded_at, answered_at)  # the stream may last for days
-        self.codes[CODES_CELL[status]] += 1
+        count_status(self.codes, status)
         observe(self.duration, seconds)
         self.open_streams += 1
 

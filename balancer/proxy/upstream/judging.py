@@ -5,16 +5,19 @@ An attempt is ignored if it was excused, or if its backend was ejected during th
 
 from collections.abc import Iterable
 from math import log
-from typing import Protocol
+from typing import Final, Protocol
 
+from balancer import errors
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
-from balancer.errors import COMPLETED, Outcome, Phase
+from balancer.errors import Outcome, Phase
 from balancer.health.latency_outliers import INSTANT
 from balancer.health.page_faults import page_of
 from balancer.health.recent_failures import ANY_URL, url_id
 from balancer.health.retry import TIMEOUTS, failure_reason
 from balancer.proxy.upstream.backend_counters import BackendCounters
+
+COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
 
 
 class Reports(Protocol):
@@ -54,7 +57,7 @@ def judge(
     if excused or not (backend.eligible or backend.reserve or backend.keeps_sessions or tests):
         if 100 <= status < 500:
             counters.spoiled += 1
-    elif outcome.counts_against_backend or status >= 500:
+    elif status >= 500 or (outcome is not COMPLETED and outcome.counts_against_backend):
         reason = failure_reason(outcome, status)
         if reason:
             if 100 <= status < 500:

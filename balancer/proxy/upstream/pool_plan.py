@@ -19,7 +19,7 @@ from balancer.health.retry_budget import RetryBudget
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.proxy.upstream.affinity import Affinity
 from balancer.proxy.upstream.queue_keys import key_text
-from balancer.telemetry.registry import Cells
+from balancer.telemetry.cells import Cells
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.backoffs import Backoffs

@@ -24,7 +24,8 @@ from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.edits import as_private, is_private
 from balancer.telemetry import metrics
-from balancer.telemetry.registry import Cells, Registry
+from balancer.telemetry.cells import Cells
+from balancer.telemetry.registry import Registry
 
 CODE_BYTES: Final = 12  # a client cannot guess 96 bits
 SECRETS_MAX: Final = 10  # further lines of `secret_file` are ignored, because each line needs a code per backend

@@ -69,8 +69,7 @@ class TimerWheel:
     """
 
     def __init__(self, now: float = 0.0) -> None:
-        # The entries of each slot, by id(), so that entries need not be hashable.
-        self._slots: list[dict[int, Watched]] = [{} for _ in range(SLOTS)]
+        self._slots: list[dict[Watched, None]] = [{} for _ in range(SLOTS)]  # unlike sets, these keep their order
         self._turned = int(now * SLOTS_PER_SECOND)  # the number of the last checked slot
         self._filed = 0
         self._due: deque[Watched] = deque()
@@ -129,7 +128,7 @@ class TimerWheel:
             return
         self._slots[index] = {}
         self._filed -= len(slot)
-        for entry in slot.values():
+        for entry in slot:
             entry.slot_at = _AT_ONCE
             self._due.append(entry)
 
@@ -144,14 +143,14 @@ class TimerWheel:
         number = math.ceil(entry.deadline * SLOTS_PER_SECOND)
         number = max(self._turned + 1, min(number, self._turned + SLOTS))
         entry.slot_at = number / SLOTS_PER_SECOND
-        self._slots[number % SLOTS][id(entry)] = entry
+        self._slots[number % SLOTS][entry] = None
         self._filed += 1
 
     def _unfile(self, entry: Watched) -> None:
         if entry.slot_at in (math.inf, _AT_ONCE):
             return
         slot = self._slots[round(entry.slot_at * SLOTS_PER_SECOND) % SLOTS]
-        del slot[id(entry)]
+        del slot[entry]
         self._filed -= 1
         entry.slot_at = math.inf
 

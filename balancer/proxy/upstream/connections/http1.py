@@ -2,7 +2,7 @@
 connection can be reused (RFC 9112 sections 6, 7 and 9.3). Hot path.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from balancer.errors import BAD_RESPONSE, ProtocolError
 from balancer.protocols.http1.body import ResponseBody
@@ -17,8 +17,6 @@ from balancer.proxy.upstream.stream import ResponseReceiver
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.connections.pool import BackendConnections
-
-_VERSION: Final = b" HTTP/1.1"
 
 
 def hop_fields(request: BackendRequest) -> bytes:
@@ -36,9 +34,13 @@ def hop_fields(request: BackendRequest) -> bytes:
 
 
 def request_head(request: BackendRequest) -> bytes:
-    hop = hop_fields(request)
-    fields = request.fields + hop if hop else request.fields
-    return b"".join((request.method, b" ", request.target, _VERSION, fields, request.proxy_fields, b"\r\n\r\n"))
+    return b"%b %b HTTP/1.1%b%b%b\r\n\r\n" % (
+        request.method,
+        request.target,
+        request.fields,
+        hop_fields(request),
+        request.proxy_fields,
+    )
 
 
 def _chunks(content: bytes, last: bool, trailers: bytes) -> bytes:

@@ -6,9 +6,10 @@ import pytest
 
 from balancer import errors
 from balancer.config.model import ListenerLimits
+from balancer.errors import ProtocolError
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, RequestHead
-from balancer.protocols.http1.request import parse_request_head, parse_translated_head
+from balancer.protocols.http1.request import RequestParser, parse_request_head
 from balancer.telemetry.logged_request import PROTOCOLS
 
 HOST = b"Host: a.example\r\n"
@@ -321,7 +322,7 @@ def test_an_extra_method_is_accepted_only_if_the_listener_names_it() -> None:
 def test_a_translated_request_of_http2_is_logged_with_its_protocol() -> None:
     raw = b"GET /x HTTP/1.1\r\n" + HOST + b"\r\n"
     assert PROTOCOLS[parse_request_head(raw, ListenerLimits()).minor] == b"HTTP/1.1"
-    assert PROTOCOLS[parse_translated_head(raw, ListenerLimits()).minor] == b"HTTP/2.0"
+    assert PROTOCOLS[RequestParser(ListenerLimits()).parse_translated(raw).minor] == b"HTTP/2.0"
 
 
 @pytest.mark.parametrize("version", [b"HTTP/1.1", b"HTTP/1.0"])
@@ -345,3 +346,18 @@ def test_a_canonical_content_length_is_kept_even_if_the_head_has_rare_fields() -
     head = parse(HOST + b"Content-Length: 5\r\nVia: 1.1 a\r\n", b"POST /x HTTP/1.0")
     assert kept(head) == b"\r\nHost: a.example\r\nContent-Length: 5"
     assert not head.rare.rewritten_length
+
+
+def test_a_parser_checks_each_host_that_differs_from_the_latest_valid_one() -> None:
+    parser = RequestParser(ListenerLimits())
+
+    def host_of(field: bytes) -> tuple[bytes, bytes]:
+        head = parser.parse(b"GET / HTTP/1.1\r\nHost: %b\r\n\r\n" % field)
+        return head.host_field, head.host
+
+    assert host_of(b"A.example:80") == host_of(b"A.example:80") == (b"A.example:80", b"a.example")
+    for invalid in (b"a,b", b"a,b", b""):
+        with pytest.raises(ProtocolError):
+            host_of(invalid)
+    assert host_of(b"A.example:80") == (b"A.example:80", b"a.example")
+    assert host_of(b"b.example") == (b"b.example", b"b.example")

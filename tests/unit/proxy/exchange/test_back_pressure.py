@@ -12,6 +12,7 @@ from balancer.protocols.http1.client_fields import Forwarder
 from balancer.protocols.http1.host_fields import HostFields
 from balancer.protocols.http1.loop_mark import LoopMark
 from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.request import RequestParser
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.proxy.downstream.downstream import BUSY, LINGERING, Downstream
 from balancer.proxy.downstream.downstream import IN_BODY as DOWNSTREAM_IN_BODY
@@ -61,7 +62,10 @@ def make_downstream(left: int = 0) -> tuple[Downstream, FakeTransport]:
     listener: Any = SimpleNamespace(
         name="web",
         timeouts=ListenerTimeouts(send=30.0),
-        limits=ListenerLimits(),
+        parser=RequestParser(ListenerLimits()),
+        head_bytes=4096,
+        max_requests=1000,
+        idle_seconds=75.0,
         tls=None,
         bytes_in=[0],
         half_close=False,
