@@ -17,6 +17,7 @@ import pytest
 from tests.support.clients.http2_talk import Http2Client
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.fresh_counts import with_fresh_counts
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import CutError, Message, Origin, Talk, ok, request
@@ -59,7 +60,7 @@ def origin() -> Iterator[Origin]:
 
 
 def api(daemon: Daemon, target: str) -> Any:
-    return json.loads(get(daemon.admin_address, f"/api/v1/{target}")[1])
+    return json.loads(with_fresh_counts(lambda: get(daemon.admin_address, f"/api/v1/{target}"))[1])
 
 
 def backend(daemon: Daemon, pool: str, place: int = 0) -> Any:

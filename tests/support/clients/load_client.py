@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from random import Random
 
+from tests.support.daemons.fresh_counts import with_fresh_counts
 from tests.support.origins.echo_origin import pattern
 
 LARGEST = 1 << 20
@@ -267,12 +268,16 @@ def _is_framed(exchange: Exchange, fields: dict[str, str]) -> bool:
 
 def scrape(admin: str, family: str, **labels: str) -> float:
     """The sum of a metric's samples that carry `labels`, from the admin URL's /metrics; 0 when there is none."""
+
+    def read() -> str:
+        with urllib.request.urlopen(f"{admin}/metrics", timeout=_PATIENCE) as answer:
+            return str(answer.read().decode("utf-8"))
+
     total = 0.0
-    with urllib.request.urlopen(f"{admin}/metrics", timeout=10) as answer:
-        for line in answer.read().decode("utf-8").splitlines():
-            name, _, value = line.rpartition(" ")
-            if name.partition("{")[0] == family and all(f'{label}="{text}"' in name for label, text in labels.items()):
-                total += float(value)
+    for line in with_fresh_counts(read).splitlines():
+        name, _, value = line.rpartition(" ")
+        if name.partition("{")[0] == family and all(f'{label}="{text}"' in name for label, text in labels.items()):
+            total += float(value)
     return total
 
 

@@ -219,17 +219,20 @@ class Daemon:
 
 
 def wait_until(condition: Callable[[], object], seconds: float) -> bool:
-    """Check `condition` until it holds, for at most `seconds`. Returns whether it held.
+    """Check `condition` until it holds, for about `seconds`. Returns whether it held.
 
+    The last check begins after that time, so a stall of this process cannot use up the time with one old result.
     The pauses grow, because many checks cost CPU time: a request for all metrics, or a list of all processes.
     """
     until, pause = time.monotonic() + seconds, _FIRST_PAUSE
-    while not condition():
-        if time.monotonic() > until:
+    while True:
+        is_last = time.monotonic() >= until
+        if condition():
+            return True
+        if is_last:
             return False
         time.sleep(pause)
         pause = min(pause * 1.2, _LONGEST_PAUSE)
-    return True
 
 
 def children_of(pid: int) -> list[int]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.fresh_counts import with_fresh_counts
 
 PATIENCE = 60.0
 HELLO = b"hello\n"
@@ -45,14 +46,14 @@ def get(address: tuple[str, int], target: str, timeout: float = PATIENCE) -> tup
 
 def metric(daemon: Daemon, pattern: str) -> float:
     """The sum of all samples whose name and labels match."""
-    _, text = get(daemon.admin_address, "/metrics")
+    _, text = with_fresh_counts(lambda: get(daemon.admin_address, "/metrics"))
     found = re.findall(rf"^{pattern}(?:{{[^}}]*}})? (\S+)$", text.decode(), re.MULTILINE)
     return sum(float(value) for value in found)
 
 
 def in_flight(daemon: Daemon) -> int:
     """Exchanges in flight at all backends, as the admin API tells."""
-    _, text = get(daemon.admin_address, "/api/v1/pools")
+    _, text = with_fresh_counts(lambda: get(daemon.admin_address, "/api/v1/pools"))
     return sum(backend["in_flight"] for pool in json.loads(text)["pools"] for backend in pool["backends"])
 
 
