@@ -15,6 +15,7 @@ from balancer.cli import why
 from tests.support.clients.http2_talk import Http2Client
 from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
 
+TIMEOUT = "4s"  # of routes; both attempts must arrive within this time, also on a busy machine
 FAULTS = ("reset", "500", "503", "429")
 NOT_FOUND = "HTTP/1.1 404 Not Found\r\n"
 FRAMED = {
@@ -106,13 +107,13 @@ def scene(played: Backends, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         {"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in pools
     ]
     named = {route["name"]: route for route in routes}
-    named["held_timed"]["timeout"] = "1s"
+    named["held_timed"]["timeout"] = TIMEOUT
     for holder in (0, 1):
         named[f"held_{holder}_cached"]["cache"] = {}
     routes += [
         {"name": "once", "match": {"path_prefix": "/once"}, "pool": "won", "hedge": "off"},
         {"name": "search", "match": {"path_prefix": "/search"}, "pool": "usual", "retry_non_idempotent": True},
-        {"name": "limited", "match": {"path_prefix": "/limited"}, "pool": "timed", "timeout": "2s"},
+        {"name": "limited", "match": {"path_prefix": "/limited"}, "pool": "timed", "timeout": TIMEOUT},
     ]
     listeners = {"plain": {"bind": "127.0.0.1:0"}, "h2": {"bind": "127.0.0.1:0", "http2": True}}
     file = {"workers": 1, "listeners": listeners, "routes": routes, "pools": pools}

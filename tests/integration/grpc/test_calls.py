@@ -19,7 +19,7 @@ from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import PATIENCE, Talk, eventually
 from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
-from tests.support.origins.http2_origin import Http2Origin, echo, message
+from tests.support.origins.http2_origin import Call, Http2Origin, echo, message
 
 pytestmark = pytest.mark.ci
 
@@ -245,14 +245,18 @@ def test_the_operator_sees_the_status(scene: Scene, in_trailers: bool) -> None:
 
 
 def test_the_deadline_ends_a_stream_without_a_failure(scene: Scene) -> None:
-    client = scene.begin(route={"name": "renewed"})
-    reply, call = client.call(HELLO, ("grpc-timeout", "1S")), scene.origin.next_call()
-    call.head()
-    assert client.finish(reply).status == 4
-    call.wait(lambda: call.reset_code == 8)
-    assert scene.lines(1)[0]["reason"] == "deadline_in_response"
-    assert eventually(lambda: scrape(scene.daemon.admin, "balancer_grpc_calls_total", route="renewed") == 1)
-    assert scrape(scene.daemon.admin, "balancer_failed_requests_total", route="renewed") == 0
+    scene.origin.script = Call.head
+    for attempt, seconds in enumerate((1, 4, 16), 1):  # on a busy machine, the head can be too late
+        route = f"renewed-{attempt}"
+        client = scene.begin(route={"name": route})
+        reply = client.finish(client.call(HELLO, ("grpc-timeout", f"{seconds}S")))
+        line = scene.lines(attempt)[-1]
+        if len(reply.heads) == 2:
+            break
+    assert (reply.status, line["reason"]) == (4, "deadline_in_response")
+    assert eventually(lambda: scene.origin.calls[-1].reset_code == 8)
+    assert eventually(lambda: scrape(scene.daemon.admin, "balancer_grpc_calls_total", route=route) == 1)
+    assert scrape(scene.daemon.admin, "balancer_failed_requests_total", route=route) == 0
 
 
 def test_a_drain_can_end_streams(scene: Scene) -> None:

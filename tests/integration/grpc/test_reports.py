@@ -37,6 +37,7 @@ IMPATIENT: dict[str, Any] = {
     "listener": {"timeouts": {"body_idle": SHORT, "send": SHORT}},
     "pool": {"timeouts": {"first_byte": SHORT, "body_idle": SHORT}},
 }
+PATIENT = {"timeouts": {"connect": "60s"}, "keepalive": {"idle": "10m"}}  # tests count connections
 EJECTING = {"outlier_detection": {"consecutive_failures": 2, "latency": False}}
 POOL_NAMES = (f"servers-{number}" for number in itertools.count())
 Settings = dict[str, Any] | None
@@ -70,7 +71,7 @@ class Stage:
                 "log": {"access": str(self.log)},
                 "listeners": {"web": {"bind": "127.0.0.1:0", "http2": "on", **(listener or {})}},
                 "routes": [{"name": "calls", "pool": self.pool, **(route or {})}],
-                "pools": {self.pool: {"protocol": "http2", "backends": backends, **(pool or {})}},
+                "pools": {self.pool: {"protocol": "http2", "backends": backends, **PATIENT, **(pool or {})}},
             }
         )
         reloaded = by_request(self.daemon)
@@ -134,7 +135,7 @@ def test_nginx_929_frames_do_not_close_an_idle_connection(stage: Stage) -> None:
 def test_haproxy_2853_no_stream_exceeds_a_limit_that_is_announced_late(stage: Stage) -> None:
     origin = stage.origin(max_streams=4)
     origin.may_greet.clear()
-    client = stage.begin(origin, pool={"retry": "off", "timeouts": {"connect": "60s"}})
+    client = stage.begin(origin, pool={"retry": "off"})
     replies = [client.call(HELLO) for _ in range(40)]
     assert eventually(lambda: scrape(stage.daemon.admin, "balancer_backend_in_flight", pool=stage.pool) == len(replies))
     origin.may_greet.set()

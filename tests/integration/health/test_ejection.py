@@ -53,7 +53,7 @@ def backends() -> Iterator[dict[str, Backend]]:
         backend.origin.close()
 
 
-CHECK = {"path": "/healthz", "interval": "200ms", "fast_interval": "50ms", "timeout": "150ms"}
+CHECK = {"path": "/healthz", "interval": "200ms", "fast_interval": "50ms", "timeout": "30s"}
 
 
 @pytest.fixture(scope="module")

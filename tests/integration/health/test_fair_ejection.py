@@ -60,11 +60,18 @@ def scene(servers: tuple[Server, Server], tmp_path_factory: pytest.TempPathFacto
             for name, server in zip("ab", servers, strict=True)
         ],
     }
+    # Only the broken pages get the short timeouts of the pool. Other pages may be late on a busy machine.
+    patient = {"first_byte": "60s", "body_idle": "60s"}
+    routes = [{"name": f"broken-{kind}", "match": {"path": f"/{kind}/{kind}"}, "pool": kind} for kind in KINDS]
+    routes += [
+        {"name": kind, "match": {"path_prefix": f"/{kind}"}, "pool": kind, "timeouts": patient}
+        for kind in (*KINDS, PACE)
+    ]
     scene = Scene(
         {
             "workers": 1,  # so that failures are reported in their order
             "listeners": {"plain": {"bind": "127.0.0.1:0"}},
-            "routes": [{"name": kind, "match": {"path_prefix": f"/{kind}"}, "pool": kind} for kind in (*KINDS, PACE)],
+            "routes": routes,
             "pools": {**dict.fromkeys(KINDS, pool), PACE: {**pool, "outlier_detection": {"window": "1s"}}},
         },
         tmp_path_factory.mktemp("fair"),

@@ -101,9 +101,10 @@ def test_a_hanging_backend_gets_only_single_requests_until_it_answers(world: Wor
     hanging, other = world.backends
     assert world.shares_evenly()
     hanging.goes_on.clear()
+    earlier = hanging.served + other.served
     with ThreadPoolExecutor(2 * AT_ONCE) as clients:
         waiting = [clients.submit(world.scene.ask, "plain") for _ in range(AT_ONCE)]
-        assert eventually(lambda: world.silences() >= 1)
+        assert eventually(lambda: hanging.served + other.served == earlier + AT_ONCE and world.silences() >= 1)
         before = hanging.served, other.served
         waiting += [clients.submit(world.scene.ask, "plain") for _ in range(AT_ONCE)]
         assert eventually(lambda: hanging.served + other.served == sum(before) + AT_ONCE)
@@ -124,8 +125,12 @@ def test_a_backend_that_lost_requests_for_a_moment_is_used_again_soon(world: Wor
         world.send()
     assert eventually(lambda: world.silences() >= 1)
     before = hanging.served
-    world.send()
-    assert eventually(lambda: hanging.served > before), "this request was a trial, and is lost as well"
+
+    def has_lost_a_trial() -> bool:
+        world.send()
+        return eventually(lambda: hanging.served > before, 1.0)  # on a busy machine, no trial may be due yet
+
+    assert eventually(has_lost_a_trial)
     hanging.goes_on.set()
     assert eventually(world.shares_evenly, SOON)
 

@@ -6,8 +6,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from inspect import signature
+from pathlib import Path
 
 import pytest
 
@@ -41,8 +42,8 @@ def filtered() -> Iterator[int]:
         yield port
 
 
-@pytest.fixture(scope="module")
-def scene(origin: Origin, filtered: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+@contextmanager
+def new_scene(origin: Origin, filtered: int, folder: Path) -> Iterator[Scene]:
     backends = [f"127.0.0.1:{origin.port}"]
     idle = {"keepalive": {"idle": "300ms"}}
     bind = {"bind": "127.0.0.1:0"}
@@ -54,6 +55,7 @@ def scene(origin: Origin, filtered: int, tmp_path_factory: pytest.TempPathFactor
         {
             "listeners": {
                 "plain": bind,
+                "pulse": bind,
                 "head": {**bind, "timeouts": {"head": "700ms"}},
                 "body": {**bind, "timeouts": {"body_idle": "600ms"}},
                 "idle": {**bind, "timeouts": {"keepalive_idle": "500ms", "head": "3s"}},
@@ -78,6 +80,7 @@ def scene(origin: Origin, filtered: int, tmp_path_factory: pytest.TempPathFactor
                 own("idle", "web", body_idle="400ms"),
                 own("attempt", "web", attempt="400ms"),
                 own("connect", "slow-connect", connect="400ms"),
+                {"name": "pulse", "match": {"path": "/pulse"}, "respond": {"status": 204}, "access_log": "off"},
                 {"name": "all", "pool": "web"},
             ],
             "pools": {
@@ -90,7 +93,7 @@ def scene(origin: Origin, filtered: int, tmp_path_factory: pytest.TempPathFactor
                 "tunnel": {"backends": backends, "tunnel_idle": "600ms", **idle},
             },
         },
-        tmp_path_factory.mktemp("timeouts"),
+        folder,
     )
     yield scene
     try:
@@ -99,66 +102,94 @@ def scene(origin: Origin, filtered: int, tmp_path_factory: pytest.TempPathFactor
         scene.close()
 
 
+@pytest.fixture(scope="module")
+def scene(origin: Origin, filtered: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    with new_scene(origin, filtered, tmp_path_factory.mktemp("timeouts")) as scene:
+        yield scene
+
+
 # All these tests wait at the same time. One after the other, they would take most of a minute.
 _scenarios: list[Callable[..., None]] = []
 Running = dict[Callable[..., None], "Future[None]"]
 
 
+REPEATS = 3
 LATE = 0.1  # seconds; the shortest difference between a pause and a timeout in these tests is 0.2 s
 
 
 class Lateness(threading.Thread):
-    """Measures the longest delay after which this process continued."""
+    """Measures the longest delay after which this process or the worker continued."""
 
-    def __init__(self) -> None:
+    def __init__(self, client: Talk) -> None:
         super().__init__(daemon=True)
+        self._client = client
         self.worst = 0.0
         self.over = threading.Event()
 
     def run(self) -> None:
         began = time.monotonic()
         while not self.over.wait(0.02):
+            self._client.send(request("/pulse")).response()
             self.worst = max(self.worst, time.monotonic() - began - 0.02)
             began = time.monotonic()
 
 
+@contextmanager
+def measured(scene: Scene) -> Iterator[Lateness]:
+    with scene.connect("pulse") as client:
+        measure = Lateness(client)
+        measure.start()
+        try:
+            yield measure
+        finally:
+            measure.over.set()
+            measure.join()
+
+
 @pytest.fixture(scope="module")
-def lateness() -> Iterator[Lateness]:
+def lateness(scene: Scene) -> Iterator[Lateness]:
     """Measure delays while the scenarios run."""
-    measure = Lateness()
-    measure.start()
-    yield measure
-    measure.over.set()
+    with measured(scene) as measure:
+        yield measure
 
 
 @pytest.fixture(scope="module")
 def running(scene: Scene, origin: Origin, lateness: Lateness) -> Iterator[Running]:
     """Start all scenarios of this module."""
-    fixtures = {"scene": scene, "origin": origin}
     with ThreadPoolExecutor(len(_scenarios)) as pool:
-        yield {
-            scenario: pool.submit(scenario, **{name: fixtures[name] for name in signature(scenario).parameters})
-            for scenario in _scenarios
-        }
+        yield {scenario: begin(pool, scenario, scene, origin) for scenario in _scenarios}
 
 
-def together(scenario: Callable[..., None]) -> Callable[[Running, Scene, Origin, Lateness], None]:
+def begin(pool: ThreadPoolExecutor, scenario: Callable[..., None], scene: Scene, origin: Origin) -> "Future[None]":
+    fixtures = {"scene": scene, "origin": origin}
+    return pool.submit(scenario, **{name: fixtures[name] for name in signature(scenario).parameters})
+
+
+def together(scenario: Callable[..., None]) -> Callable[[Running, Lateness, int, Path], None]:
     """Let a test run at the same time as the others. It may use the fixtures `scene` and `origin`.
 
-    On a busy machine, the client or the backend of a scenario can be late. If this process was late, a failed scenario
-    runs again alone, and only the second result counts.
+    On a busy machine, the client, the backend or the worker can be late. Then a failed scenario runs again alone, and
+    only the last result counts. It gets a new daemon, because it would find its own lines in the old log.
     """
     _scenarios.append(scenario)
 
-    def test(running: Running, scene: Scene, origin: Origin, lateness: Lateness) -> None:
+    def test(running: Running, lateness: Lateness, filtered: int, tmp_path: Path) -> None:
         error = running[scenario].exception()
-        if error is None:
-            return
-        wait(running.values())
-        if lateness.worst < LATE:
+        if error is not None:
+            wait(running.values())  # also for the end of the delay that may have caused the error
+        for repeat in range(REPEATS):
+            if error is None or lateness.worst < LATE:
+                break
+            (folder := tmp_path / str(repeat)).mkdir()
+            with (
+                Origin() as origin,
+                new_scene(origin, filtered, folder) as scene,
+                measured(scene) as lateness,
+                ThreadPoolExecutor(1) as pool,
+            ):
+                error = begin(pool, scenario, scene, origin).exception()
+        if error is not None:
             raise error
-        fixtures = {"scene": scene, "origin": origin}
-        scenario(**{name: fixtures[name] for name in signature(scenario).parameters})
 
     test.__doc__ = scenario.__doc__
     return test

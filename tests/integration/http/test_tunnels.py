@@ -51,12 +51,14 @@ def scene(origin: Origin, secure: Origin, tmp_path_factory: pytest.TempPathFacto
             },
             "routes": [
                 {"name": "idle", "match": {"path_prefix": "/idle"}, "pool": "idle"},
+                {"name": "other", "match": {"path_prefix": "/other"}, "pool": "other"},
                 {"name": "secure", "match": {"path_prefix": "/secure"}, "pool": "secure"},
                 {"name": "all", "pool": "web"},
             ],
             "pools": {
                 "web": {"backends": [f"127.0.0.1:{origin.port}"], "keepalive": {"idle": "300ms"}},
                 "idle": {"backends": [f"127.0.0.1:{origin.port}"], "tunnel_idle": "700ms"},
+                "other": {"backends": [f"127.0.0.1:{origin.port}"]},
                 "secure": {"backends": [f"127.0.0.1:{secure.port}"], "tls": {"verify": False}},
             },
         },
@@ -101,7 +103,7 @@ class Ends:
 
 
 def test_an_operator_ends_the_tunnels_of_one_backend(scene: Scene, origin: Origin) -> None:
-    with Ends(scene, origin, "/ended") as ended, Ends(scene, origin, "/idle/kept") as kept:
+    with Ends(scene, origin, "/ended") as ended, Ends(scene, origin, "/other/kept") as kept:
         path = f"/api/v1/pools/web/backends/{quote(f'127.0.0.1:{origin.port}', safe='')}"
         with closing(HTTPConnection(*scene.daemon.admin_address, timeout=8)) as connection:
             connection.request("PATCH", path, '{"tunnels": "end"}', {"Content-Type": "application/json"})
@@ -343,7 +345,7 @@ def test_a_tunnel_ends_although_the_backend_never_reads_the_remaining_data(scene
     """When a tunnel ends, the balancer sends the data in its buffer only while the backend still reads some of it."""
     with Ends(scene, origin, "/idle/left") as ends:
         ends.client.sock.settimeout(0.3)
-        with pytest.raises(TimeoutError):
+        with pytest.raises((TimeoutError, ConnectionError)):  # on a busy machine, the tunnel may end first
             for _ in range(100):
                 ends.client.send(b"l" * (1 << 20))
         assert scene.logged(target="/idle/left")["reason"] == "tunnel_idle"

@@ -7,7 +7,21 @@ from random import Random
 
 import pytest
 
-from tests.support.daemons.scripted import CutError, Message, Origin, Scene, Script, Talk, eventually, ok, request
+from tests.support.daemons.scripted import (
+    PATIENCE,
+    CutError,
+    Message,
+    Origin,
+    Scene,
+    Script,
+    Talk,
+    eventually,
+    ok,
+    request,
+)
+
+FRESH_POOLS = [f"fresh-{number:02}" for number in range(32)]
+_unused = iter(FRESH_POOLS)
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +35,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     backends = [f"127.0.0.1:{origin.port}"]
 
     def pool(**keepalive: object) -> dict[str, object]:
-        return {"backends": backends, "keepalive": {"idle": "400ms", **keepalive}}
+        return {"backends": backends, "keepalive": {"idle": "1h", **keepalive}}
 
     pools = {
         "web": pool(),
@@ -30,12 +44,13 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "two": pool(max_idle=2),
         "none": pool(max_idle="off"),
         "brief": pool(idle="300ms"),
-        "long": pool(idle="2s"),
-        "hinted": pool(idle="1h"),
-        "learns": pool(idle="1h"),
+        "hinted": pool(),
+        "learns": pool(),
+        **{name: pool() for name in FRESH_POOLS},
     }
     scene = Scene(
         {
+            "workers": 1,
             "listeners": {"plain": {"bind": "127.0.0.1:0"}},
             "routes": [{"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in pools],
             "pools": pools,
@@ -44,9 +59,16 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     )
     yield scene
     try:
+        origin.close()
         scene.assert_at_rest()
     finally:
         scene.close()
+
+
+@pytest.fixture
+def fresh() -> str:
+    """A pool that has no connections yet, and knows nothing about its backend."""
+    return next(_unused)
 
 
 def connection_of(origin: Origin, path: str) -> list[int]:
@@ -59,8 +81,8 @@ def idle(scene: Scene, pool: str) -> float:
 
 
 def drained(scene: Scene, pool: str) -> None:
-    """Wait until the pool has no connection to a backend."""
-    assert eventually(lambda: scene.metric("balancer_upstream_connections", pool=pool) == 0)
+    """Wait until the pool has no connection to a backend. The origin itself closes idle ones only after 30 s."""
+    assert eventually(lambda: scene.metric("balancer_upstream_connections", pool=pool) == 0, 20)
 
 
 # Use again.
@@ -81,9 +103,9 @@ def drained(scene: Scene, pool: str) -> None:
     ids=["length", "HEAD length", "HEAD chunked", "204", "304", "chunked", "100 first", "1.0 keep-alive"],
 )
 def test_a_connection_to_a_backend_is_used_again(
-    scene: Scene, origin: Origin, method: str, answer: bytes, request_id: str
+    scene: Scene, origin: Origin, method: str, answer: bytes, fresh: str
 ) -> None:
-    path = f"/web/again-{request_id}"
+    path = f"/{fresh}/again"
     origin.on(path, lambda talk, _: bool(talk.send(answer)))
     with scene.connect("plain") as client:
         for _ in range(3):
@@ -134,43 +156,44 @@ def test_a_connection_with_a_close_field_or_extra_bytes_is_not_used_again(
     assert len(set(connection_of(origin, path))) == 3
 
 
-def test_an_idle_connection_is_closed_if_the_backend_sends_unexpected_bytes(scene: Scene, origin: Origin) -> None:
+def test_an_idle_connection_is_closed_if_the_backend_sends_unexpected_bytes(
+    scene: Scene, origin: Origin, fresh: str
+) -> None:
     more = threading.Event()
 
     def script(talk: Talk, _: Message) -> bool:
         talk.send(ok())
-        if more.wait(8):
+        if more.wait(PATIENCE):
             talk.send("HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n")
         return True
 
-    drained(scene, "long")
-    origin.on("/long/unasked", script)
-    assert scene.ask("plain", "/long/unasked").status == 200
-    assert idle(scene, "long") == 1
+    origin.on(f"/{fresh}/unasked", script)
+    assert scene.ask("plain", f"/{fresh}/unasked").status == 200
+    assert idle(scene, fresh) == 1
     more.set()
-    drained(scene, "long")
-    assert scene.ask("plain", "/long/after").status == 200
+    drained(scene, fresh)
+    assert scene.ask("plain", f"/{fresh}/after").status == 200
 
 
-def test_the_newest_idle_connection_is_taken_first(scene: Scene, origin: Origin) -> None:
-    drained(scene, "long")
+def test_the_newest_idle_connection_is_taken_first(scene: Scene, origin: Origin, fresh: str) -> None:
+    path = f"/{fresh}/lifo"
     gates = {n: threading.Event() for n in range(3)}
 
     def script(talk: Talk, message: Message) -> bool:
-        gates[int(message.target[-1])].wait(8)
+        gates[int(message.target[-1])].wait(PATIENCE)
         return bool(talk.send(ok()))
 
-    origin.on("/long/lifo", script)
-    talks = [scene.connect("plain").send(request(f"/long/lifo?{n}")) for n in range(3)]
-    assert eventually(lambda: len(origin.seen("/long/lifo")) == 3)
-    number = {message.target[-1]: message.connection for message in origin.seen("/long/lifo")}
+    origin.on(path, script)
+    talks = [scene.connect("plain").send(request(f"{path}?{n}")) for n in range(3)]
+    assert eventually(lambda: len(origin.seen(path)) == 3)
+    number = {message.target[-1]: message.connection for message in origin.seen(path)}
     for n in (1, 2, 0):  # the order in which the connections become idle
         gates[n].set()
         assert talks[n].response().status == 200
-    origin.on("/long/lifo", lambda talk, _: bool(talk.send(ok())))
+    origin.on(path, lambda talk, _: bool(talk.send(ok())))
     for _ in range(4):
-        assert talks[0].send(request("/long/lifo")).response().status == 200
-    assert connection_of(origin, "/long/lifo")[3:] == [number["0"]] * 4
+        assert talks[0].send(request(path)).response().status == 200
+    assert connection_of(origin, path)[3:] == [number["0"]] * 4
     for talk in talks:
         talk.close()
 
@@ -189,9 +212,13 @@ def test_a_connection_is_replaced_after_max_requests(scene: Scene, origin: Origi
 def test_a_connection_is_replaced_after_max_age(scene: Scene, origin: Origin) -> None:
     start = time.monotonic()
     with scene.connect("plain") as client:
-        while time.monotonic() - start < 0.8:
+
+        def has_the_third_connection() -> bool:
             client.send(request("/aged/x")).response()
-    assert 2 <= len(set(connection_of(origin, "/aged/x"))) <= 4
+            return len(set(connection_of(origin, "/aged/x"))) == 3
+
+        assert eventually(has_the_third_connection, 20)  # sooner than `max_requests` could end two connections
+    assert time.monotonic() - start > 2 * 0.25, "each connection has reached its age, which varies by a tenth"
 
 
 @pytest.mark.parametrize(("pool", "kept"), [("two", 2), ("none", 0)])
@@ -199,7 +226,7 @@ def test_at_most_max_idle_connections_are_kept(scene: Scene, origin: Origin, poo
     barrier = threading.Barrier(4)
 
     def script(talk: Talk, _: Message) -> bool:
-        barrier.wait(8)
+        barrier.wait(PATIENCE)
         return bool(talk.send(ok()))
 
     origin.on(f"/{pool}/held", script)
@@ -212,8 +239,8 @@ def test_at_most_max_idle_connections_are_kept(scene: Scene, origin: Origin, poo
 
 
 def test_an_idle_connection_is_closed_after_the_idle_timeout(scene: Scene, origin: Origin) -> None:
-    assert scene.ask("plain", "/brief/x").status == 200
     start = time.monotonic()
+    assert scene.ask("plain", "/brief/x").status == 200
     drained(scene, "brief")
     assert time.monotonic() - start > 0.2
 
@@ -233,9 +260,11 @@ def test_an_idle_connection_is_closed_before_the_timeout_that_the_backend_announ
 def test_a_post_request_avoids_a_connection_that_the_backend_may_close_soon(scene: Scene, origin: Origin) -> None:
     origin.on("/learns/closes", lambda talk, _: bool(talk.send(ok())) and threading.Event().wait(0.2))
     with scene.connect("plain") as client:
+        start = time.monotonic()
         assert client.send(request("/learns/closes")).response().status == 200
         drained(scene, "learns")
-        for method, pause in (("GET", 0.4), ("GET", 0.4), ("POST", 0.0)):
+        longer = max(0.4, time.monotonic() - start)  # than the backend has left its connection idle
+        for method, pause in (("GET", longer), ("GET", longer), ("POST", 0.0)):
             assert client.send(request("/learns/x", method=method)).response().status == 200
             time.sleep(pause)  # the idle time is the subject
     first, get, post = connection_of(origin, "/learns/x")
@@ -272,53 +301,55 @@ def dying(how: str, partial: bytes = b"") -> Script:
 @pytest.mark.parametrize("how", ["fin", "reset"])
 @pytest.mark.parametrize(("method", "body"), [("GET", b""), ("HEAD", b""), ("PUT", b"abc"), ("DELETE", b"")])
 def test_an_idempotent_request_on_a_closing_connection_is_sent_again(
-    scene: Scene, origin: Origin, how: str, method: str, body: bytes
+    scene: Scene, origin: Origin, how: str, method: str, body: bytes, fresh: str
 ) -> None:
-    path = f"/web/dying-{how}-{method}"
+    path = f"/{fresh}/dying"
     origin.on(path, dying(how))
-    drained(scene, "web")
-    before = stale(scene, "web")
     with scene.connect("plain") as client:
         assert client.send(request(path, method=method, body=body)).response(method).status == 200
         assert client.send(request(path, method=method, body=body)).response(method).status == 200
     assert [message.body for message in origin.seen(path)] == [body] * 3
-    after = stale(scene, "web")
-    assert (after[0] - before[0], after[1] - before[1]) == (1, 1)
+    assert stale(scene, fresh) == (1, 1)
     scene.logged(target=path, attempts=2, status=200, reason="ok")
 
 
-def test_a_post_request_is_not_repeated_once_it_was_sent_on_a_reused_connection(scene: Scene, origin: Origin) -> None:
-    origin.on("/web/dying-post", dying("fin"))
-    drained(scene, "web")
-    before = stale(scene, "web")
+def test_a_post_request_is_not_repeated_once_it_was_sent_on_a_reused_connection(
+    scene: Scene, origin: Origin, fresh: str
+) -> None:
+    path = f"/{fresh}/dying"
+    origin.on(path, dying("fin"))
     with scene.connect("plain") as client:
-        assert client.send(request("/web/dying-post", method="POST", body=b"abc")).response().status == 200
-        assert client.send(request("/web/dying-post", method="POST", body=b"abc")).response().status == 502
-    assert len(origin.seen("/web/dying-post")) == 2
-    assert stale(scene, "web") == before
-    line = scene.logged(target="/web/dying-post", status=502)
+        assert client.send(request(path, method="POST", body=b"abc")).response().status == 200
+        assert client.send(request(path, method="POST", body=b"abc")).response().status == 502
+    assert len(origin.seen(path)) == 2
+    assert stale(scene, fresh) == (0, 0)
+    line = scene.logged(target=path, status=502)
     assert (line["reason"], line["attempts"], line["ended_by"]) == ("upstream_reset", 1, "upstream")
 
 
-def test_a_request_is_not_repeated_once_the_answer_has_begun(scene: Scene, origin: Origin) -> None:
-    origin.on("/web/dying-begun", dying("fin", b"HTTP/1.1 20"))
-    drained(scene, "web")
+def test_a_request_is_not_repeated_once_the_answer_has_begun(scene: Scene, origin: Origin, fresh: str) -> None:
+    path = f"/{fresh}/dying"
+    origin.on(path, dying("fin", b"HTTP/1.1 20"))
     with scene.connect("plain") as client:
-        client.send(request("/web/dying-begun")).response()
-        assert client.send(request("/web/dying-begun")).response().status == 502
-    assert len(origin.seen("/web/dying-begun")) == 2
-    assert scene.logged(target="/web/dying-begun", status=502)["reason"] == "upstream_reset"
+        client.send(request(path)).response()
+        assert client.send(request(path)).response().status == 502
+    assert len(origin.seen(path)) == 2
+    assert scene.logged(target=path, status=502)["reason"] == "upstream_reset"
 
 
-def test_a_new_connection_that_the_backend_closes_causes_502_and_no_retry(scene: Scene, origin: Origin) -> None:
-    origin.on("/web/fresh", lambda talk, _: talk.reset())
-    drained(scene, "web")
-    assert scene.ask("plain", "/web/fresh").status == 502
-    assert len(origin.seen("/web/fresh")) == 1
-    assert scene.logged(target="/web/fresh")["reason"] == "upstream_reset"
+def test_a_new_connection_that_the_backend_closes_causes_502_and_no_retry(
+    scene: Scene, origin: Origin, fresh: str
+) -> None:
+    path = f"/{fresh}/reset"
+    origin.on(path, lambda talk, _: talk.reset())
+    assert scene.ask("plain", path).status == 502
+    assert len(origin.seen(path)) == 1
+    assert scene.logged(target=path)["reason"] == "upstream_reset"
 
 
-def test_no_request_fails_if_the_backend_closes_idle_connections_at_random(scene: Scene, origin: Origin) -> None:
+def test_no_request_fails_if_the_backend_closes_idle_connections_at_random(
+    scene: Scene, origin: Origin, fresh: str
+) -> None:
     rng = Random(7)
 
     def script(talk: Talk, _: Message) -> bool:
@@ -328,9 +359,9 @@ def test_no_request_fails_if_the_backend_closes_idle_connections_at_random(scene
             return False
         return True
 
-    origin.on("/web/random", script)
+    origin.on(f"/{fresh}/random", script)
     with scene.connect("plain") as client:
-        statuses = [client.send(request("/web/random")).response().status for _ in range(400)]
+        statuses = [client.send(request(f"/{fresh}/random")).response().status for _ in range(400)]
     assert statuses == [200] * 400
 
 
@@ -338,16 +369,16 @@ def test_no_request_fails_if_the_backend_closes_idle_connections_at_random(scene
 
 
 def test_a_client_gets_the_whole_response_if_the_backend_then_resets_the_connection(
-    scene: Scene, origin: Origin
+    scene: Scene, origin: Origin, fresh: str
 ) -> None:
     def script(talk: Talk, _: Message) -> None:
         talk.send(ok(b"heard"))
         talk.reset()
 
-    origin.on("/web/then-reset", script)
+    origin.on(f"/{fresh}/then-reset", script)
     for _ in range(20):
         with scene.connect("plain") as client:
-            client.send(request("/web/then-reset"))
+            client.send(request(f"/{fresh}/then-reset"))
             assert client.response().body == b"heard"
 
 
@@ -423,7 +454,7 @@ def test_a_disconnect_of_the_client_also_closes_the_connection_to_the_backend(sc
     client = scene.connect("plain").send(request("/web/left"))
     assert eventually(lambda: origin.seen("/web/left"))
     client.close()
-    assert gone.wait(8)
+    assert gone.wait(PATIENCE)
     line = scene.logged(target="/web/left")
     assert (line["status"], line["reason"]) == (499, "client_gone")
 

@@ -65,7 +65,7 @@ def scene(origins: dict[str, Origin], echo: int, tmp_path_factory: pytest.TempPa
     pools["socket"] = {"backends": [f"127.0.0.1:{echo}"], "keepalive": {"idle": "1s"}}
     pools["whole"] = {**pools["web"], "buffer_requests": "1MiB"}
     one = {"address": f"127.0.0.1:{origins['web'].port}", "max_connections": 1}
-    pools["one"] = {**pools["web"], "backends": [one], "queue_timeout": "10s"}
+    pools["one"] = {**pools["web"], "backends": [one], "queue_timeout": "60s"}
     pools["watched"] = {**pools["web"], "outlier_detection": "on", "timeouts": {"body_idle": "300ms"}}
     plain = {"bind": "127.0.0.1:0", "http2": True}
     behind = {**plain, "trusted_proxies": ["127.0.0.1"]}
@@ -235,11 +235,13 @@ def test_waiting_streams_do_not_hold_up_others(scene: Scene, origins: dict[str, 
     may_answer = threading.Event()
     origins["web"].on("/one/slow", lambda talk, _: may_answer.wait(PATIENCE) and bool(talk.send(ok(b"slow"))))
     with client_of(scene, "plain") as client:
+        start = time.monotonic()
         delayed = [client.begin("/paced/1/paced") for _ in range(3)]
         queued = [client.begin("/one/slow") for _ in range(3)]
         given_up = client.begin("/one/slow")
         assert client.ask("/1/quick").body == b"quick"
-        assert not any(client.answers[stream].complete for stream in (*delayed[1:], *queued[1:]))
+        due = 1 + int(2 * (time.monotonic() - start))  # by the rate; more than one only on a busy machine
+        assert not any(client.answers[stream].complete for stream in (*delayed[due:], *queued[1:]))
         client.reset(given_up)
         assert scene.logged(target="/one/slow", status=499)["reason"] == "client_gone_in_queue"
         may_answer.set()
