@@ -40,7 +40,7 @@ from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.telemetry.cells import add
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from balancer.transport.sockets.socket_state import hung_up, unsent
-from balancer.transport.sockets.transports import yield_to_others
+from balancer.transport.sockets.transports import write_last, yield_to_others
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
@@ -425,7 +425,10 @@ class Downstream(ClientConnection):
         out = response_head(head, minor, self.closes, date, edit, body=content)
         self.head_out = len(out) - len(content)
         self._count_out(len(out))
-        self.transport.write(out)
+        if last and self.closes:
+            write_last(self.transport, out)
+        else:
+            self.transport.write(out)
 
     def send_body(self, content: bytes) -> None:
         """Send more content of the response. In a tunnel, send any bytes."""

@@ -29,6 +29,11 @@ def is_layer(transport: asyncio.BaseTransport) -> bool:
     return hasattr(transport, "read_rest")
 
 
+def write_last(transport: asyncio.Transport, data: bytes) -> None:
+    """Write the last data of a connection. The caller must still close it."""
+    getattr(transport, "write_last", transport.write)(data)
+
+
 def yield_to_others(transport: asyncio.Transport, read_on: Callable[[], None]) -> None:
     """After a large read, let other connections have their turn, and then call `read_on`, which resumes reading.
 

@@ -156,8 +156,8 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     """Create the context for connections to a pool's backends. It trusts the authorities in `ca`, or else those of the
     system. A certificate in `ca` need not be a root. Raises ValueError with the name of a file that cannot be used.
 
-    With uvloop, `eof_received` is called only after a close_notify. If the connection is cut, only `connection_lost` is
-    called. A response that ends with its connection is then incomplete (RFC 9112 section 9.8).
+    Transports call `eof_received` only after a close_notify. If the connection is cut, they call only
+    `connection_lost`. A response that ends with its connection is then incomplete (RFC 9112 section 9.8).
     """
     context = _ClientContext(ssl.PROTOCOL_TLS_CLIENT)
     _set_up(context, "1.2", ("h2",) if tls.http2 else _PROTOCOLS if tls.http else ())

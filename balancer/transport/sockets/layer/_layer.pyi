@@ -26,6 +26,9 @@ class Transport(asyncio.Transport):
     def start_tls(self, tls: ssl.SSLObject, address: int, early: bytes, /) -> None:
         """Encrypt from now on. `tls` has completed its handshake, and `early` has arrived behind it."""
 
+    def write_last(self, data: bytes, /) -> None:
+        """`write`, and without TLS `write_eof`."""
+
     def read_rest(self) -> tuple[bytes, bool]:
         """In `connection_lost`: return unread content, and whether a FIN follows it, or a close_notify with TLS."""
 

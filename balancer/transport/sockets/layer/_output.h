@@ -34,7 +34,7 @@ static int keep(Transport *self, PyObject *bytes) {
 static int transmit(Transport *self, const char *data, size_t size, PyObject *owner) {
     size_t taken = 0;
     if (self->unsent == 0) {
-        ssize_t result = send(self->fd, data, size, MSG_NOSIGNAL);
+        ssize_t result = send(self->fd, data, size, MSG_NOSIGNAL | (self->fin_follows ? MSG_MORE : 0));
         if (result == (ssize_t)size)
             return 0;
         if (result < 0 && !would_block())

@@ -52,6 +52,7 @@ typedef struct {
     bool is_buffered : 1;    /* the protocol has `get_buffer` */
     bool reading : 1;
     bool writing_paused : 1;
+    bool fin_follows : 1;    /* in `write_last` */
     bool sends_fin : 1;      /* `write_eof` was called */
     bool peer_closed : 1;    /* TLS: nothing more will arrive */
     bool closing : 1;        /* the protocol reads and writes nothing more */

@@ -94,6 +94,16 @@ static PyObject *write_eof(Transport *self, PyObject *Py_UNUSED(nothing)) {
     return none_unless(self->unsent == 0 ? drained(self) : 0);
 }
 
+/* The FIN travels in the packet of the last data, which saves both sides a packet. */
+static PyObject *write_last(Transport *self, PyObject *data) {
+    self->fin_follows = self->ssl == NULL;
+    PyObject *result = write_data(self, data);
+    self->fin_follows = false;
+    if (result != NULL && self->ssl == NULL)
+        Py_SETREF(result, write_eof(self, NULL));
+    return result;
+}
+
 static PyObject *pause_reading(Transport *self, PyObject *Py_UNUSED(nothing)) {
     self->reading = false;
     Py_RETURN_NONE;
@@ -231,6 +241,7 @@ static PyMethodDef transport_methods[] = {
     METHOD("start_when_connected", start_when_connected, METH_O),
     METHOD("write", write_data, METH_O),
     METHOD("write_eof", write_eof, METH_NOARGS),
+    METHOD("write_last", write_last, METH_O),
     {NULL},
 };
 
