@@ -1,9 +1,9 @@
 """The CPU time per request of two versions of the balancer, in the workloads of `cpu`, `files` and `cache`.
 
-Both versions run on the same core, and each round measures both, in a changing order. A run takes 1 s with keep-alive,
-TLS, new connections and HTTP/2, and 0.5 s otherwise. A workload with two modes is measured in its second one. The ratio
-is the geometric mean of the rounds, with a 95 % interval. Among twenty rows, one interval can exclude 1 by chance, so
-repeat such a row. Memory and bursts of new clients are only measured if --row names them.
+Both versions run on the same core, and each round measures both, in a changing order. A run takes 1 s in get64, tls
+and connect, and about 0.4 s otherwise. A workload with two modes is measured in its second one. The ratio is the
+geometric mean of the rounds, with a 95 % interval. Among twenty rows, one interval can exclude 1 by chance, so repeat
+such a row. Memory and bursts of new clients are only measured if --row names them.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +21,7 @@ from loadtest.proxy import cache, files
 from loadtest.proxy.cpu.rounds import Plan, measure_waits, valid_rows
 from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS
 
-_SECONDS = 0.5
+_SECONDS, _LONGER_SECONDS = 0.4, 1
 _LONGER = (*HEADLINES, "http2", "http2_single", "http2_tls", "grpc")  # h2load needs only a part of its time
 _CPU_ROWS = (*(name for name in WORKLOADS if name not in IDLE_WORKLOADS), "files", "hit")
 _UNITS = dict.fromkeys(IDLE_WORKLOADS, "B") | {"burst": "ms"}
@@ -42,7 +42,7 @@ def _measure(names: Sequence[str], commands: Mapping[str, tuple[str, ...]], roun
                 yield name, measure_waits(tuple(commands), rounds, site)
             else:
                 workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
-                plan = Plan(tuple(commands), rounds, _SECONDS * (2 if name in _LONGER else 1))
+                plan = Plan(tuple(commands), rounds, _LONGER_SECONDS if name in _LONGER else _SECONDS)
                 yield name, {row.proxy: row.costs for row in valid_rows(workload, plan, site, click.echo)}
 
 

@@ -69,4 +69,4 @@ _ALL = (
 )
 WORKLOADS: dict[str, Workload] = {workload.name: workload for workload in _ALL}
 IDLE_WORKLOADS = tuple(workload.name for workload in _ALL if workload.request is None)
-HEADLINES = ("get64", "tls", "connect")  # they get twice the time of others, because the proxies are close in them
+HEADLINES = ("get64", "tls", "connect")  # they get more time than others, because the proxies are close in them
