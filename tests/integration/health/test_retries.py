@@ -110,7 +110,7 @@ def scene(
         "eight": {**pool(bad.port), "backends": eight},
         "twice": {**pool(bad.port, retry={"attempts": 2}), "backends": four},
         "named": pool(bad.port, retry={"when": every}, host="backend"),
-        "warm": pool(refusing, keepalive={"idle": "3s"}),
+        "warm": pool(refusing, keepalive={"idle": "20s"}),
         "dead": dead(3),
         "deader": dead(8),
         "once": pool(refusing, retry={"attempts": 1}),
@@ -118,7 +118,7 @@ def scene(
     scene = _scene(pools, tmp_path_factory.mktemp("retries"))
     yield scene
     try:
-        scene.assert_at_rest()
+        scene.assert_at_rest(keeps_idle=True)
     finally:
         scene.close()
 

@@ -95,8 +95,8 @@ def new_scene(origin: Origin, filtered: int, folder: Path) -> Iterator[Scene]:
         },
         folder,
     )
-    yield scene
     try:
+        yield scene
         scene.assert_at_rest()
     finally:
         scene.close()

@@ -59,8 +59,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     )
     yield scene
     try:
-        origin.close()
-        scene.assert_at_rest()
+        scene.assert_at_rest(keeps_idle=True)
     finally:
         scene.close()
 

@@ -54,7 +54,7 @@ def scene(origin: Origin, folder: Path) -> Iterator[Scene]:
                 {"name": "api", "match": {"path_prefix": "/api"}, "pool": "app"},
             ],
             "pools": {
-                "app": {"backends": [f"127.0.0.1:{origin.port}"], "keepalive": {"idle": "300ms"}},
+                "app": {"backends": [f"127.0.0.1:{origin.port}"], "keepalive": {"idle": "20s"}},
                 "down": {"backends": ["127.0.0.1:1"]},
             },
         },
@@ -62,7 +62,7 @@ def scene(origin: Origin, folder: Path) -> Iterator[Scene]:
     )
     yield scene
     try:
-        scene.assert_at_rest()
+        scene.assert_at_rest(keeps_idle=True)
     finally:
         scene.close()
 

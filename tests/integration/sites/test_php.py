@@ -79,7 +79,7 @@ def scene(
             "pools": {
                 "php": {"fastcgi": settings, "backends": [php.address], "health_check": "tcp"},
                 "little": {"fastcgi": settings, "backends": [php.address], "buffer_requests": "100KiB"},
-                "kept": {"fastcgi": settings, "backends": [php.address], "keepalive": {"idle": "300ms"}},
+                "kept": {"fastcgi": settings, "backends": [php.address], "keepalive": {"idle": "4s"}},
                 "http": {"backends": [f"127.0.0.1:{origin.port}"], "keepalive": {"idle": "300ms"}},
                 "no-php": {"fastcgi": settings, "backends": [{"address": php.address, "weight": 0}]},
                 "no-http": {"backends": [{"address": "127.0.0.1:1", "weight": 0}]},
@@ -89,7 +89,7 @@ def scene(
     )
     yield scene
     try:
-        scene.assert_at_rest()
+        scene.assert_at_rest(keeps_idle=True)
     finally:
         scene.close()
 

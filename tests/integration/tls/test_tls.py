@@ -135,7 +135,7 @@ def scene(origins: dict[str, Origin], speaks_plainly: int, tmp_path_factory: pyt
     def pool(origin: str, **tls: object) -> dict[str, object]:
         made: dict[str, object] = {
             "backends": [f"127.0.0.1:{origins[origin].port}"],
-            "keepalive": {"idle": "300ms"},
+            "keepalive": {"idle": "20s"},
         }
         return {**made, "tls": tls} if tls else made
 
@@ -168,7 +168,7 @@ def scene(origins: dict[str, Origin], speaks_plainly: int, tmp_path_factory: pyt
     )
     yield scene
     try:
-        scene.assert_at_rest()
+        scene.assert_at_rest(keeps_idle=True)
     finally:
         scene.close()
 

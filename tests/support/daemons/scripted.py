@@ -372,16 +372,23 @@ class Scene:
         """Open descriptors of all workers."""
         return sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in self.daemon.workers().values())
 
-    def left_over(self) -> dict[str, float]:
+    def left_over(self, *, keeps_idle: bool = False) -> dict[str, float]:
         """What is not 0, or more than at the start, though nobody talks any more."""
         families = ("balancer_backend_in_flight", "balancer_downstream_connections", "balancer_upstream_connections")
         left = {family: self.metric(family) for family in families}
         left["descriptors"] = self.descriptors() - self.started_with
+        if keeps_idle:
+            idle = self.metric("balancer_upstream_connections", state="idle")
+            left["balancer_upstream_connections"] -= idle
+            left["descriptors"] -= idle
         return {name: value for name, value in left.items() if value > 0}
 
-    def assert_at_rest(self) -> None:
-        """Nothing is in flight, no connection and no descriptor is left. Pools need a short `keepalive.idle`."""
-        assert wait_until(lambda: not self.left_over(), PATIENCE + 4), self.left_over()
+    def assert_at_rest(self, *, keeps_idle: bool = False) -> None:
+        """Nothing is in flight, no connection and no descriptor is left. Pools need a short `keepalive.idle`.
+
+        With `keeps_idle`, idle connections to backends may stay. Tests of their reuse need a long `keepalive.idle`.
+        """
+        assert wait_until(lambda: not self.left_over(keeps_idle=keeps_idle), PATIENCE + 4), self.left_over()
         assert self.metric("balancer_worker_restarts_total") == 0, self.daemon.stderr
         assert "Traceback" not in self.daemon.stderr, self.daemon.stderr
 
