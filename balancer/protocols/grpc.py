@@ -56,6 +56,7 @@ _TIMEOUT: Final = re.compile(rb"\r\n(?i:grpc-timeout):[ \t]*([0-9]{1,9})([HMSmun
 _UNITS: Final = {b"n": 1e-9, b"u": 1e-6, b"m": 1e-3, b"S": 1.0, b"M": 60.0, b"H": 3600.0}
 _STATUS: Final = re.compile(rb"^grpc-status:[ \t]*([^\r]*?)[ \t]*\r", re.IGNORECASE | re.MULTILINE)
 _SUCCESS: Final = b"grpc-status: 0\r\n"
+_SUCCESS_OF_GO: Final = b"grpc-status: 0\r\ngrpc-message: \r\n"
 _PUSHBACK: Final = re.compile(rb"\r\ngrpc-retry-pushback-ms:(?![ \t]*0[ \t]*\r)", re.IGNORECASE)
 _FRAMING: Final = re.compile(rb"^(?:content-length|host|te|trailer):[^\r]*\r\n", re.MULTILINE)
 _SOCKET_PATH: Final = re.compile(rb"\r\nhost: [^\r]*%2F[^\r]*")
@@ -136,6 +137,8 @@ def response_trailers(trailers: bytes) -> bytes:
     """Return the trailer lines of an HTTP/2 response that may be passed on. Beside a status of gRPC they are metadata
     of the application, so names such as `retry-after` or `x-request-id` contradict no head.
     """
+    if trailers in (_SUCCESS, _SUCCESS_OF_GO):
+        return trailers
     return forwardable_trailers(trailers) if status_in(trailers) < 0 else _FRAMING.sub(b"", trailers)
 
 

@@ -27,13 +27,14 @@ from balancer.errors import (
     VERSION_UNSUPPORTED,
     ProtocolError,
 )
-from balancer.protocols.http1.message import PLAIN, TE_TRAILERS, RareFields, RequestHead
+from balancer.protocols.http1.message import CHUNKED, PLAIN, TE_TRAILERS, RareFields, RequestHead
 from balancer.protocols.http1.partial import REQUEST_LINE
-from balancer.protocols.http1.plain_heads import plain_request
+from balancer.protocols.http1.plain_heads import PlainRequest, plain_request
 from balancer.protocols.http1.request_fields import RequestFields
 from balancer.protocols.http1.target import check_host, parse_target
 
 _REQUEST_ID: Final = re.compile(rb"[A-Za-z0-9._:/+=\-]{1,128}")
+_WITHOUT_LENGTH: Final = b"\r\ntransfer-encoding: chunked\r\n\r\n"  # the session of HTTP/2 ends such a head in this way
 
 # The pattern begins with a line feed, so the search jumps from line to line (memchr). It also finds names with "_"
 # instead of "-", because CGI backends treat both spellings as the same name.
@@ -93,6 +94,9 @@ class RequestParser:
         if plain is None:
             _check_grammar(raw, self._limits)
             return _read_head(raw, self._uri_bytes, self._header_count)
+        return self._plain_head(raw, plain)
+
+    def _plain_head(self, raw: bytes, plain: PlainRequest) -> RequestHead:
         line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers = plain
         if host_field != self._host_field:  # a plain head never has an empty one
             self._host = check_host(host_field)
@@ -109,8 +113,22 @@ class RequestParser:
 
     def parse_translated(self, raw: bytes) -> RequestHead:
         """Parses the head of an HTTP/2 request that `balancer.protocols.http2` translated. Raises ProtocolError."""
-        head = self.parse(raw)
+        head = self._parse_without_length(raw) if raw.endswith(_WITHOUT_LENGTH) else self.parse(raw)
         head.minor = 2
+        return head
+
+    def _parse_without_length(self, raw: bytes) -> RequestHead:
+        """Parses a translated head whose client has sent no length, as in each call of gRPC.
+
+        A head with Transfer-Encoding is never plain. But we have written this line ourselves, so the rest may be.
+        """
+        start = len(raw) - len(_WITHOUT_LENGTH)
+        plain = plain_request(raw[:start] + b"\r\n\r\n", self._uri_bytes, self._header_count - 1)
+        if plain is None or b"\ncontent-length:" in raw:
+            return self.parse(raw)
+        head = self._plain_head(raw, plain)
+        head.length = CHUNKED
+        head.cuts.append((start, len(raw) - 4))
         return head
 
 

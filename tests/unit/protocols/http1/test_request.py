@@ -1,6 +1,7 @@
 """Request heads: which ones are refused and why, which fields are removed, and what is forwarded unchanged."""
 
 import time
+from collections.abc import Callable
 
 import pytest
 
@@ -8,7 +9,7 @@ from balancer import errors
 from balancer.config.model import ListenerLimits
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.forwarding import remaining_lines
-from balancer.protocols.http1.message import CHUNKED, NO_BODY, RequestHead
+from balancer.protocols.http1.message import CHUNKED, NO_BODY, RareFields, RequestHead
 from balancer.protocols.http1.request import RequestParser, parse_request_head
 from balancer.telemetry.logged_request import PROTOCOLS
 
@@ -323,6 +324,34 @@ def test_a_translated_request_of_http2_is_logged_with_its_protocol() -> None:
     raw = b"GET /x HTTP/1.1\r\n" + HOST + b"\r\n"
     assert PROTOCOLS[parse_request_head(raw, ListenerLimits()).minor] == b"HTTP/1.1"
     assert PROTOCOLS[RequestParser(ListenerLimits()).parse_translated(raw).minor] == b"HTTP/2.0"
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        b"",
+        b"te: trailers\r\nx-request-id: a\r\n",
+        b"expect: 100-continue\r\n",
+        b"x-forwarded-for: 192.0.2.1\r\n",
+        b"content-length: 0\r\n",
+        b"content-length: 5\r\n",
+        b"transfer-encoding: chunked\r\n",
+        b"a: 1\r\nb: 2\r\nc: 3\r\n",
+    ],
+)
+def test_a_translated_request_without_a_length_is_read_as_a_chunked_one(lines: bytes) -> None:
+    raw = b"POST /x HTTP/1.1\r\nhost: A.example\r\n" + lines + b"transfer-encoding: chunked\r\n\r\n"
+    parser = RequestParser(ListenerLimits(header_count=4))
+
+    def result(parse: Callable[[bytes], RequestHead]) -> object:
+        try:
+            head = parse(raw)
+        except ProtocolError as error:
+            return error.outcome
+        rare = [getattr(head.rare, name) for name in RareFields.__slots__]
+        return rare, [getattr(head, name) for name in RequestHead.__slots__ if name not in ("minor", "rare")]
+
+    assert result(parser.parse_translated) == result(parser.parse)
 
 
 @pytest.mark.parametrize("version", [b"HTTP/1.1", b"HTTP/1.0"])
