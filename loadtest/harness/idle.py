@@ -19,6 +19,7 @@ _FIRST_REQUESTS = 200
 _STREAMS = 100  # on one connection, as all three proxies allow
 _PAUSE, _MOST_PAUSES = 1.5, 20  # seconds between two looks at memory that grows, and their number
 _GROWS = 256 * 1024  # bytes that memory may still grow in such a pause
+_HTTP2_IDLE = 7.0  # seconds; the balancer compacts a session of HTTP/2 when it has been idle for 5 s
 REQUEST = (
     "GET /64 HTTP/1.1\r\nHost: 127.0.0.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in FIELDS) + "\r\n"
 ).encode("ascii")
@@ -50,6 +51,8 @@ def run_idle(proxy: RunningProxy, origin: Origin, connect: Connect, connections:
         served, base = origin.settled(), _settled_bytes(proxy.pid)
         for _ in range(connections):
             connect(proxy, held)()
+        if connect is http2_client:
+            time.sleep(_HTTP2_IDLE)
         grown = resident_bytes(proxy.pid) - base
         served = origin.settled() - served
         gone = sum(1 for client in held if _is_closed(client))

@@ -64,7 +64,7 @@ _ALL = (
     Workload("grpc", "Unary call of gRPC with 64 B each way and a deadline, 10 streams", Request(CALL, streams=10)),
     Workload("idle", "1,000 idle keep-alive clients after one request each", None),
     Workload("tls_idle", "1,000 idle keep-alive clients over TLS 1.3 after one request each", None),
-    Workload("http2_idle", "1,000 idle clients of HTTP/2 after one request each", None),
+    Workload("http2_idle", "1,000 idle clients of HTTP/2, 7 s after one request each", None),
     Workload("grpc_idle", "1,000 idle streams of gRPC on 10 connections", None),
 )
 WORKLOADS: dict[str, Workload] = {workload.name: workload for workload in _ALL}
