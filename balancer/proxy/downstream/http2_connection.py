@@ -56,6 +56,7 @@ from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry import metrics
+from balancer.telemetry.cells import add
 from balancer.transport.sockets.socket_state import limit_unsent
 from balancer.transport.sockets.transports import yield_to_others
 
@@ -158,7 +159,7 @@ class Http2Connection(EndingConnection):
     # Receiving.
 
     def data_received(self, data: bytes) -> None:
-        self.listener.bytes_in[0] += len(data)
+        add(self.listener.bytes_in, 0, len(data))
         if self._state == LINGERING:
             return
         session = self.session
@@ -287,7 +288,7 @@ class Http2Connection(EndingConnection):
         if listener.outdated:
             listener = self.server.retired.renew(self)
         self.requests = count = self.requests + 1
-        self._counter[0] += 1
+        add(self._counter, 0)
         ends = self._state != OPEN or count >= listener.max_requests or self.server.closing
         if (ends or self._refusal is not None) and not self._may_begin(number, raw):
             return
@@ -365,7 +366,7 @@ class Http2Connection(EndingConnection):
         self._streams.clear()  # without this, the empty dictionary would keep the memory of its largest size
         self.forwarder.forget_view()  # the forwarder keeps the latest request head
         if self._stalled_size < 0 and self._state != ANNOUNCED:
-            idle = self.listener.timeouts.keepalive_idle if self._state == OPEN else self._idle_seconds()
+            idle = self.listener.idle_seconds if self._state == OPEN else self._idle_seconds()
             self._watch_until(now + idle)
 
     # Sending.
