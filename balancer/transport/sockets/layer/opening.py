@@ -26,10 +26,10 @@ class Handshake:
 
 class Opening(asyncio.Protocol):
     """The first protocol of a transport. It sends `header`, makes the `handshake`, and then gives the transport to a
-    protocol from `factory`. `done` gets that protocol, or an OSError.
+    protocol from `factory`. `protocol` waits for that.
     """
 
-    __slots__ = ("_factory", "_handshake", "_header", "_lost", "_transport", "done")
+    __slots__ = ("_done", "_factory", "_handshake", "_header", "_lost", "_transport")
 
     def __init__(
         self,
@@ -43,7 +43,17 @@ class Opening(asyncio.Protocol):
         self._handshake = handshake
         self._header = header
         self._lost: asyncio.Future[None] | None = None
-        self.done: asyncio.Future[asyncio.Protocol] = asyncio.get_running_loop().create_future()
+        self._done: asyncio.Future[asyncio.Protocol] = asyncio.get_running_loop().create_future()
+
+    async def protocol(self) -> asyncio.Protocol:
+        """Return the protocol that has got the transport. Raises OSError."""
+        try:
+            return await self._done
+        except Exception:
+            # The traceback refers to this object. A cycle would keep the buffers of OpenSSL until a rare collection.
+            self._done = asyncio.get_running_loop().create_future()
+            self._done.cancel()
+            raise
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport.write(self._header)
@@ -54,7 +64,7 @@ class Opening(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         handshake = self._handshake
-        if handshake is None or self.done.done():
+        if handshake is None or self._done.done():
             return
         handshake.incoming.write(data)
         try:
@@ -63,22 +73,22 @@ class Opening(asyncio.Protocol):
             self._transport.write(handshake.outgoing.read())
         except ssl.SSLError as error:
             self._transport.write(error.alert if isinstance(error, HandshakeError) else handshake.outgoing.read())
-            self.done.set_exception(error)
+            self._done.set_exception(error)
         else:
             self._transport.write(handshake.outgoing.read())
             self._transport.start_tls(handshake.tls, handshake.address, handshake.incoming.read())
             self._hand_over()
 
     def _hand_over(self) -> None:
-        if not self.done.done():  # otherwise the task that waits was cancelled, and will abort the transport
+        if not self._done.done():  # otherwise the task that waits was cancelled, and will abort the transport
             protocol = self._factory()
             self._transport.set_protocol(protocol)
-            self.done.set_result(protocol)
+            self._done.set_result(protocol)
             protocol.connection_made(self._transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if not self.done.done():
-            self.done.set_exception(exc or ConnectionResetError("the peer closed the connection"))
+        if not self._done.done():
+            self._done.set_exception(exc or ConnectionResetError("the peer closed the connection"))
         if self._lost is not None:
             self._lost.set_result(None)
 

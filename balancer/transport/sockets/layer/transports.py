@@ -55,7 +55,7 @@ class LayerTransports(LoopTransports):
             transport.start(opening)
             try:
                 async with answering_within(transport.fileno, *patience):
-                    await opening.done
+                    await opening.protocol()
                 served = True
             except HandshakeError as error:
                 refused(error)
@@ -79,7 +79,7 @@ class LayerTransports(LoopTransports):
             handshake = None if tls is None else Handshake(tls, server_side=False, name=name or target[0] or None)
             opening = Opening(transport, factory, handshake, header)
             (transport.start_when_connected if number else transport.start)(opening)
-            return await opening.done
+            return await opening.protocol()
         except BaseException:
             transport.abort()
             raise
