@@ -39,8 +39,8 @@ static int deliver(Transport *self, PyObject *method, PyObject *argument) {
 
 /* If the protocol keeps the connection open, and resumes reading, it gets the end again. */
 static int deliver_end(Transport *self) {
-    self->reading = false;
     int stays_open = notify(self, names.eof_received, NULL);
+    self->reading = false; /* only now, or a protocol that resumes in `eof_received` would be called for ever */
     return stays_open < 0 ? -1 : stays_open && self->ssl == NULL ? 0 : begin_close(self);
 }
 
@@ -67,10 +67,10 @@ static int read_into_buffer(Transport *self) {
     return size == 0 ? deliver_end(self) : size == NOTHING ? 0 : -1;
 }
 
-/* Like `receive` into `incoming`, but the records that came with the handshake are first. */
-static ssize_t receive_records(Transport *self) {
+/* Moves the records that came with the handshake to `incoming`, and returns their size. */
+static ssize_t take_early(Transport *self) {
     if (self->early == NULL)
-        return receive(self, incoming.data, READ);
+        return 0;
     ssize_t size = PyBytes_GET_SIZE(self->early);
     memcpy(incoming.data, PyBytes_AS_STRING(self->early), (size_t)size);
     Py_CLEAR(self->early);
@@ -82,7 +82,7 @@ static ssize_t receive_records(Transport *self) {
 static int read_encrypted(Transport *self) {
     if (self->peer_closed)
         return deliver_end(self);
-    ssize_t size = receive_records(self);
+    ssize_t size = self->early != NULL ? take_early(self) : receive(self, incoming.data, READ);
     if (size < 0)
         return size == NOTHING ? 0 : -1;
     if (size == 0) {
@@ -118,10 +118,12 @@ static int read_once(Transport *self) {
 static PyObject *read_rest(Transport *self, PyObject *Py_UNUSED(nothing)) {
     char next;
     const char *reason;
-    ssize_t size = self->fd < 0 || !self->ended ? -1 : recv(self->fd, incoming.data, READ, 0);
+    if (self->fd < 0 || !self->ended)
+        return Py_BuildValue("yO", "", Py_False);
+    ssize_t early = take_early(self), size = recv(self->fd, incoming.data + early, (size_t)(READ - early), 0);
     if (self->ssl != NULL) {
-        PyObject *data = decrypt(self, size < 0 ? 0 : (size_t)size, &reason);
-        return data == NULL ? NULL : Py_BuildValue("NO", data, self->peer_closed ? Py_True : Py_False);
+        PyObject *data = decrypt(self, (size_t)(early + Py_MAX(size, 0)), &reason);
+        return data == NULL ? NULL : Py_BuildValue("NO", data, self->peer_notified ? Py_True : Py_False);
     }
     PyObject *data = PyBytes_FromStringAndSize(incoming.data, Py_MAX(size, 0));
     bool is_end = size == 0 || (size > 0 && recv(self->fd, &next, 1, 0) == 0);

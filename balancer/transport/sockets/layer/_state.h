@@ -55,6 +55,7 @@ typedef struct {
     bool fin_follows : 1;    /* in `write_last` */
     bool sends_fin : 1;      /* `write_eof` was called */
     bool peer_closed : 1;    /* TLS: nothing more will arrive */
+    bool peer_notified : 1;  /* TLS: the reason is a close_notify */
     bool closing : 1;        /* the protocol reads and writes nothing more */
     bool ended : 1;          /* in `ended`, or past it */
 } Transport;

@@ -126,7 +126,7 @@ static PyObject *decrypt(Transport *self, size_t size, const char **reason) {
         }
         int kind = openssl.SSL_get_error(self->ssl, result);
         if (kind == SSL_ERROR_ZERO_RETURN)
-            self->peer_closed = true;
+            self->peer_closed = self->peer_notified = true;
         else if (kind != SSL_ERROR_WANT_READ)
             *reason = take_reason();
         else if (incoming.at < size) /* OpenSSL may stop after a record without content */
