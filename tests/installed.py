@@ -17,6 +17,13 @@ WHOLE = ("tests/conformance", "tests/integration")
 _LEFT_OUT = shutil.ignore_patterns(".venv", ".git", ".*_cache", "__pycache__", "*.egg-info")
 
 
+def copy_checkout(copy: Path) -> dict[str, str]:
+    """Copy the checkout to the new folder `copy`. Returns the environment in which Python uses the copy."""
+    shutil.copytree(PROJECT, copy, ignore=_LEFT_OUT)
+    (copy / ".git").symlink_to(PROJECT / ".git")  # some tests use the code of earlier commits
+    return os.environ | {"PYTHONPATH": str(copy)}
+
+
 def install(folder: Path) -> dict[str, str]:
     """Fill `folder` with the tests and the package. Returns the environment in which Python uses both."""
     installed = os.environ.get("BALANCER_COMPILED")
@@ -25,11 +32,9 @@ def install(folder: Path) -> dict[str, str]:
         pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "-q", "--no-deps"]
         subprocess.run([*pip, "--target", installed, str(PROJECT)], check=True)
     copy = folder / "checkout"
-    shutil.copytree(PROJECT, copy, ignore=_LEFT_OUT)
+    environ = copy_checkout(copy)
     shutil.rmtree(copy / "balancer")
     shutil.copytree(Path(installed, "balancer"), copy / "balancer")
-    (copy / ".git").symlink_to(PROJECT / ".git")  # some tests use the code of earlier commits
-    environ = os.environ | {"PYTHONPATH": str(copy)}
     asked = [sys.executable, "-m", "balancer", "--version"]
     version = subprocess.run(asked, check=True, capture_output=True, text=True, env=environ, cwd=copy).stdout
     if "(compiled" not in version:

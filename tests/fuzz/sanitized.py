@@ -1,9 +1,11 @@
-"""`python -m tests.fuzz.sanitized`: fuzz sessions of HTTP/2 with the sanitizers for addresses and undefined behaviour.
+"""`python -m tests.fuzz.sanitized`: fuzz C code with the sanitizers for addresses and undefined behaviour.
 
 This compiles `balancer/protocols/http2/_session.c` with the sanitizers, and runs `tests.fuzz.http2_sessions` with it in
 another process, which also checks that no memory is lost. `--peer backend` does the same with `_client.c` and
-`tests.fuzz.http2_backends`. The library of the system has no sanitizers. To check it too, compile its sources as below,
-and name the result with `--library`:
+`tests.fuzz.http2_backends`, and `--peer socket` with the socket layer and `tests.fuzz.socket_layer`.
+
+The system's libnghttp2 has no sanitizers. To check it too, compile its sources as below, and name the result with
+`--library`:
 
     gcc -g -O1 -fsanitize=address,undefined -fPIC -shared lib/*.c -o libnghttp2.so.14 ...
 """
@@ -25,9 +27,13 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from tests.fuzz.numbered import Campaign
 
-SOURCES = Path(__file__).parents[2] / "balancer" / "protocols" / "http2"
+PROJECT = Path(__file__).parents[2]
 # For each peer, the extension that talks with it and the module with the campaign.
-PEERS = {"client": ("_session", "tests.fuzz.http2_sessions"), "backend": ("_client", "tests.fuzz.http2_backends")}
+PEERS = {
+    "client": ("balancer.protocols.http2._session", "tests.fuzz.http2_sessions"),
+    "backend": ("balancer.protocols.http2._client", "tests.fuzz.http2_backends"),
+    "socket": ("balancer.transport.sockets.layer._layer", "tests.fuzz.socket_layer"),
+}
 GROWTH = 100_000  # bytes that Python may keep in its caches
 _FLAGS = ("-g", "-O1", "-fsanitize=address,undefined", "-fno-sanitize-recover=undefined", "-fPIC", "-shared")
 
@@ -41,6 +47,12 @@ def runtime() -> str:
     return path if os.path.isabs(path) else ""
 
 
+def build(extension: str, target: str, *flags: str) -> None:
+    """Compile the module `extension` with the sanitizers, into the file `target`."""
+    source, headers = PROJECT / f"{extension.replace('.', '/')}.c", sysconfig.get_paths()["include"]
+    subprocess.run(["gcc", *_FLAGS, *flags, f"-I{headers}", source, "-o", target, "-ldl"], check=True)
+
+
 def run(
     count: int, seed: int, library: str = "", *, quick: bool = False, peer: str = "client"
 ) -> subprocess.CompletedProcess[str]:
@@ -49,10 +61,8 @@ def run(
     If not `quick`, the sanitizer also knows the bounds of Python's small objects. This takes twice as long.
     """
     with tempfile.TemporaryDirectory() as folder:
-        extension = PEERS[peer][0]
-        source, compiled = f"{SOURCES}/{extension}.c", f"{folder}/{extension}.so"
-        headers = sysconfig.get_paths()["include"]
-        subprocess.run(["gcc", *_FLAGS, f"-I{headers}", source, "-o", compiled, "-ldl"], check=True)
+        compiled = f"{folder}/extension.so"
+        build(PEERS[peer][0], compiled)
         options = {"compiled": compiled, "library": library, "count": count, "seed": seed, "peer": peer}
         return subprocess.run(
             [sys.executable, "-m", "tests.fuzz.sanitized", *(f"--{name}={value}" for name, value in options.items())],
@@ -86,20 +96,19 @@ def _run_measured(campaign: "Campaign", arguments: argparse.Namespace) -> tuple[
 
 def _run_here(arguments: argparse.Namespace) -> int:
     """Run the campaign in this process, which has loaded the sanitizer's library."""
-    assert (
-        "balancer.protocols.http2" not in sys.modules
-    )  # otherwise it may already use the extension without sanitizers
-    extension, fuzzer = PEERS[arguments.peer]
-    module = f"balancer.protocols.http2.{extension}"
+    module, fuzzer = PEERS[arguments.peer]
+    assert module.rpartition(".")[0] not in sys.modules  # otherwise it may already use the extension without sanitizers
     spec = importlib.util.spec_from_file_location(module, arguments.compiled)
     assert spec is not None
     assert spec.loader is not None
     compiled = sys.modules[module] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(compiled)
+    ctypes.CDLL(None).__lsan_disable()  # `cryptography` loses some memory when it is imported
     campaign: Campaign = importlib.import_module(fuzzer).CAMPAIGN
+    ctypes.CDLL(None).__lsan_enable()
     if arguments.library:
         compiled.load(arguments.library)
-    campaign.run(arguments.seed, 1000)
+    campaign.run(arguments.seed, min(arguments.count, 1000))
     lost = ctypes.CDLL(None).__lsan_do_recoverable_leak_check
     lost()  # what Python itself loses, which is reported only once
     labels, grows = _run_measured(campaign, arguments)
@@ -116,7 +125,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz.sanitized", description=__doc__)
     parser.add_argument("--count", type=int, default=20_000, help="inputs (20000)")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--peer", choices=PEERS, default="client", help="whose frames are damaged (client)")
+    parser.add_argument("--peer", choices=PEERS, default="client", help="whose data is damaged (client)")
     parser.add_argument("--library", default="", help="a libnghttp2.so.14 with sanitizers")
     parser.add_argument("--quick", action="store_true", help="do not check small objects of Python")
     parser.add_argument("--compiled", default="", help=argparse.SUPPRESS)
