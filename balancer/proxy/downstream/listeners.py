@@ -25,6 +25,7 @@ from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
+    from balancer.transport.sockets.loop_transports import Factory
 
 log = get_logger()
 
@@ -110,7 +111,7 @@ class WorkerListeners:
             return
         ends = await self._handshakes.ends(plan, connection)
         if plan.tls is None:
-            await self._server.transports.serve(connection, lambda: self._downstream(plan, ends))
+            await self._server.transports.serve(connection, partial(self._downstream, plan, ends))
             return
         client = "" if ends is None else ends.client
         if not self._handshakes.may_open(plan, connection, client):
@@ -120,10 +121,10 @@ class WorkerListeners:
             name = await self._handshakes.server_name(plan, connection, client)
             route = plan.passthrough.find(head_for(name), client)
             if route is not None:
-                passed = TcpConnection(self._server, plan, ends, passed=(name, route))
-                await self._server.transports.serve(connection, lambda: cast(asyncio.Protocol, passed))
+                passed = partial(TcpConnection, self._server, plan, ends, passed=(name, route))
+                await self._server.transports.serve(connection, cast("Factory", passed))
                 return
-        await self._handshakes.shake(plan, connection, lambda: self._downstream(plan, ends), client)
+        await self._handshakes.shake(plan, connection, partial(self._downstream, plan, ends), client)
 
     def _greet(self, plan: ListenerPlan | None, connection: socket.socket) -> None:
         task = self._server.loop.create_task(self._adopt_or_close(plan, connection))

@@ -65,6 +65,7 @@ class HandshakeError(ssl.SSLError):
 # The ALPN protocol that a certificate authority offers when it validates a host name (RFC 8737). These are the bytes as
 # they appear in the ClientHello.
 _VALIDATION = b"\x0aacme-tls/1"
+_NOTHING = ssl.MemoryBIO()
 
 
 class _Connection(ssl.SSLObject):
@@ -103,7 +104,7 @@ class _Connection(ssl.SSLObject):
             raise
         except ssl.SSLError as error:
             raise HandshakeError(error, self.outgoing.read()) from error
-        del self.outgoing  # its memory stays as large as the certificates were
+        self.outgoing = _NOTHING  # the memory of a BIO stays as large as the certificates were
 
 
 class ListenerContext(ssl.SSLContext):

@@ -369,8 +369,13 @@ class Scene:
         return self.metric("balancer_terminations_total", listener=listener, reason=reason)
 
     def descriptors(self) -> int:
-        """Open descriptors of all workers."""
-        return sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in self.daemon.workers().values())
+        """Open descriptors of all workers, without the spare one that libuv opens for its first transport."""
+        links = (link for pid in self.daemon.workers().values() for link in Path(f"/proc/{pid}/fd").iterdir())
+        found = 0
+        for link in links:
+            with suppress(FileNotFoundError):  # closed meanwhile
+                found += os.readlink(link) != os.devnull
+        return found
 
     def left_over(self, *, keeps_idle: bool = False) -> dict[str, float]:
         """What is not 0, or more than at the start, though nobody talks any more."""

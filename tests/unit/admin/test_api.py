@@ -219,6 +219,8 @@ def test_the_answer_for_pools_contains_the_generation() -> None:
         "data_path",
         "plain_heads",
         "access_line",
+        "socket_layer",
+        "socket_layer_tls",
         "rate_limits",
         "http2",
         "http2_backends",
