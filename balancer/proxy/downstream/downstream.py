@@ -64,6 +64,7 @@ EMPTY_LINES: Final = 4  # allowed before a request line (RFC 9112 section 2.2)
 # limit how long we do this, but not how many bytes we drop, because dropped bytes need no memory. nginx does the same.
 LINGER_SECONDS: Final = 5.0  # seconds without a byte from the client
 LINGER_UPLOAD: Final = 30.0  # seconds in total
+FIRST_FLIGHT: Final = 14_600  # bytes that TCP sends without waiting for the client (RFC 6928)
 LAST_CHANCE: Final = 2.0  # seconds to wait for one more request, if the last response had no `Connection: close`
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 # The beginnings of PROXY headers of versions 1 and 2. The signature of version 2 begins with empty lines. We strip them
@@ -542,7 +543,9 @@ class Downstream(ClientConnection):
         else:
             self.free_exchange()
         if self.closes:
-            expecting = self._ahead or self.must_close or self.server.closing
+            # Clients may send more although they should not, and the reset would destroy what is still unsent.
+            on_its_way = self.bytes_out > FIRST_FLIGHT and unsent(self.transport) > 0
+            expecting = bool(self._ahead) or self.must_close or self.server.closing or on_its_way
             # With TLS, linger only if a part of the request was not read. Otherwise, `close` is enough: it sends
             # close_notify, and waits for the client's reply.
             if unread or (expecting and self.transport.can_write_eof()):

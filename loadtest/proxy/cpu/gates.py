@@ -98,7 +98,7 @@ GATES = (
     _to_better("http2_get1m", 1.0),
     _to_better("grpc", 1.4, aim=1.0),
     Gate("idle", "resident memory per idle connection", "B", 2.5 * 1024, _own, aim=2 * 1024),
-    Gate("http2_idle", "resident memory per idle connection", "B", 20 * 1024, _own),
+    Gate("http2_idle", "resident memory per idle connection", "B", 10 * 1024, _own, aim=8 * 1024),
     Gate("grpc_idle", "resident memory per idle stream", "B", 8000, _own),
 )
 

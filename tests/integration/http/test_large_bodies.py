@@ -122,6 +122,25 @@ def test_a_large_body_arrives_whole_and_is_never_in_memory_as_a_whole(
             runner.run(scenario())
 
 
+def test_late_bytes_of_a_client_do_not_destroy_the_last_response(tmp_path: Path) -> None:
+    """The kernel would answer them with a reset if the socket were closed, and drop what it has not sent yet."""
+    size = 200_000
+    with running_origins(1) as origins, Daemon(before(origins[0]), tmp_path) as daemon, socket.socket() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        client.settimeout(PATIENCE)
+        client.connect(daemon.address("web"))
+        client.sendall(b"GET /?size=%d HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n" % size)
+        received = bytearray()
+        while len(received) < size // 2:
+            part = client.recv(4096)
+            assert part
+            received += part
+        client.sendall(b"\r\n")
+        while part := client.recv(65536):
+            received += part
+    assert len(received.partition(b"\r\n\r\n")[2]) == size
+
+
 @pytest.mark.ci
 def test_a_client_of_http2_that_pauses_again_and_again_gets_everything(tmp_path: Path) -> None:
     configuration = before(0) | {"listeners": {"web": {"bind": "127.0.0.1:0", "http2": True}}}
