@@ -19,6 +19,7 @@ from h2.events import DataReceived
 
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.queries import resident
 from tests.support.origins.echo_origin import PERIOD, pattern, running_origins
 from tests.support.running.tiers import others_in_ci
 
@@ -31,14 +32,6 @@ SIZES = [
 GROWTH_MAX = 16 * MIB
 HELD_MAX = 64 * 1024 + 2 * 256_000  # bytes per exchange that waits: a full write buffer, and one read per direction
 PATIENCE = 60.0
-
-
-def resident(pid: int) -> int:
-    """Return the exact memory of a process (smaps_rollup). The kernel updates the counters behind VmRSS late."""
-    for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-        if line.startswith("Rss:"):
-            return int(line.split()[1]) * 1024
-    raise AssertionError("smaps_rollup has no line Rss")
 
 
 def before(port: int) -> dict[str, object]:

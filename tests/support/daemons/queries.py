@@ -67,6 +67,14 @@ def descriptors_of(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/fd"))
 
 
+def resident(pid: int) -> int:
+    """Return the exact memory of a process (smaps_rollup). The kernel updates the counters behind VmRSS late."""
+    for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
+        if line.startswith("Rss:"):
+            return int(line.split()[1]) * 1024
+    raise AssertionError("smaps_rollup has no line Rss")
+
+
 def inodes_of(pid: int) -> set[str]:
     """The inodes of a process's sockets."""
     found = set()
