@@ -8,7 +8,7 @@ import asyncio
 import itertools
 import socket
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
 from balancer.proxy.downstream.downstream import Downstream
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 log = get_logger()
 
-QUEUE_SECONDS = 2.0  # the time limit for emptying the accept queues, after new connections were blocked
-QUEUE_POLL = 0.005
-GREETING_SECONDS = 2.0  # a stopping worker waits at most this many seconds for handshakes in progress
+QUEUE_SECONDS: Final = 2.0  # the time limit for emptying the accept queues, after new connections were blocked
+QUEUE_POLL: Final = 0.005
+GREETING_SECONDS: Final = 2.0  # a stopping worker waits at most this many seconds for handshakes in progress
 
 
 class WorkerListeners:

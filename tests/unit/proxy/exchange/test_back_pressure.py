@@ -62,6 +62,7 @@ def make_downstream(left: int = 0) -> tuple[Downstream, FakeTransport]:
     listener: Any = SimpleNamespace(
         name="web",
         timeouts=ListenerTimeouts(send=30.0),
+        limits=ListenerLimits(),
         parser=RequestParser(ListenerLimits()),
         head_bytes=4096,
         max_requests=1000,
