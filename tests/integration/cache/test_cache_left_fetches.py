@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.support.daemons.daemon import is_alive, wait_until
+from tests.support.daemons.queries import descriptors_of
 from tests.support.daemons.scripted import Origin, Scene, Talk, eventually, ok, request
 from tests.support.origins.cached_site import FRESH, Held, Page, chunk, chunked, last_response
 
@@ -113,11 +114,11 @@ def test_an_endless_response_is_cancelled_after_its_client_has_disconnected(scen
 
 def connections(scene: Scene, stack: ExitStack) -> Iterator[tuple[int, Talk]]:
     """Yield new connections, each with the process id of its worker."""
-    counts = {pid: len(os.listdir(f"/proc/{pid}/fd")) for pid in scene.daemon.workers().values()}
+    counts = {pid: descriptors_of(pid) for pid in scene.daemon.workers().values()}
     while True:
         client = stack.enter_context(scene.connect("web"))
-        assert eventually(lambda: scene.descriptors() > sum(counts.values()))
-        worker = next(pid for pid, count in counts.items() if len(os.listdir(f"/proc/{pid}/fd")) > count)
+        assert eventually(lambda: sum(map(descriptors_of, counts)) > sum(counts.values()))
+        worker = next(pid for pid, count in counts.items() if descriptors_of(pid) > count)
         counts[worker] += 1
         yield worker, client
 

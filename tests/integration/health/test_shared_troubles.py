@@ -347,7 +347,8 @@ def test_sessions_return_from_the_backup_after_a_short_outage(sites: dict[str, S
     cookie = "Cookie: " + first.field("set-cookie").partition(";")[0]
     for backend in regular:
         backend.stop()
-    assert eventually(lambda: site.served_by(2) and not any(map(site.is_up, regular)))
+    # Many requests for each slow look at the metrics, because sessions wait for their backend only for seconds.
+    assert eventually(lambda: site.served_by(20) and not any(map(site.is_up, regular)))
     during = site.scene.ask(site.name, "/", cookie)
     for backend in regular:
         backend.start()
