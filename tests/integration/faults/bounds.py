@@ -8,7 +8,6 @@ from tests.integration.faults.rows import MOST_ATTEMPTS, Row, percentile
 
 DOWN_WITHIN = 0.005
 CHECK_INTERVAL = 1.0
-_NO_TIMEOUT = 1.0  # seconds; a small run shares its machine, and shows only that clients do not wait for a timeout
 _ENOUGH = 10_000  # requests, from which on a 99th percentile is judged
 _JITTER = 0.25  # of the check, a tenth; and of this client, whose next request must come and be answered
 _SETTLED = 1.5  # seconds until it is known that all are down: a check interval, and the checks that are under way
@@ -81,7 +80,7 @@ def down_is_told_and_return_is_seen(row: Row) -> list[str]:
     wrong = [f"not 503 while all were known to be down: {_shown(others)}"] if others or not down else []
     # The slowest hundredth is this client's machine as much as the proxy; a small run says too little about it.
     told = percentile((result.seconds for result in down), 0.99 if row.size.requests >= _ENOUGH else 0.5)
-    if told > (DOWN_WITHIN if row.size.requests >= _ENOUGH else _NO_TIMEOUT):
+    if told > DOWN_WITHIN:
         wrong.append(f"told after {1000 * told:.1f} ms")
     if (seen := return_seen(row)) > CHECK_INTERVAL + _JITTER:
         wrong.append(f"the first 200 came {seen:.2f} s after the return")

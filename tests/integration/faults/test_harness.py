@@ -136,7 +136,7 @@ BREACHES: list[tuple[Callable[[Row], list[str]], Row]] = [
     (
         bounds.down_is_told_and_return_is_seen,
         row(
-            *(Result(Request(1, "GET"), OLD + 1.6, OLD + 2.7, "503", 1) for _ in range(9)),
+            *(Result(Request(1, "GET"), OLD + 2.0, OLD + 2.01, "503", 1) for _ in range(9)),
             result(20, at=OLD + 3.5),
             marks=OUTAGE,
         ),
