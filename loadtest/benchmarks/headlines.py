@@ -49,7 +49,7 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
     cpu, cluster = records["cpu"], records["cluster"]
     faults = [*compared(records["faults"], rows.FAULTS).values()]
     faults += compared(records["capacity"], rows.CAPACITY).values()
-    uneven = [*compared(records["uneven"], rows.UNEVEN).values()]
+    uneven = [*rows.compared_workloads(records).values()]
     fail_over = compared(cluster, rows.CLUSTER)["fail-over"]
     hangs = _example(records["capacity"], rows.CAPACITY, "one_hangs", "one of three backends hangs")
     slow = _example(records["uneven"], rows.UNEVEN, "w1 failed", "a backend turns slow")

@@ -9,6 +9,7 @@ from pathlib import Path
 from statistics import median
 from string import Template
 
+from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.benchmarks import rows
 from loadtest.benchmarks.comparisons import WORSE, Comparison, number
 from loadtest.benchmarks.headlines import statements
@@ -41,7 +42,7 @@ def published_files(results: Path) -> dict[str, str]:
     return {
         PAGE: page(records),
         "docs/images/cpu-time.svg": plot([cpu[key] for key in _PLOTTED if key in cpu]),
-        "docs/images/uneven-backends.svg": plot([*compared(records["uneven"], rows.UNEVEN).values()]),
+        "docs/images/uneven-backends.svg": plot([*rows.compared_workloads(records).values()]),
         "README.md": with_headlines((PROJECT / "README.md").read_text(encoding="utf-8"), records),
     }
 
@@ -69,7 +70,8 @@ def page(records: Records) -> str:
         "faults": _table("% of requests that fail", compared(records["faults"], rows.FAULTS), NAMES),
         "attempts": _attempts(records["faults"]),
         "capacity": _table("Fault", compared(records["capacity"], rows.CAPACITY), NAMES, units=True),
-        "uneven": _table("Workload", compared(uneven, rows.UNEVEN), (*NAMES, "envoy"), units=True),
+        "uneven": _table("Workload", rows.compared_workloads(records), (*NAMES, "envoy"), units=True),
+        "overload": _overload(records["overload"]),
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
         "scrape_total": number(median(scrape["total"][OURS])),
@@ -182,6 +184,14 @@ def _attempts(record: Record) -> str:
 
 def _by_product(values: Mapping[str, float]) -> str:
     return ", ".join(f"{PRODUCTS[name]} {number(value)}" for name, value in values.items())
+
+
+def _overload(record: Record) -> str:
+    found, lines = record.samples.rows, []
+    for name in (name for name in CONTESTANTS if name in found["w7 failed"]):
+        more = [number(median(found[key][name])) if key in found else "-" for key in ("w7 attempts", "w7 busy")]
+        lines.append([f"`{name}`", number(100 - median(found["w7 failed"][name])), *more])
+    return _markdown(["w7", "% in time", "Attempts per request", "% busy"], lines)
 
 
 def _predictions(record: Record) -> str:

@@ -22,6 +22,7 @@ from balancer.telemetry import exposition
 from loadtest.balancing import predictions
 from loadtest.balancing.uneven import runs as uneven_runs
 from loadtest.balancing.uneven.contestants import CONTESTANTS
+from loadtest.balancing.uneven.figures import Figures
 from loadtest.balancing.uneven.program import compile_load_program
 from loadtest.balancing.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
 from loadtest.balancing.uneven.workloads import load_of
@@ -178,7 +179,6 @@ _UNEVEN: dict[str, tuple[float, tuple[str, ...]]] = {
     "w3": (30, _BY_TIME),
     "w4": (10, ("adaptive-hedge", *_BY_AGE, "envoy-hedge")),
     "w6": (10, _BY_COUNT),
-    "w7": (10, UNEVEN_WORKLOADS["w7"].contestants),
     "w7-limits": (10, UNEVEN_WORKLOADS["w7-limits"].contestants),
     "w9": (12, ("round_robin",)),
     "equal": (3, _BY_COUNT),
@@ -189,27 +189,55 @@ _UNEVEN_RATE_MAX = 7000  # requests per second of all runs together
 _UNEVEN_ROUND_SECONDS = 205  # with its repetitions; on a machine that stays busy, more of them would not help
 
 
-def _uneven(order: Order) -> Samples:
-    loads = {name: load_of(name, _UNEVEN[name][0]) for name in order.some(list(_UNEVEN))}
-    planned = uneven_runs.shuffled_runs(loads, {name: _UNEVEN[name][1] for name in loads}, order.rounds)
+def _uneven_runs(
+    order: Order, chosen: Mapping[str, tuple[float, tuple[str, ...]]], round_seconds: int
+) -> tuple[Samples, list[tuple[str, str, Figures]]]:
+    """Returns samples that have only facts, and the workload, contestant and figures of each run, round by round."""
+    loads = {name: load_of(name, seconds) for name, (seconds, _) in chosen.items()}
+    planned = uneven_runs.shuffled_runs(loads, {name: names for name, (_, names) in chosen.items()}, order.rounds)
     commands = {OURS: order.balancer} | {peer: (path,) for peer, path in order.programs.items()}
-    latest, until = {}, time.monotonic() + order.rounds * _UNEVEN_ROUND_SECONDS
+    latest, until = {}, time.monotonic() + order.rounds * round_seconds
     with tempfile.TemporaryDirectory(prefix="uneven-") as folder:
         program = compile_load_program(Path(folder))
         for run, figures in uneven_runs.measure_all(planned, program, commands, _UNEVEN_RATE_MAX, until):
             latest[run.round, run.workload, run.contestant] = figures
             note = ", disturbed" if uneven_runs.is_disturbed(figures) else ""
-            click.echo(f"  round {run.round + 1}, {run.workload}, {run.contestant}: p99 {figures.p99} ms{note}")
+            said = f"{figures.in_time:.1f} % in time, p99 {figures.p99} ms, {figures.busy:.0f} % busy{note}"
+            click.echo(f"  round {run.round + 1}, {run.workload}, {run.contestant}: {said}")
     samples = Samples(facts={"runs": len(latest), "disturbed": sum(map(uneven_runs.is_disturbed, latest.values()))})
-    for (_, name, contestant), figures in sorted(latest.items()):
+    return samples, [(name, contestant, figures) for (_, name, contestant), figures in sorted(latest.items())]
+
+
+def _uneven(order: Order) -> Samples:
+    chosen = {name: _UNEVEN[name] for name in order.some(list(_UNEVEN))}
+    samples, runs = _uneven_runs(order, chosen, _UNEVEN_ROUND_SECONDS)
+    for name, contestant, figures in runs:
         samples.add(f"{name} failed", contestant, 100 - figures.in_time)
         for figure in ("p50", "p99", "p999"):
             samples.add(f"{name} {figure}", contestant, getattr(figures, figure))
-    for name in (name for name in _SIMULATED if name in loads):
-        seconds, contestants = _UNEVEN[name]
+    for name in (name for name in _SIMULATED if name in chosen):
+        seconds, contestants = chosen[name]
         for strategy in (one for one in contestants if CONTESTANTS[one].product == OURS):
-            for figure, times in predictions.simulated(name, strategy, seconds).items():
-                samples.add(f"{name} {figure} simulated", strategy, *times)
+            predicted = predictions.simulated(name, strategy, seconds)
+            for figure in predictions.PERCENTILES:
+                samples.add(f"{name} {figure} simulated", strategy, *predicted[figure])
+    return samples
+
+
+_OVERLOAD_QUICK_SECONDS = 6  # the crowd comes after 5 s
+_OVERLOAD_ROUND_SECONDS = 190
+
+
+def _overload(order: Order) -> Samples:
+    workload = UNEVEN_WORKLOADS["w7"]
+    seconds = _OVERLOAD_QUICK_SECONDS if order.quick else workload.seconds
+    chosen = {"w7": (seconds, workload.contestants)}
+    samples, runs = _uneven_runs(order, chosen, 0 if order.quick else _OVERLOAD_ROUND_SECONDS)
+    samples.facts["seconds"] = seconds
+    for name, contestant, figures in runs:
+        samples.add(f"{name} failed", contestant, 100 - figures.in_time)
+        samples.add(f"{name} attempts", contestant, figures.attempts)
+        samples.add(f"{name} busy", contestant, figures.busy)
     return samples
 
 
@@ -278,6 +306,7 @@ PARTS = {
     "faults": Part(_faults, PEERS, 3, 10, 60),
     "capacity": Part(_capacity, PEERS, 3, 25, 50),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
+    "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
     "cluster": Part(_cluster, ("etcd",), 5, 15, 32),
     "scrape": Part(_scrape, (), 5, 6, 1),
 }

@@ -128,3 +128,9 @@ def compared(record: Record, measures: Mapping[str, Measure]) -> dict[str, Compa
             ours = next(name for name in ("adaptive-hedge", "adaptive", "raft", OURS) if name in row)
             found[key] = Comparison(measure, row, ours, [name for name in row if product_of(name) != OURS])
     return found
+
+
+def compared_workloads(records: Mapping[str, Record]) -> dict[str, Comparison]:
+    """The rows of UNEVEN, which two parts measure."""
+    found = compared(records["uneven"], UNEVEN) | compared(records["overload"], UNEVEN)
+    return {key: found[key] for key in UNEVEN if key in found}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from balancer.diagnosis.simulation.load import Backend, Load
 from loadtest.balancing.uneven.contestants import Contestant
-from loadtest.balancing.uneven.program import PATIENCE, Ports
+from loadtest.balancing.uneven.program import PATIENCE
 from loadtest.harness.origin import nginx_user
 from loadtest.harness.proxies import OURS
 from loadtest.harness.templates import fill
@@ -24,16 +24,17 @@ _Z_95 = 1.645  # the 95th percentile of the standard normal distribution
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What a configuration is made from. Its files go into `folder`."""
+    """What a configuration is made from. Its files go into `folder`, and the proxy listens on `port`."""
 
     contestant: Contestant
     load: Load
-    ports: Ports
+    port: int
+    backend_ports: tuple[int, ...]
     folder: Path
 
     def backends(self) -> list[tuple[Backend, int]]:
         """Each backend with its port."""
-        return list(zip(self.load.backends, self.ports.backends, strict=True))
+        return list(zip(self.load.backends, self.backend_ports, strict=True))
 
     def short_wait(self) -> float:
         """The seconds that a request may wait in a short queue."""
@@ -48,7 +49,7 @@ def configure(setup: Setup, commands: Commands) -> list[str]:
 
 
 def _fill(setup: Setup, name: str, values: Mapping[str, object]) -> str:
-    shared = {"PORT": setup.ports.proxy, "STRATEGY": setup.contestant.strategy}
+    shared = {"PORT": setup.port, "STRATEGY": setup.contestant.strategy}
     return str(fill(f"peers/uneven_{name}", setup.folder / name, {**shared, **values}))
 
 
@@ -60,6 +61,7 @@ def _balancer(setup: Setup) -> list[str]:
     ]
     routes = [{"name": route.name, "match": {"path": f"/{route.name}"}, "pool": "web"} for route in setup.load.routes]
     more = ["hedge: on"] if contestant.hedge else []
+    more += ["adaptive_concurrency: false"] if contestant.unlimited else []
     more += [f"queue_timeout: {setup.short_wait() * 1000:.0f}ms"] if contestant.short_queue else []
     more += ["retry: {when: [connect_failure, reset, timeout, 500, 502, 503, 504]}"] if contestant.retries_500 else []
     values = {

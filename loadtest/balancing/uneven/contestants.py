@@ -17,6 +17,8 @@ class Contestant:
     - `short_queue`: requests wait for a full backend for at most half of the clients' deadline.
     - `limits_itself`: Envoy's filter for adaptive concurrency refuses requests when the latency rises.
     - `retries_500`: the balancer repeats each request that gets 500, as all peers are configured to do.
+    - `unlimited`: the balancer's adaptive concurrency limit is off.
+    - `proxies`: so many independent proxies share the load and the backends.
     """
 
     product: str
@@ -25,7 +27,9 @@ class Contestant:
     short_queue: bool = False
     limits_itself: bool = False
     retries_500: bool = False
+    unlimited: bool = False
     workers: int = 1
+    proxies: int = 1
 
 
 CONTESTANTS: Final = {
@@ -37,6 +41,8 @@ CONTESTANTS: Final = {
     "adaptive-short-queue": Contestant(OURS, "adaptive", short_queue=True),
     "adaptive-retry-500": Contestant(OURS, "adaptive", retries_500=True),
     "adaptive-4-workers": Contestant(OURS, "adaptive", workers=4),
+    "adaptive-2-balancers": Contestant(OURS, "adaptive", proxies=2),
+    "adaptive-no-limit": Contestant(OURS, "adaptive", unlimited=True),
     "nginx-round-robin": Contestant("nginx", ""),
     "nginx-least-conn": Contestant("nginx", "least_conn;"),
     "nginx-random-two": Contestant("nginx", "random two least_conn;"),

@@ -25,6 +25,7 @@ class Figures:
     - `shares`: the first attempts that each backend got.
     - `work_p99`, `work_p999`: the percentiles of the work alone, at the fastest backend and without any wait.
     - `late_p99`, `late_p999`: how late the client sent its requests.
+    - `busy`: how busy the proxy was in its worst second (see `saturation`), or None if that was not measured.
     """
 
     requests: int
@@ -41,6 +42,7 @@ class Figures:
     work_p999: float
     late_p99: float
     late_p999: float
+    busy: float | None = None
 
 
 def figures_of(load: Load, arrivals: Sequence[Arrival], endings: Sequence[Ending]) -> Figures:

@@ -41,6 +41,10 @@ GATES: Final = (
     Gate("w4", "p999", 0.3, BEST_PEER, contestant="adaptive-hedge"),
     Gate("w4", "p999", 0.3, BEST_PLAIN_PEER, contestant="adaptive-hedge"),
     Gate("w5", "failed_in_fault", 0.5),
+    *(
+        Gate("w7", "in_time", 38, contestant=name)
+        for name in ("adaptive", "adaptive-4-workers", "adaptive-2-balancers")
+    ),
     Gate("w9-wrong", "p99", 1.1, "adaptive", base_workload="w9"),
     Gate("equal", "p99", 1.05, "round_robin"),
 )

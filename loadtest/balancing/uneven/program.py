@@ -1,4 +1,4 @@
-"""The load program: it plays the clients and the backends of a described load around one proxy.
+"""The load program: it plays the clients and the backends of a described load around one contestant.
 
 The program is written in C (`load_program/`), because Python would send many requests too late. It shares no code with
 `balancer simulate`, except for the reader of the file. The same load and seed always give the same plan.
@@ -66,9 +66,9 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The ports of one run. The backends are in the order of the load."""
+    """The ports of one run. The proxies get the requests in turn. The backends are in the order of the load."""
 
-    proxy: int
+    proxies: tuple[int, ...]
     backends: tuple[int, ...]
 
 
@@ -99,7 +99,8 @@ def compile_load_program(folder: Path) -> Path:
 def running_program(program: Path, plan: Plan, ports: Ports, folder: Path) -> Iterator[RunningProgram]:
     """Start the program, and wait until its backends listen. Raises RunError."""
     arrivals = plan.arrivals()
-    lines = [f"{ports.proxy} {_nanoseconds(plan.load.deadline or PATIENCE)} {len(arrivals)}"]
+    lines = [f"{len(ports.proxies)} {_nanoseconds(plan.load.deadline or PATIENCE)} {len(arrivals)}"]
+    lines += map(str, ports.proxies)
     lines += (f"{_nanoseconds(at)} {route.name} {route.cost} {score:.4f}" for at, route, score in arrivals)
     lines.append(f"{plan.seed} {len(ports.backends)}")
     for backend, port in zip(plan.load.backends, ports.backends, strict=True):

@@ -46,6 +46,11 @@ def estimate(rounds: Rounds, figure: str) -> Estimate:
     return mean([getattr(figures, figure) for figures in rounds.values()])
 
 
+def highest_busy(rounds: Rounds) -> float | None:
+    """The highest `Figures.busy` of the rounds, or None if none has it."""
+    return max((figures.busy for figures in rounds.values() if figures.busy is not None), default=None)
+
+
 def write_results(results: Results, path: Path) -> None:
     """Store the results as JSON."""
     path.parent.mkdir(parents=True, exist_ok=True)

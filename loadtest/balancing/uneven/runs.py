@@ -10,16 +10,19 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
+from threading import Event
 
 from balancer.diagnosis.simulation.load import Load
 from loadtest.balancing.uneven.configurations import Commands, Setup, configure
 from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.balancing.uneven.figures import Figures, figures_of
 from loadtest.balancing.uneven.program import Plan, Ports, running_program
+from loadtest.balancing.uneven.saturation import watch_busiest_thread
+from loadtest.balancing.uneven.workloads import WORKLOADS
 from loadtest.harness.processes import RunError, prefer, reserved_port, running, said, wait_listening
 from loadtest.harness.proxies import OURS, announced_ports
 
@@ -43,6 +46,8 @@ class Run:
     @property
     def rate(self) -> float:
         """The requests per second for which the machine must have room: between the mean and the peak."""
+        if WORKLOADS[self.workload].alone:
+            return math.inf
         load = self.plan.load
         mean = sum((rate.end - rate.start) * rate.per_second for rate in load.rates) / load.duration
         return (mean + max(rate.per_second for rate in load.rates)) / 2
@@ -101,18 +106,32 @@ def measure(run: Run, program: Path, commands: Commands) -> Figures:
     contestant, load = CONTESTANTS[run.contestant], run.plan.load
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=program.parent)))
-        port, *backends = (stack.enter_context(reserved_port()) for _ in range(1 + len(load.backends)))
-        ports = Ports(port, tuple(backends))
+        free = tuple(stack.enter_context(reserved_port()) for _ in range(contestant.proxies + len(load.backends)))
+        ports = Ports(free[: contestant.proxies], free[contestant.proxies :])
         started = stack.enter_context(running_program(program, run.plan, ports, folder))
-        argv = configure(Setup(contestant, load, ports, folder), commands)
-        proxy = stack.enter_context(running(argv, core=None, folder=folder, stdout=subprocess.PIPE))
-        if contestant.product == OURS:
-            announced_ports(proxy, folder, listeners=1)
-        else:
-            wait_listening(port, proxy, folder, _START_SECONDS)
-        prefer(proxy.pid)
+        setups = [Setup(contestant, load, port, ports.backends, folder / str(port)) for port in ports.proxies]
+        proxies = [stack.enter_context(_running_proxy(setup, commands)) for setup in setups]
         prefer(started.process.pid)
-        endings = started.play()
-        if proxy.poll() is not None:
-            raise RunError(f"the proxy has ended: {said(folder)}")
-    return figures_of(load, started.arrivals, endings)
+        done = Event()
+        with ThreadPoolExecutor(1) as watcher:
+            busy = watcher.submit(watch_busiest_thread, [proxy.pid for proxy in proxies], done)
+            try:
+                endings = started.play()
+            finally:
+                done.set()
+        for setup, proxy in zip(setups, proxies, strict=True):
+            if proxy.poll() is not None:
+                raise RunError(f"the proxy has ended: {said(setup.folder)}")
+    return replace(figures_of(load, started.arrivals, endings), busy=busy.result())
+
+
+@contextmanager
+def _running_proxy(setup: Setup, commands: Commands) -> Iterator[subprocess.Popen[bytes]]:
+    setup.folder.mkdir()
+    with running(configure(setup, commands), core=None, folder=setup.folder, stdout=subprocess.PIPE) as proxy:
+        if setup.contestant.product == OURS:
+            announced_ports(proxy, setup.folder, listeners=1)
+        else:
+            wait_listening(setup.port, proxy, setup.folder, _START_SECONDS)
+        prefer(proxy.pid)
+        yield proxy

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from loadtest.balancing.uneven.gates import Ruling
-from loadtest.balancing.uneven.results import Results, Rounds, estimate
+from loadtest.balancing.uneven.results import Results, Rounds, estimate, highest_busy
+from loadtest.balancing.uneven.saturation import SATURATED
 from loadtest.balancing.uneven.workloads import WORKLOADS
 from loadtest.harness.report import shown
 from loadtest.harness.statistics import Estimate
@@ -57,8 +58,9 @@ def workload_tables(results: Results) -> str:
         rows = [_row(contestant, rounds) for contestant, rounds in contestants.items()]
         some = max(contestants.values(), key=len)
         work = [f"{estimate(some, figure).value:,.1f}" for figure in ("work_p99", "work_p999")]
-        rows.append(("the work alone", "", "", "", "", *work, ""))
-        heads = ("Contestant", "Requests", "In time, %", "p50, ms", "p90, ms", "p99, ms", "p99.9, ms", "Attempts")
+        rows.append(("the work alone", "", "", "", "", *work, "", ""))
+        times = ("p50, ms", "p90, ms", "p99, ms", "p99.9, ms")
+        heads = ("Contestant", "Requests", "In time, %", *times, "Attempts", "Busy, %")
         parts.append(f"### {name}: {WORKLOADS[name].title}\n\n{_table(heads, rows)}")
     return "\n\n".join(parts)
 
@@ -70,7 +72,13 @@ def _row(contestant: str, rounds: Rounds) -> tuple[str, ...]:
         _bounded(estimate(rounds, "in_time"), 2, 100.0),
         *(_latency(rounds, figure) for figure in ("p50", "p90", "p99", "p999")),
         f"{estimate(rounds, 'attempts').value:.3f}",
+        _busy(rounds),
     )
+
+
+def _busy(rounds: Rounds) -> str:
+    busy = highest_busy(rounds)
+    return "" if busy is None else f"{busy:.0f}{' (saturated)' if busy >= SATURATED else ''}"
 
 
 def has_failed(rounds: Rounds, figure: str) -> bool:

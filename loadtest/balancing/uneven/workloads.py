@@ -14,6 +14,7 @@ ROUNDS: Final = 3
 
 _TWO = ("least_connections", "adaptive")
 _THREE = ("round_robin", *_TWO)
+_OVERLOADED = ("adaptive", "adaptive-4-workers", "adaptive-2-balancers", "adaptive-no-limit")
 _OTHERS = ("haproxy-leastconn", "envoy-full-scan")
 _BY_COUNT = ("nginx-least-conn", *_OTHERS)
 _BY_TIME = ("nginx-least-time", *_OTHERS)
@@ -25,13 +26,14 @@ class Workload:
     """`figure` names a field of `Figures`. `contestants` has the settings of each peer that trials found best.
 
     To save time, a round ends after `seconds`. It still has each fault of its file, and all rounds together have more
-    than 50,000 requests.
+    than 50,000 requests. A workload that needs most of two cores runs `alone`.
     """
 
     title: str
     figure: str
     contestants: tuple[str, ...]
     seconds: float = math.inf
+    alone: bool = False
 
 
 WORKLOADS: Final = {
@@ -47,14 +49,17 @@ WORKLOADS: Final = {
     "w7": Workload(
         "Three times the capacity for 10 s",
         "in_time",
-        ("adaptive", "nginx-least-conn", "haproxy-leastconn", "envoy-concurrency"),
+        (*_OVERLOADED, "nginx-least-conn", "haproxy-leastconn", "envoy-concurrency"),
         20,
+        alone=True,
     ),
+    "w7-quarter": Workload("Three times the capacity of two backends", "in_time", ("adaptive", "adaptive-no-limit")),
     "w7-limits": Workload(
         "Three times the capacity, with limits",
         "in_time",
         ("adaptive", "nginx-least-conn", "haproxy-short-queue", "envoy-short-queue"),
         20,
+        alone=True,
     ),
     "w8": Workload("One backend restarts, and is slow at first", "p99", (*_TWO, *_BY_TIME), 25),
     "w9": Workload("Unequal backends, right weights", "p99", (*_THREE, *_BY_TIME), 12),

@@ -75,11 +75,12 @@ def test_numbers_have_three_digits() -> None:
 def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["uneven"].samples.rows.clear()
+    records["overload"].samples.rows["w7 failed"] = {"adaptive": [58, 58, 58], "envoy-concurrency": [58, 58, 58]}
     records["uneven"].samples.rows["w1 failed"] = {"adaptive": [4, 4, 4], "haproxy-leastconn": [1, 1, 1]}
     text, readme = page(records), with_headlines("a\n<!-- benchmarks -->\nold\n<!-- /benchmarks -->\nb", records)
     assert "| 4 | - | 1 | - | **worse** |" in text
     for each in (text, readme):
-        assert "better in 0, equal in 0 and worse in 1. If a backend turns slow, 4 % of the requests fail" in each
+        assert "better in 0, equal in 1 and worse in 1. If a backend turns slow, 4 % of the requests fail" in each
         assert "unreliable" not in each.lower()
     assert "\nold\n" not in readme
     assert readme.endswith("\n<!-- /benchmarks -->\nb")

@@ -1,5 +1,6 @@
 /* The clients. Each request leaves at its planned time, on an idle connection or on a new one. So a slow response
  * delays no other request. A client closes its connection at the deadline, and never repeats a request.
+ * Several proxies get the requests in turn, so one that answers faster does not get more of them.
  */
 #include "program.h"
 
@@ -8,18 +9,29 @@
 /* A request in flight needs a socket here and one at a backend. Further requests leave late, which refuses the run. */
 #define IN_FLIGHT_MAX (SOCKETS_MAX * 2 / 5)
 
+typedef struct {
+    int port;
+    int idle[SOCKETS_MAX], idle_count;
+} Proxy;
+
 Request *requests;
 int request_count;
-static int proxy_port;
+static Proxy *proxies;
+static int proxy_count;
 static int64_t deadline;
 static int sent;   /* the number of requests that have left */
 static int oldest; /* all requests before this one have ended */
 static int in_flight;
-static int idle[SOCKETS_MAX], idle_count;
+static Proxy *proxy_of[SOCKETS_MAX]; /* by the socket of a client */
 
 void read_client(FILE *plan) {
-    if (fscanf(plan, "%d %" SCNd64 " %d", &proxy_port, &deadline, &request_count) != 3 || request_count < 1)
+    if (fscanf(plan, "%d %" SCNd64 " %d", &proxy_count, &deadline, &request_count) != 3 || proxy_count < 1 ||
+        request_count < 1)
         fail("the head of the plan");
+    proxies = allocate(proxy_count, sizeof *proxies);
+    for (Proxy *each = proxies; each < proxies + proxy_count; each++)
+        if (fscanf(plan, "%d", &each->port) != 1)
+            fail("a proxy of the plan");
     requests = allocate(request_count, sizeof *requests);
     for (Request *each = requests; each < requests + request_count; each++) {
         if (fscanf(plan, "%" SCNd64 " %63s %lf %lf", &each->planned, each->route, &each->cost, &each->score) != 4)
@@ -33,19 +45,21 @@ static void end_request(Request *request, int status, bool keep_connection) {
     request->took = now() - request->planned;
     request->status = request->took > deadline ? CLIENT_LEFT : status;
     if (keep_connection) {
+        Proxy *proxy = proxy_of[request->socket];
         sockets[request->socket].owner = NONE;
-        idle[idle_count++] = request->socket;
+        proxy->idle[proxy->idle_count++] = request->socket;
     } else {
         close_socket(request->socket);
     }
 }
 
-static int open_connection(void) {
-    struct sockaddr_in address = loopback(proxy_port);
+static int open_connection(Proxy *proxy) {
+    struct sockaddr_in address = loopback(proxy->port);
     int opened = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
     if (opened < 0 || (connect(opened, (struct sockaddr *)&address, sizeof address) < 0 && errno != EINPROGRESS))
         fail("connect");
     watch(opened, CLIENT, NONE);
+    proxy_of[opened] = proxy;
     return opened;
 }
 
@@ -67,9 +81,10 @@ static bool may_send(void) { return sent < request_count && in_flight < IN_FLIGH
 int64_t advance_client(void) {
     for (int64_t time; may_send() && (time = now()) >= requests[sent].planned; sent++) {
         Request *request = &requests[sent];
+        Proxy *proxy = &proxies[sent % proxy_count];
         in_flight++;
         request->late = time - request->planned;
-        request->socket = idle_count > 0 ? idle[--idle_count] : open_connection();
+        request->socket = proxy->idle_count > 0 ? proxy->idle[--proxy->idle_count] : open_connection(proxy);
         sockets[request->socket].owner = sent;
         sockets[request->socket].received = 0;
         send_request(sent);
@@ -83,10 +98,11 @@ int64_t advance_client(void) {
 }
 
 static void close_idle(int socket) {
-    int place = 0;
+    Proxy *proxy = proxy_of[socket];
+    int *idle = proxy->idle, place = 0;
     while (idle[place] != socket)
         place++;
-    memmove(&idle[place], &idle[place + 1], (--idle_count - place) * sizeof *idle);
+    memmove(&idle[place], &idle[place + 1], (--proxy->idle_count - place) * sizeof *idle);
     close_socket(socket);
 }
 

@@ -1,4 +1,4 @@
-/* The load program: the clients and the backends of one proxy, in one event loop.
+/* The load program: the clients and the backends of one contestant, in one event loop.
  *
  *     program PLAN
  *

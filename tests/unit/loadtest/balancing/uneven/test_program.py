@@ -27,7 +27,7 @@ def plan(backend: str, more: str = "", seed: int = 1) -> Plan:
 
 
 def play(program: Path, planned: Plan) -> list[tuple[Arrival, Ending]]:
-    with reserved_port() as port, running_program(program, planned, Ports(port, (port,)), program.parent) as started:
+    with reserved_port() as port, running_program(program, planned, Ports((port,), (port,)), program.parent) as started:
         played = list(zip(started.arrivals, started.play(), strict=True))
     assert len(played) > 20
     return played
@@ -72,6 +72,15 @@ def test_a_backend_that_goes_down_breaks_its_connections(program: Path) -> None:
 def test_a_backend_serves_again_after_it_was_down(program: Path) -> None:
     played = play(program, plan("time: 1ms, slots: 1, changes: [{from: 0s, for: 100ms, state: down}]"))
     assert played[-1][1].status == 200
+
+
+def test_several_proxies_get_the_requests_in_turn_even_if_one_is_faster(program: Path) -> None:
+    text = b"duration: 200ms\nrate: 200\nbackends: [{name: fast, time: 1ms}, {name: slow, time: 30ms}]"
+    planned = Plan(parse_load(text, "load.yaml"), seed=1, warm_up=0.0)
+    with reserved_port() as fast, reserved_port() as slow:
+        with running_program(program, planned, Ports((fast, slow), (fast, slow)), program.parent) as started:
+            endings = started.play()
+    assert [(one.status, one.backend) for one in endings] == [(200, number % 2) for number in range(len(endings))]
 
 
 def test_the_same_seed_gives_the_same_requests() -> None:

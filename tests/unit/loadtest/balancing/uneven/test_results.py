@@ -1,18 +1,24 @@
 """How the results of requests are turned into figures and pass/fail gates."""
 
+import os
+import time
 from dataclasses import replace
 from pathlib import Path
+from threading import Event
 
 import pytest
 from click.testing import CliRunner
 
 from balancer.diagnosis.simulation.described_load import parse_load
+from loadtest.balancing import predictions
 from loadtest.balancing.uneven.command import main
 from loadtest.balancing.uneven.figures import Figures, figures_of
 from loadtest.balancing.uneven.gates import rulings
 from loadtest.balancing.uneven.program import Arrival, Ending
 from loadtest.balancing.uneven.results import Results, read_results, write_results
 from loadtest.balancing.uneven.runs import is_disturbed
+from loadtest.balancing.uneven.saturation import watch_busiest_thread
+from loadtest.balancing.uneven.tables import workload_tables
 
 LOAD = parse_load(
     b"""
@@ -55,6 +61,35 @@ def test_errors_during_a_fault_count_except_in_its_first_second() -> None:
 def test_a_run_counts_as_disturbed_if_the_client_sends_requests_too_late() -> None:
     assert not is_disturbed(figures({0: GOOD}))
     assert is_disturbed(figures({0: GOOD._replace(late=0.05)}))
+
+
+def test_the_table_says_that_a_proxy_was_saturated() -> None:
+    found = Results({})
+    found.add("w7", "adaptive", 0, replace(figures({0: GOOD}), busy=99.0))
+    found.add("w7", "envoy-concurrency", 0, replace(figures({0: GOOD}), busy=40.0))
+    marked = [line for line in workload_tables(found).splitlines() if "saturated" in line]
+    assert [("`adaptive`" in line, "99 (saturated)" in line) for line in marked] == [(True, True)]
+
+
+def test_a_prediction_fails_if_only_the_attempts_differ(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    predicted = {"p50": [20.0], "p99": [20.0], "in_time": [100.0], "attempts": [1.0]}
+    monkeypatch.setattr(predictions, "simulated", lambda *_: predicted)
+    assert predictions.compare("w7", "adaptive", {0: figures({0: GOOD})})
+    assert not predictions.compare("w7", "adaptive", {0: replace(figures({0: GOOD}), attempts=0.16, busy=99.0)})
+    assert ["(saturated)" in line for line in capsys.readouterr().out.splitlines()] == [False, True]
+
+
+def test_a_thread_that_computes_counts_as_busy() -> None:
+    class DoneAfterWork(Event):
+        def wait(self, timeout: float | None = None) -> bool:
+            was_set, until = self.is_set(), time.thread_time() + 0.02
+            while time.thread_time() < until:
+                self.set()
+            return was_set
+
+    assert 0 < watch_busiest_thread([os.getpid()], DoneAfterWork()) <= 100
 
 
 def test_a_pass_criterion_compares_the_balancer_with_the_best_other_proxy() -> None:

@@ -1,14 +1,16 @@
 """Runs through real proxies, and their order."""
 
 import os
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from balancer.diagnosis.simulation.described_load import parse_load
 from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.balancing.uneven.program import Plan, compile_load_program
-from loadtest.balancing.uneven.runs import Run, measure, shuffled_runs
+from loadtest.balancing.uneven.runs import Run, measure, measure_all, shuffled_runs
 from loadtest.balancing.uneven.workloads import ROUNDS, WORKLOADS, load_of
 from loadtest.harness.builds import CHECKOUT
 from loadtest.harness.proxies import OURS
@@ -29,12 +31,13 @@ def check_run(contestant: str, command: tuple[str, ...], folder: Path) -> None:
     assert figures.requests == sum(arrival.at >= 0 for arrival in run.plan.arrivals())
     assert figures.in_time == 100
     assert figures.p50 >= 2
+    assert figures.busy is not None
     assert sum(figures.shares.values()) == pytest.approx(100, abs=0.01)
 
 
 @pytest.mark.ci
 @pytest.mark.real_part("gcc")
-@pytest.mark.parametrize("contestant", ["adaptive-hedge", "adaptive-short-queue"])
+@pytest.mark.parametrize("contestant", ["adaptive-hedge", "adaptive-short-queue", "adaptive-2-balancers"])
 def test_the_balancer_serves_a_described_load(contestant: str, tmp_path: Path) -> None:
     assert CONTESTANTS[contestant].product == OURS
     check_run(contestant, CHECKOUT, tmp_path)
@@ -54,6 +57,22 @@ def test_each_round_runs_each_contestant_once_and_has_a_different_order() -> Non
     assert all(sorted(order) == sorted(names) for order in orders)
     assert len(set(orders)) == ROUNDS
     assert {(run.round, run.plan.seed) for run in runs} == {(number, number) for number in range(ROUNDS)}
+
+
+def test_an_overload_runs_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    active, seen = set(), []
+
+    def note_neighbours(run: Run, *_: object) -> SimpleNamespace:
+        active.add(run.contestant)
+        time.sleep(0.005)  # lets a neighbour begin, if one may
+        seen.append(len(active))
+        active.remove(run.contestant)
+        return SimpleNamespace(late_p99=0, late_p999=0)
+
+    monkeypatch.setattr("loadtest.balancing.uneven.runs.measure", note_neighbours)
+    names = WORKLOADS["w7"].contestants
+    list(measure_all(shuffled_runs({"w7": load_of("w7", None)}, {"w7": names}, 1), Path(), {}, rate_max=10**6))
+    assert seen == [1] * len(names)
 
 
 def test_each_workload_has_known_contestants_and_over_50000_requests_in_total() -> None:
