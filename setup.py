@@ -36,6 +36,7 @@ cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
 balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice response_times room
        round_robin strategy track_record weighted weighted_random
+balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections connection_server downstream http2_connection http2_ending
        http2_stream listeners protocol_choice request_turns tcp_connection tcp_exchange unread_responses

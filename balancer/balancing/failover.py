@@ -292,6 +292,16 @@ class Failover:
             return self._state.pick_reserve(exclude=self.tried, rng=self._rng)
         return backend
 
+    def past_limit(self, now: float, home: BackendState | None) -> BackendState | None:
+        """Return the backend for a request that need not wait for a place under the limit of an overloaded pool. `home`
+        is the backend for which it would wait.
+        """
+        if home is not None:
+            return None if home.backoff_until else home
+        state, key, rng = self._state, self._request.key, self._rng
+        backend = state.pick_past_limit(now=now, key=key, exclude=self._unreliable(now), rng=rng)
+        return backend or state.pick_past_limit(now=now, key=key, exclude=NONE, rng=rng)
+
     def _first_choice(self, now: float, *, waiting: bool = False) -> BackendState | Outcome:
         """Avoid backends that are likely to fail this request. POOL_DOWN may mean that the fallback is better."""
         backend = self._logged_in() or self._for_trial(now)

@@ -9,6 +9,7 @@ from balancer.balancing.adaptive import Adaptive
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.consistent_hash import ConsistentHash
 from balancer.balancing.least_connections import LeastConnections
+from balancer.balancing.overload.limiter import Limiter
 from balancer.balancing.random_choice import RandomChoice
 from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.room import Room
@@ -100,6 +101,8 @@ class PoolState:
     If a backend has a `max_connections`, then `pick`, `pick_reserve` and `claim` count the attempt in `loads`, and the
     caller must start this attempt. If a backend has no limit, the caller counts the attempt.
 
+    - `limiter`: finds a limit while the pool is overloaded. `is_limited` says whether this limit is on. Backends are
+      then full when their places are taken, and the caller takes the place.
     - `counts_attempts`: whether the strategy needs calls of `strategy.started` and `strategy.finished`.
     - `trials`: backends that wait for a trial request, each with the time from which any request may be the trial.
     - `overloaded`: the backends have no room for further traffic, so no protection moves traffic (see `headroom`).
@@ -114,6 +117,7 @@ class PoolState:
 
     __slots__ = (
         "_limited",
+        "_limits",
         "_pick",
         "_room",
         "_silent",
@@ -125,7 +129,9 @@ class PoolState:
         "eligible",
         "failed_lately",
         "failed_pages",
+        "is_limited",
         "is_pair",
+        "limiter",
         "loads",
         "name",
         "overloaded",
@@ -148,6 +154,7 @@ class PoolState:
         self.counts_attempts = strategy.counts_attempts
         self.down = False
         self.overloaded = False
+        self.limiter = Limiter()
         self.trials: dict[BackendState, float] = {}
         self.page_faults: PageFaults[BackendState] = PageFaults(BackendState.last_target)
         self.failed_pages = self.page_faults.pages
@@ -182,10 +189,22 @@ class PoolState:
             for backend in self.eligible
         ]
         self.strategy.rebuild(self.eligible, weights)
-        self._limited = tuple(each for each in self.eligible if each.max_connections is not None or each.backoff_until)
+        self._pick = self._pick_by_share if is_uneven and not scaled else self.strategy.pick
+        self.apply_limits()
+
+    def apply_limits(self) -> None:
+        """Call this when the limit of `limiter` has changed. O(n)."""
+        self.is_limited = self.limiter.places is not None
+        self._limits: dict[BackendState, int] = {}  # those of `limiter`
+        if self.is_limited and self.eligible:
+            weights = [each.weight * each.portion for each in self.eligible]
+            unit = self.limiter.limit * len(weights) / max(sum(weights), 1e-9)
+            self._limits = {each: max(round(unit * one), 1) for each, one in zip(self.eligible, weights, strict=True)}
+        self._limited = tuple(
+            each for each in self.eligible if self.is_limited or each.max_connections is not None or each.backoff_until
+        )
         self.places = sum([self._limit(backend) for backend in self._limited])
         self._room: Room | None = None  # created by the first pick that needs it
-        self._pick = self._pick_by_share if is_uneven and not scaled else self.strategy.pick
         self.pick = self._pick_below_limits if self._limited else self._pick
 
     def _set_portions(self) -> bool:
@@ -243,7 +262,9 @@ class PoolState:
 
     def _limited_with_room(self) -> list[BackendState]:
         if self._room is None:
-            self._room = Room(self.loads, [(backend, self._limit(backend)) for backend in self._limited])
+            places = self.limiter.places
+            counts = self.loads if places is None else places.table
+            self._room = Room(counts, [(backend, self._limit(backend)) for backend in self._limited])
         return self._room.free()
 
     def pick_reserve(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
@@ -263,6 +284,13 @@ class PoolState:
         if isinstance(self.strategy, (RoundRobin, Weighted)):
             return self.pick_at_random(exclude=exclude, rng=rng)
         return self.pick(now=now, key=key, exclude=exclude, rng=rng)
+
+    def pick_past_limit(
+        self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
+    ) -> BackendState | None:
+        """Choose a backend for a request to which the limit of `limiter` does not apply. O(n)."""
+        resting = [each for each in self.eligible if each.backoff_until]
+        return self._pick(now=now, key=key, exclude={*exclude, *resting}, rng=rng)
 
     def pick_at_random(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
         return self._draw([each for each in self.eligible if each not in exclude], rng)
@@ -350,7 +378,7 @@ class PoolState:
             left_out = {backend, *left_out}
 
     def _limit(self, backend: BackendState) -> int:
-        return 0 if backend.backoff_until else backend.max_connections or 0
+        return 0 if backend.backoff_until else backend.max_connections or self._limits.get(backend, 0)
 
     def claim(self, backend: BackendState, rng: "Random") -> bool:
         """Reserve room at the backend for an attempt that starts now. Returns False if the backend is full. O(workers).
@@ -358,14 +386,17 @@ class PoolState:
         If the backend has a `max_connections`, this counts the attempt in `loads`.
         """
         if backend.max_connections is None:
-            return not backend.backoff_until
+            return not self.is_full(backend)
         return self.loads.claim(backend.slot, self._limit(backend), rng)
 
     def is_full(self, backend: BackendState) -> bool:
-        """Whether a backend has reached `max_connections`, or is paused by Retry-After. O(workers)."""
-        if backend.max_connections is None:
-            return backend.backoff_until > 0
-        return self.loads.total(backend.slot) >= self._limit(backend)
+        """Whether a backend has reached its limit, or is paused by Retry-After. O(workers)."""
+        if backend.max_connections is not None:
+            return self.loads.total(backend.slot) >= self._limit(backend)
+        places = self.limiter.places
+        if places is not None and backend in self._limits:
+            return places.table.total(backend.slot) >= self._limit(backend)
+        return backend.backoff_until > 0
 
     def is_nearly_full(self, backend: BackendState) -> bool:
         """Whether a backend has room for at most one more request. O(workers)."""

@@ -1,5 +1,5 @@
-"""Watches the requests of one worker that wait at the backends of a pool. It holds back silent backends, and suspends
-all protections while the other backends are overloaded. No I/O.
+"""Watches the requests of one worker that wait at the backends of a pool. It holds back silent backends, suspends all
+protections while the other backends are overloaded, and lets the pool's `Limiter` decide. No I/O.
 
 The owner calls `look` many times per second. A look uses counters that exist anyway, and costs about a microsecond per
 backend with waiting requests.
@@ -26,7 +26,7 @@ is one look per second. That is enough, because a backend then gets only a few r
 class PoolWatch:
     """`silent` has the backends that were silent at the last look, whether or not they are held back."""
 
-    __slots__ = ("_after", "_headroom", "_sampled_at", "_silences", "_state", "_totals", "is_on", "silent")
+    __slots__ = ("_after", "_headroom", "_protects", "_sampled_at", "_silences", "_state", "_totals", "is_on", "silent")
 
     def __init__(self, state: PoolState, pool: model.Pool) -> None:
         self._state = state
@@ -41,7 +41,8 @@ class PoolWatch:
         detection = pool.outlier_detection
         enforces = detection is not None and detection.mode == "enforce"
         self._after = detection.silent_after if detection is not None and enforces else None
-        self.is_on = enforces or pool.slow_start is not None
+        self._protects = enforces or pool.slow_start is not None
+        self.is_on = self._protects or pool.finds_limit
         kept = self._state.backends if self._after is not None else ()
         self._silences = {each: self._silences[each] for each in kept if each in self._silences}
         if self._after is None:
@@ -51,10 +52,13 @@ class PoolWatch:
     @property
     def is_idle(self) -> bool:
         """Whether further looks change nothing until a request begins."""
-        return not self._silences and not self._state.overloaded and not any(self._state.loads.own)
+        state = self._state
+        return not self._silences and not state.overloaded and state.limiter.is_idle and not any(state.loads.own)
 
-    def look(self, now: float, elapsed: float, queued: float = 0.0) -> bool:
-        """Return whether the backends in use have changed. For the arguments, see `Silence.look` and `Sample`."""
+    def look(self, now: float, elapsed: float, queued: float = 0.0, *, waits: bool = False) -> bool:
+        """Return whether the backends in use or their limits have changed. For the arguments, see `Silence.look`,
+        `Sample` and `Limiter.look`.
+        """
         state = self._state
         in_use = 0
         self.silent = {}
@@ -65,14 +69,20 @@ class PoolWatch:
             else:
                 self._silences.pop(backend, None)
         # If more than half of the backends are silent, the cause is probably elsewhere.
-        held = self.silent if 2 * len(self.silent) <= in_use else {}
+        # Under a limit, backends are silent while they finish their backlog, and a silent one soon has no free place.
+        held = self.silent if 2 * len(self.silent) <= in_use and not state.is_limited else {}
         for backend, silence in held.items():
             if backend not in state.trials and silence.needs_trial(elapsed):
                 state.offer_trial(backend, now, TRIAL_PATIENCE)
-        if now >= self._sampled_at + SAMPLE_EVERY and len(state.backends) > 1:
+        if now >= self._sampled_at + SAMPLE_EVERY:
             self._sampled_at = now
             self._headroom.add(self._sample(now)._replace(queued=queued), now)
-        return state.hold_back(set(held), overloaded=self._headroom.is_overloaded(now))
+        overloaded = self._protects and len(state.backends) > 1 and self._headroom.is_overloaded(now)
+        changed = state.hold_back(set(held), overloaded=overloaded)
+        if state.limiter.look(now, self._headroom.usual, state.eligible, waits=waits):
+            state.apply_limits()
+            return True
+        return changed
 
     def _sample(self, now: float) -> Sample:
         """Sum up the backends that get the traffic of protected ones."""

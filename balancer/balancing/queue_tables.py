@@ -1,16 +1,21 @@
-"""The layout of the shared memory for the queues, and for the backoffs of backends after Retry-After. No I/O.
+"""The layout of the shared memory for the queues, the limits of overloaded pools, and the backoffs of backends after
+Retry-After. No I/O.
 
-Each worker has one row of float64 cells, with three parts:
+Each worker has one row of float64 cells, with these parts:
 
 - For each client, the time when its last request started from the queue. Clients are hashed into a fixed number of
   cells.
 - For each backend slot, the end of its backoff.
 - For each backend slot, a board (`queue_board`). A pool uses the board of its first backend.
+- For each backend slot, a board for the limit (`overload.board`), which is used in the same way.
+- For each backend slot, the places under the limit, as an int64.
+- The time when the worker last took part in any limit.
 
 Invariant: only the worker of a row writes to it. The row of a dead worker needs no cleanup. Its times for clients and
-backoffs stay valid, and its boards are ignored because they are no longer renewed.
+backoffs stay valid, and its boards and places are ignored because they are no longer renewed.
 """
 
+import math
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
 from hashlib import blake2b
 from typing import Final, cast
@@ -24,6 +29,7 @@ SEED_BYTES: Final = 64  # the memory begins with the secret for the hashes of cl
 # most 512 KiB.
 CLIENT_CELLS: Final = 65536
 BOARD_CELLS: Final = 72
+LIMIT_CELLS: Final = 12
 _BACKOFF_CELLS: Final = 2  # the end of the backoff, and a hash of the backend (a reload can reassign the slot)
 _BACKOFF_COUNT: Final = 0  # the cell that counts the worker's backoffs; clients never hash to this cell
 
@@ -32,7 +38,7 @@ Cells = MutableSequence[float]
 
 def size_of(rows: int, columns: int) -> int:
     """Return the bytes for `rows` workers and `columns` backend slots. Unused parts need no physical memory."""
-    return SEED_BYTES + rows * (CLIENT_CELLS + columns * (_BACKOFF_CELLS + BOARD_CELLS)) * CELL
+    return SEED_BYTES + rows * (CLIENT_CELLS + columns * (_BACKOFF_CELLS + BOARD_CELLS + LIMIT_CELLS + 1) + 1) * CELL
 
 
 def _ring_no_worker(worker: int) -> None:
@@ -48,7 +54,7 @@ class QueueTables:
     another worker, so that it reads the tables at once.
     """
 
-    __slots__ = ("_boards_at", "_rows", "_seed", "others", "own", "ring")
+    __slots__ = ("_boards_at", "_limits_at", "_places_at", "_rows", "_seed", "others", "own", "ring")
 
     def __init__(self, memory: memoryview, *, rows: int, columns: int, own: int) -> None:
         """`memory` has `size_of(rows, columns)` bytes."""
@@ -57,6 +63,8 @@ class QueueTables:
         length = len(cells) // rows
         self._rows = [cast("Cells", cells[row * length : (row + 1) * length]) for row in range(rows)]
         self._boards_at = CLIENT_CELLS + columns * _BACKOFF_CELLS
+        self._limits_at = self._boards_at + columns * BOARD_CELLS
+        self._places_at = self._limits_at + columns * LIMIT_CELLS
         self.own = own
         self.others: Sequence[int] = ()
         self.ring: Callable[[int], None] = _ring_no_worker
@@ -68,6 +76,23 @@ class QueueTables:
     def board(self, worker: int, slot: int) -> Cells:
         start = self._boards_at + slot * BOARD_CELLS
         return self._rows[worker][start : start + BOARD_CELLS]
+
+    # Limits of overloaded pools.
+
+    def limit_board(self, worker: int, slot: int) -> Cells:
+        start = self._limits_at + slot * LIMIT_CELLS
+        return self._rows[worker][start : start + LIMIT_CELLS]
+
+    def places(self, worker: int) -> MutableSequence[int]:
+        cells = cast("memoryview", self._rows[worker])[self._places_at : -1]
+        return cast("MutableSequence[int]", cells.cast("B").cast("q"))
+
+    def note_limit(self, now: float) -> None:
+        self._rows[self.own][-1] = now
+
+    def last_limit(self) -> float:
+        """Return when another worker last took part in the limit of any pool, or -inf. O(workers)."""
+        return max([self._rows[worker][-1] for worker in self.others], default=0.0) or -math.inf
 
     # Clients.
 

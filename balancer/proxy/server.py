@@ -84,7 +84,7 @@ class ProxyServer(ConnectionServer):
         self.listeners = WorkerListeners(self)
         self.retired = RetiredGenerations(self, self.listeners.listening)
         self.live = LiveStates(retry_tokens or LoadTable([0] * len(loads.own)), self.deadlines, queue_tables)
-        self.silence_watch = SilenceWatch(registry, self._attempts_at)
+        self.silence_watch = SilenceWatch(registry, self._attempts_at, self.live.limit_changed)
         self.challenges = Challenges()
         self.tickets = TicketSecret()
         # The times at which the worker ends all remaining exchanges, and all remaining tunnels.

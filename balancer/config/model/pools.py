@@ -99,6 +99,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     # Seconds that a request waits while all backends are full. None means that the request does not wait.
     queue_timeout: float | None = 5.0
     queue_max: int = 1000  # waiting requests per worker
+    adaptive_concurrency: bool = True
     fair_by: str | None = None  # a template that identifies the client of a waiting request; None means off
     respect_retry_after: float | None = None  # the longest Retry-After that is obeyed, in seconds; None means off
     fastcgi: FastCgi | None = None  # None means HTTP
@@ -145,6 +146,12 @@ class Pool(Struct, frozen=True, kw_only=True):
     def can_be_full(self) -> bool:
         """Whether all backends can be unavailable at once because of `max_connections` or Retry-After."""
         return self.respect_retry_after is not None or any(backend.max_connections for backend in self.backends)
+
+    @property
+    def finds_limit(self) -> bool:
+        """Whether the pool limits its concurrency by itself when it is overloaded."""
+        has_limits = any(backend.max_connections for backend in self.backends)
+        return self.adaptive_concurrency and self.queue_timeout is not None and not has_limits
 
 
 class ResolvedBackend(Struct, frozen=True, kw_only=True):

@@ -303,14 +303,20 @@ class Pool(Base):
     )
     queue_timeout: Annotated[float | None, duration_or_off("1ms", "1h")] = key(
         "5s",
-        description="Time that a request waits if all backends have reached their `max_connections`. Then it gets "
-        "503. With off it gets 503 at once. 5s: enough for short peaks, and most clients do not wait "
-        "longer.",
+        description="Time that a request waits if all backends have reached their `max_connections`, or the limit of "
+        "`adaptive_concurrency`. Then it gets 503. With off it gets 503 at once. 5s: enough for short peaks, and most "
+        "clients do not wait longer.",
     )
     queue_max: Annotated[int, integer(1, 1_000_000)] = key(
         1000,
         description="Number of waiting requests per worker. Further ones get 503, unless `priority` or `fair_by` lets "
         "them replace other requests. 1000: this limits the memory, and a longer queue could not be served in time.",
+    )
+    adaptive_concurrency: Boolean = key(
+        True,
+        description="If the backends work mostly on requests whose clients have left, limit the requests that they "
+        "get at once, and let the others wait in the queue. Has no effect if a backend has `max_connections`, or if "
+        "`queue_timeout` is off. true: the limit begins only when most requests fail anyway.",
     )
     fair_by: Text | None = key(
         None,

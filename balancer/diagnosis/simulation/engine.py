@@ -4,12 +4,15 @@ Invariant: the same arguments give the same result. The requests depend only on 
 settings are compared on the same requests.
 """
 
+import mmap
 from array import array
 from collections.abc import Callable
 from random import Random
 
 from balancer.balancing.backend import LoadTable
+from balancer.balancing.overload.limiter import Overload
 from balancer.balancing.pool import strategy_of
+from balancer.balancing.queue_tables import QueueTables, size_of
 from balancer.balancing.strategy import Strategy
 from balancer.config import model
 from balancer.diagnosis.simulation.clients import Clients
@@ -39,7 +42,8 @@ def simulate(
     """
     timeline = Timeline()
     clients = Clients(scenario, timeline)
-    everyone = Machine(scenario, pool, timeline, workers, seed).start(strategy)
+    machine = Machine(scenario, pool, timeline, workers, seed)
+    everyone = machine.start(strategy)
     spares = [None] * workers if fallback is None else Machine(scenario, fallback, timeline, workers, seed).start(None)
     draw = Random(f"connections {seed}").random
     for request in scenario.requests(Random(f"requests {seed}")):
@@ -47,11 +51,12 @@ def simulate(
         number = int(draw() * workers)
         Exchange(request, clients, everyone[number], spares[number]).begin()
     timeline.run_while(lambda: clients.waiting > 0)
+    clients.result.limited_s, clients.result.overload = machine.limited_s, machine.overload
     return clients.result
 
 
 class Machine:
-    """What all workers share for one pool."""
+    """What all workers share for one pool. For `limited_s` and `overload`, see `Result`."""
 
     def __init__(self, scenario: Scenario, pool: model.Pool, timeline: Timeline, workers: int, seed: int) -> None:
         self.pool = pool
@@ -67,6 +72,21 @@ class Machine:
         self.head_timeouts: Timeouts[Attempt] = Timeouts(timeline, self.timeouts.head)
         self._workers = workers
         self._seed = seed
+        self._memory = memoryview(mmap.mmap(-1, size_of(workers, len(pool.backends))))
+        self.limited_s = 0.0
+        self.overload: Overload | None = None
+
+    def new_tables(self) -> QueueTables:
+        """Return the shared tables as the next worker sees them."""
+        own = len(self.supervisor.workers)
+        tables = QueueTables(self._memory, rows=self._workers, columns=len(self.pool.backends), own=own)
+        tables.use(range(self._workers))
+        return tables
+
+    def note_overload(self, overload: Overload, seconds: float) -> None:
+        self.limited_s += seconds
+        if self.overload is None or (overload.missing_backends or 0) >= (self.overload.missing_backends or 0):
+            self.overload = overload
 
     def start(self, strategy: MakeStrategy | None) -> list[Worker]:
         tables = zip(_tables(self._workers, len(self.pool.backends)), _tables(self._workers, 1), strict=True)

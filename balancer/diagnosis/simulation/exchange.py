@@ -6,11 +6,14 @@ start until `Attempt.end`.
 
 import math
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from balancer.balancing import failover
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, Next, Retry, WaitFor, takes_any_backend
 from balancer.balancing.hedge_delay import HedgeDelay
+from balancer.balancing.overload.limiter import WASTED
+from balancer.balancing.overload.waste import EVERYONE
 from balancer.diagnosis.simulation.clients import Clients
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.errors import CLIENT_GONE, COMPLETED, OVERTAKEN, POOL_FULL, Outcome
@@ -64,8 +67,12 @@ class Exchange:
         worker = self.worker
         state, queue, now = worker.state, worker.machine.queue, worker.machine.timeline.now
         worker.budget.requests += 1
+        worker.looks.wake()
+        if self.is_under_limit(now):
+            state.limiter.arrived()
         found: BackendState | WaitFor | Outcome
-        if not self.fell_back and not worker.policy.has_affinity and takes_any_backend(state) and not queue:
+        waits = worker.policy.queue is not None and len(queue) > 0
+        if not self.fell_back and not worker.policy.has_affinity and takes_any_backend(state) and not waits:
             found = state.pick(now=now, key=self.request.client, exclude=NONE, rng=worker.rng) or state.explain(now)
         else:
             found = self._decisions().first(now)
@@ -118,12 +125,29 @@ class Exchange:
 
     # The queue and the fallback pool.
 
+    @property
+    def client_number(self) -> int:
+        return crc32(self.request.client) + 1
+
+    def is_under_limit(self, now: float) -> bool:
+        """Whether the pool is overloaded, and its limit applies to this request."""
+        state, request = self.worker.state, self.request
+        if not state.is_limited or state.limiter.only_client not in (EVERYONE, self.client_number):
+            return False
+        return not state.limiter.passes(request.method, request.target, now)
+
     def _wait(self, lane: object) -> bool:
         machine = self.worker.machine
-        if not machine.queue.join(self, lane):
+        now = machine.timeline.now
+        if self.worker.state.is_limited and not self.is_under_limit(now):
+            backend = self._decisions().past_limit(now, lane if isinstance(lane, BackendState) else None)
+            if backend is not None:
+                self._start(backend, now)
+                return True
+        if self.worker.policy.queue is None or not machine.queue.join(self, lane):
             return False
         for_home = isinstance(lane, BackendState)
-        self._decisions().began_waiting(machine.timeline.now, machine.queue.seconds, for_home=for_home)
+        self._decisions().began_waiting(now, machine.queue.seconds, for_home=for_home)
         return True
 
     def start_from_queue(self, now: float) -> bool:
@@ -252,6 +276,8 @@ class Attempt:
         exchange.running.append(self)
         if backend.max_connections is None:  # otherwise the pick has counted the attempt
             worker.state.loads.own[backend.slot] += 1
+        if exchange.is_under_limit(now):
+            worker.state.limiter.started(self, backend, now)
         if worker.state.counts_attempts:
             worker.state.strategy.started(backend, now)
         worker.looks.wake()
@@ -287,6 +313,12 @@ class Attempt:
     def _stop_waiting(self, outcome: Outcome, status: int, now: float) -> None:
         self.over = True
         self.exchange.running.remove(self)
+        limiter, request = self._worker.state.limiter, self.request
+        if 0 < status < 500:
+            limiter.answered(self, request.method, request.target, now - self.started, now)
+        elif not status and outcome in WASTED:
+            limiter.wasted(self, (request.method, request.target, self.exchange.client_number), now - self.started, now)
+        limiter.ended(self)
         # Use the time for the hedge delay only if the backend has answered other requests. A hanging backend would
         # distort the delay.
         if (

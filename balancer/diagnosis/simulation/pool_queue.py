@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 
 
 class PoolQueue:
-    """A request waits for at most `seconds`. If no backend has a `max_connections`, the queue's capacity is 0."""
+    """A request waits for at most `seconds`. If no backend can have a limit, the queue's capacity is 0."""
 
     __slots__ = ("_duration", "_most", "_order", "_patience", "_ticker", "_timeline", "seconds")
 
     def __init__(self, pool: model.Pool, workers: int, timeline: Timeline) -> None:
         self.seconds = pool.queue_timeout or 0.0
-        self._most = pool.queue_max * workers if self.seconds and pool.can_be_full else 0
+        self._most = pool.queue_max * workers if self.seconds and (pool.can_be_full or pool.finds_limit) else 0
         self._timeline = timeline
         self._ticker = Ticker(timeline, TICK, self._tick)
         self._order: QueueOrder[Exchange] = QueueOrder(lambda _client: 0.0)

@@ -4,6 +4,8 @@ import math
 from array import array
 from collections import Counter
 
+from balancer.balancing.overload.limiter import Overload
+
 
 class Result:
     """Each request counts in exactly one of three ways: it was answered, it failed, or its client left.
@@ -13,9 +15,10 @@ class Result:
     - `failed_at` has the time of arrival of each request that got a status of 500 or above, or no whole response.
     - `served` counts the requests by the name of the backend that got their last attempt.
     - `attempts` is the number of all attempts, including retries and copies.
+    - `limited_s` is the time for which the pool limited its concurrency, and `overload` the worst moment of this time.
     """
 
-    __slots__ = ("_sorted", "arrived", "attempts", "failed_at", "seconds", "served")
+    __slots__ = ("_sorted", "arrived", "attempts", "failed_at", "limited_s", "overload", "seconds", "served")
 
     def __init__(self) -> None:
         self.arrived = array("d")
@@ -23,6 +26,8 @@ class Result:
         self.failed_at = array("d")
         self.served: Counter[str] = Counter()
         self.attempts = 0
+        self.limited_s = 0.0
+        self.overload: Overload | None = None
         self._sorted: list[float] = []
 
     def add(self, arrived: float, seconds: float | None, backend: str | None, attempts: int) -> None:

@@ -41,7 +41,8 @@ class Worker:
         share, reserve = (None, 0.0) if pool.retry is None else (pool.retry.budget, pool.retry.budget_min)
         self.budget = RetryBudget(tokens, 0, share=share, reserve=reserve / (len(tokens.others) + 1), now=0.0)
         self.policy = PoolPolicy(pool, self.state)
-        self.policy.attach(self.budget, machine.queue)
+        self.state.limiter.configure(machine.new_tables() if pool.finds_limit else None, self.state.backends, 0.0)
+        self._attach_queue()
         self._watch = PoolWatch(self.state, pool)
         self._look_every = EVERY * max(1.0, len(pool.backends) / BACKENDS_PER_LOOK)
         self.looks = Ticker(timeline, self._look_every, self._look)
@@ -56,10 +57,20 @@ class Worker:
             self._hedge_delays[route] = HedgeDelay(None if hedge == "on" else hedge)
         return self._hedge_delays[route]
 
+    def _attach_queue(self) -> None:
+        machine = self.machine
+        self.policy.attach(self.budget, machine.queue if machine.pool.can_be_full or self.state.is_limited else None)
+
     def _look(self, now: float) -> bool:
-        if self._watch.is_on and self._watch.look(now, self._look_every, self.machine.queue.longest_wait(now)):
-            self.machine.queue.wake()
-        return self._watch.is_on and not self._watch.is_idle
+        if not self._watch.is_on:
+            return False
+        machine, limiter = self.machine, self.state.limiter
+        if self._watch.look(now, self._look_every, machine.queue.longest_wait(now), waits=machine.queue.is_busy(now)):
+            self._attach_queue()
+            machine.queue.wake()
+        if limiter.leads and limiter.overload is not None:
+            machine.note_overload(limiter.overload, self._look_every)
+        return not self._watch.is_idle
 
     # Messages of the supervisor.
 

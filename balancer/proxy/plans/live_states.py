@@ -51,6 +51,7 @@ class LiveStates:
         self._budgets: dict[str, tuple[int, RetryBudget]] = {}  # by pool, with the column in the table of tokens
         self._queues: dict[str, WaitQueue] = {}
         self._plans: dict[str, PoolPlan] = {}
+        self._settings: dict[str, model.Pool] = {}
         self._backends: dict[int, BackendState] = {}
 
     def rebind(self, snapshot: Snapshot) -> None:
@@ -62,14 +63,22 @@ class LiveStates:
         self._plans = dict(snapshot.pools)
         self._backends = {backend.slot: backend for backend in snapshot.backends.values()}
         self._standings = {slot: each for slot, each in self._standings.items() if slot in self._backends}
+        self._settings = {pool.name: pool for pool in snapshot.config.pools}
         for pool in snapshot.config.pools:
             plan = snapshot.pools[pool.name]
+            plan.state.limiter.configure(self._tables if pool.finds_limit else None, plan.state.backends, monotonic())
+            if plan.state.is_limited:
+                plan.state.apply_limits()
             plan.attach(self._budget(pool, plan, snapshot.config.workers), self._queue(pool, plan), self._backoffs)
         self._budgets = {name: each for name, each in self._budgets.items() if name in self._plans}
         self._queues = {name: each for name, each in self._queues.items() if name in self._plans or len(each)}
         self._apply(self._standings.values(), all_pools=True)
         self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
+
+    def limit_changed(self, plan: PoolPlan) -> None:
+        """Give an overloaded pool its queue, or take it away. A queue costs each request time, even if it is empty."""
+        plan.attach(plan.policy.budget, self._queue(self._settings[plan.name], plan), self._backoffs)
 
     def look_again(self) -> None:
         """Apply new Retry-After pauses, and start the queued requests that are next. Called when another worker wakes
@@ -109,7 +118,7 @@ class LiveStates:
         if queue is not None:
             queue.move_to(self._board(plan))
             queue.configure(plan, seconds=pool.queue_timeout or 0.0, most=pool.queue_max)
-        if pool.queue_timeout is None or not pool.can_be_full:
+        if pool.queue_timeout is None or not (pool.can_be_full or plan.state.is_limited):
             return None  # requests that still wait are forwarded or answered when the generation is committed
         if queue is None:
             queue = WaitQueue(plan, self._deadlines, self._board(plan), seconds=pool.queue_timeout, most=pool.queue_max)

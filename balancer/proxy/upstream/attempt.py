@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from balancer import errors
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, GiveUp, Next, Request, Retry, WaitFor, takes_any_backend
+from balancer.balancing.overload.limiter import WASTED
 from balancer.clock import monotonic
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
@@ -60,8 +61,9 @@ from balancer.proxy.upstream.connections.pool import BackendConnections, Connect
 from balancer.proxy.upstream.connections.upstream import CUT_HEAD
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.proxy.upstream.judging import judge, note_listed_status
+from balancer.proxy.upstream.long_responses import asks_for_events
 from balancer.proxy.upstream.pool_plan import LOCAL, AttemptTimeouts, Destination, PoolPlan
-from balancer.proxy.upstream.queue_keys import client_of, priority_in
+from balancer.proxy.upstream.queue_keys import client_number, client_of, priority_in
 from balancer.proxy.upstream.request import BackendRequest, ScriptClient
 from balancer.proxy.upstream.stopwatch import Stopwatch
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver, deadline_after
@@ -258,6 +260,8 @@ class Attempt(ResponseReceiver):
         if budget is not None:
             budget.requests += 1
         state, queue = pool.state, pool.queue
+        if state.is_limited and self._is_under_limit(now):
+            state.limiter.arrived()
         is_usual = not again and pool.affinity is None and self.requester.logins() is None
         if is_usual and takes_any_backend(state) and (queue is None or not queue.is_busy(now)):
             backend = state.pick(now, None, NONE, self._context.rng)
@@ -335,9 +339,17 @@ class Attempt(ResponseReceiver):
     def _wait(self, now: float, reason: str = "", home: BackendState | None = None) -> bool:
         """Join the pool's queue. Return False if there is none, if it is full, or if the backends back off for longer
         than a request may wait. `reason` is that of a retry. With `home`, wait only for this backend.
+
+        A request to which the limit of an overloaded pool does not apply starts at once.
         """
         pool, requester = self._pool, self.requester
         queue = pool.queue
+        if pool.state.is_limited and not self.running and (queue is None or not self._is_under_limit(now)):
+            backend = self.failover().past_limit(now, home)
+            if backend is not None:
+                self._retry_reason = reason
+                self._start_after_wait(backend, now)
+                return True
         backoff_until = pool.state.backoff_until if home is None else home.backoff_until
         if queue is None or (not reason and backoff_until > now + queue.seconds):  # `Failover` checks this for retries
             return False
@@ -365,13 +377,26 @@ class Attempt(ResponseReceiver):
         if backend is None:
             return False
         self._stop_waiting(now)
+        self._start_after_wait(backend, now)
+        return True
+
+    def _start_after_wait(self, backend: BackendState, now: float) -> None:
         if self._retry_reason:
             self._context.count_retry(backend.pool, self._retry_reason)
             self._write_number()
         else:
             self._note_session(backend)
         self._start_again(backend, now)
-        return True
+
+    def _is_under_limit(self, now: float) -> bool:
+        """Whether the limit of the overloaded pool applies to this request."""
+        pool, request, head = self._pool, self.request, self.requester.head
+        limiter = pool.state.limiter
+        if request is None or request.is_tcp or request.upgrade or asks_for_events(request.fields):
+            return False
+        if limiter.only_client and limiter.only_client != client_number(pool.fair_by, self.requester.values()):
+            return False
+        return not limiter.passes(head.method, head.target, now)
 
     def leave_queue(self, reason: Outcome, now: float) -> None:
         """Called when the request got no backend. Try the fallback pool, or fail with `reason`."""
@@ -406,6 +431,8 @@ class Attempt(ResponseReceiver):
                 self._loads[backend.slot] += 1
             if self._failover is not None:
                 self.trial = self._failover.began(backend)
+        if pool.state.is_limited and self._is_under_limit(now):
+            pool.state.limiter.started(self, backend, now)
         if pool.counts_attempts:
             pool.strategy.started(backend, now)
         if pool.watches_times:
@@ -724,6 +751,7 @@ class Attempt(ResponseReceiver):
     def accept(self, now: float) -> None:
         """The response that began at `now` is passed on, and its body or tunnel follows. No retry can follow."""
         self._note_head(now)
+        self._note_answer(now)
         self.request = None
         if self.hedge is not None:
             self.hedge.answered(now)
@@ -737,6 +765,18 @@ class Attempt(ResponseReceiver):
     def _note_head(self, now: float) -> None:
         waited = now - self.asked  # negative if the head arrived before the end of the request
         self.first_byte_s = waited if waited > 0.0 else 0.0
+
+    def _note_answer(self, now: float) -> None:
+        requester = self.requester
+        if self.running and TUNNEL < requester.status < 500:
+            head = requester.head
+            self._pool.state.limiter.answered(self, head.method, head.target, self.first_byte_s, now)
+
+    def note_stream(self, now: float) -> None:
+        """The response is a stream, so the limit of an overloaded pool lets later requests for its page pass."""
+        if self.running:
+            head = self.requester.head
+            self._pool.state.limiter.streams(head.method, head.target, now)
 
     def count_long(self, status: int, answered_at: float) -> None:
         """Count the running attempt in the metrics of its backend. The backend is still judged at the end."""
@@ -756,6 +796,7 @@ class Attempt(ResponseReceiver):
             self._free_upload()
         if whole:
             self._note_head(now)
+            self._note_answer(now)
             self.request = None
             if self.hedge is not None:
                 self.hedge.answered(now)
@@ -1154,12 +1195,23 @@ class Attempt(ResponseReceiver):
             now=now,
         )
         self._skips_health_report = self.trial = False
+        if not status and outcome in WASTED:
+            self._note_waste(now)
+        if pool.state.is_limited:
+            pool.state.limiter.ended(self)
         queue = pool.queue
         if queue is not None and queue.attempt_ended(self, outcome, status, now):
             if hold:
                 self._to_wake = queue
             else:
                 queue.wake(now)
+
+    def _note_waste(self, now: float) -> None:
+        pool, requester = self._pool, self.requester
+        head, is_tcp = requester.head, self.request is not None and self.request.is_tcp
+        if pool.state.limiter.is_allowed and now >= self.asked and not is_tcp:
+            client = client_number(pool.fair_by, requester.values())
+            pool.state.limiter.wasted(self, (head.method, head.target, client), now - self.asked, now)
 
     def _is_resent(self, outcome: Outcome) -> bool:
         if self._dropped:

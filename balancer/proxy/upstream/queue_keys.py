@@ -8,6 +8,7 @@ import re
 from collections.abc import Collection
 from functools import partial
 from typing import Final
+from zlib import crc32
 
 from balancer.config.model.routes import PRIORITY_MAX
 from balancer.config.model.value_names import is_known
@@ -23,6 +24,9 @@ def key_text(text: str, groups: Collection[str] = ()) -> Text:
     return Text(text, unescaped, known=partial(is_known, captures=groups), getter_of=key_getter)
 
 
+_BY_ADDRESS: Final = key_text("{client}")
+
+
 def priority_in(text: Text, values: RequestValues) -> int:
     """Return the priority of a request. Numbers are clamped to the valid range. Any other text counts as 0."""
     number = _filled(text, values).strip()
@@ -31,6 +35,11 @@ def priority_in(text: Text, values: RequestValues) -> int:
 
 def client_of(fair_by: Text, values: RequestValues) -> bytes:
     return _filled(fair_by, values)
+
+
+def client_number(fair_by: Text | None, values: RequestValues) -> int:
+    """Return a number above 0 for the client of a request, which is the same in all workers."""
+    return crc32(_filled(fair_by or _BY_ADDRESS, values)) + 1
 
 
 def _filled(text: Text, values: RequestValues) -> bytes:

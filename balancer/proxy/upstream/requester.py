@@ -176,6 +176,7 @@ class Requester(ResponseReceiver):
             return
         now = monotonic()
         if long_responses.is_live(head):
+            self.attempt.note_stream(now)
             self.count_long(now)
         else:
             self._examine_later(head, now, now, -1)
@@ -188,6 +189,8 @@ class Requester(ResponseReceiver):
         self._body_timer = None
         now, sent = monotonic(), self.bytes_passed_on()
         if long_responses.is_long(head, now - answered_at, sent, sent_before):
+            if long_responses.is_open_ended(head):
+                self.attempt.note_stream(now)
             self.count_long(answered_at)
         else:
             self._examine_later(head, answered_at, now, sent)

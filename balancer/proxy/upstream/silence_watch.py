@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
 from balancer.clock import monotonic
+from balancer.proxy.upstream.overload_reports import OverloadReports
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
@@ -38,10 +39,19 @@ class _Pool:
 
 
 class SilenceWatch:
-    """`attempts(slots)` returns the running attempts of clients at these backends."""
+    """`attempts(slots)` returns the running attempts of clients at these backends. `limit_changed` is called when the
+    limit of an overloaded pool has begun or ended.
+    """
 
-    def __init__(self, registry: Registry, attempts: "Callable[[set[int]], Iterable[Attempt]]" = lambda _: ()) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        attempts: "Callable[[set[int]], Iterable[Attempt]]" = lambda _: (),
+        limit_changed: "Callable[[PoolPlan], None]" = lambda _: None,
+    ) -> None:
         self._registry = registry
+        self._overloads = OverloadReports(registry)
+        self._limit_changed = limit_changed
         self._attempts = attempts
         self._searched_at = -math.inf
         self._suspects: dict[int, tuple[_Pool, BackendState]] = {}  # by slot: the backends that may hang
@@ -104,8 +114,14 @@ class SilenceWatch:
     def _look_at(self, pool: _Pool, now: float) -> None:
         elapsed = min(now - pool.looked_at, self._longest)
         pool.looked_at = now
-        queue = pool.plan.queue
-        changed = pool.watch.look(now, elapsed, 0.0 if queue is None else queue.longest_wait(now))
+        queue, was_limited = pool.plan.queue, pool.plan.state.is_limited
+        if queue is None:
+            changed = pool.watch.look(now, elapsed)
+        else:
+            changed = pool.watch.look(now, elapsed, queue.longest_wait(now), waits=was_limited and queue.is_busy(now))
+        if pool.plan.state.is_limited != was_limited:
+            self._limit_changed(pool.plan)
+        self._overloads.look(pool.plan, now)
         for backend, silence in pool.watch.silent.items():
             if backend.silent and backend not in pool.held:
                 self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1

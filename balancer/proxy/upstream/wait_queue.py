@@ -1,5 +1,5 @@
-"""The queue of requests that wait because every backend of their pool is at its `max_connections`, or is paused by
-Retry-After.
+"""The queue of requests that wait because every backend of their pool is at its limit, or is paused by Retry-After.
+The limit is `max_connections`, or the one that an overloaded pool has found (`balancing.overload`).
 
 A pool has one queue for all workers. Each worker keeps its own requests in a `QueueOrder`, and publishes the first of
 them on the `QueueBoard`. A "place" is the capacity of a backend for one request, and a "turn" is the start of one

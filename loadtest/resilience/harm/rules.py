@@ -50,6 +50,7 @@ RULES: dict[str, Switch] = {
     "latency": _detection(latency=False),
     "silence": _detection(silent_after=None),
     "slow start": Switch(settings=lambda pool: replace(pool, slow_start=None)),
+    "adaptive concurrency": Switch(settings=lambda pool: replace(pool, adaptive_concurrency=False)),
     "latency in a pair": _returns(latency_outliers, "_judge_of_two", None),
     "chance streaks": _returns(FailureRates, "is_usual", False),
     "page hold-back": _patched(PageFaults, "failed", _count_at_once),

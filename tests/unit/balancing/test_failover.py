@@ -318,5 +318,5 @@ def test_one_slow_backend_is_no_overload() -> None:
 def test_an_overload_ends_when_a_reload_switches_the_protections_off() -> None:
     site = Watched()
     site.run(1.0, 1.0, 1.0)
-    site.watch.configure(model.Pool(name="p", outlier_detection=None, slow_start=None))
+    site.watch.configure(model.Pool(name="p", outlier_detection=None, slow_start=None, adaptive_concurrency=False))
     assert (site.watch.is_on, site.state.overloaded) == (False, False)

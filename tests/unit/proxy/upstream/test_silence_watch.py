@@ -60,8 +60,9 @@ class World:
 
     def use(self, detection: OutlierDetection | None) -> None:
         """Use a new generation with these settings."""
+        pool = Pool(name="p", outlier_detection=detection, slow_start=None, adaptive_concurrency=False)
         snapshot: Any = SimpleNamespace(
-            config=SimpleNamespace(pools=(Pool(name="p", outlier_detection=detection, slow_start=None),)),
+            config=SimpleNamespace(pools=(pool,)),
             pools={"p": SimpleNamespace(name="p", state=self.state, queue=self.queue)},
         )
         self.watch.rebind(snapshot.config.pools, snapshot.pools)

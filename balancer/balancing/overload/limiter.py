@@ -1,0 +1,233 @@
+"""The limit of concurrency of one pool, as one worker sees it. Hot path.
+
+The owner reports how each attempt ends, and calls `look` many times per second. While `places` is not None, the limit
+is on: the owner then also reports the requests to which it applies, and the starts of their attempts.
+
+Invariant: without a limit, nothing is written to shared memory.
+"""
+
+import math
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from balancer.balancing.backend import BackendState
+from balancer.balancing.overload.board import AWAY, Decision, LimitBoard
+from balancer.balancing.overload.controller import Controller, End
+from balancer.balancing.overload.long_pages import LONG_POLL, LongPages, is_long_poll
+from balancer.balancing.overload.places import Places
+from balancer.balancing.overload.waste import EVERYONE, Waste
+from balancer.balancing.queue_tables import QueueTables
+from balancer.errors import (
+    ATTEMPT_TIMEOUT,
+    CLIENT_GONE,
+    DEADLINE_EXCEEDED,
+    EXCHANGE_TIMEOUT,
+    FIRST_BYTE_TIMEOUT,
+    Outcome,
+)
+
+WASTED: Final[tuple[Outcome, ...]] = (
+    CLIENT_GONE,
+    EXCHANGE_TIMEOUT,
+    DEADLINE_EXCEEDED,
+    FIRST_BYTE_TIMEOUT,
+    ATTEMPT_TIMEOUT,
+)
+"""After these endings without a response, a backend may go on working for nobody."""
+# An attempt loses its place after this multiple of the patience. Otherwise long polls that are not known yet, or
+# patient clients at a backend that hangs, could occupy all places.
+PLACE_KEPT: Final = 2.0
+# A client that leaves within this share of the patience has spent its time in the queue, not at the backend.
+TELLS: Final = 1 / 3
+
+
+class Overload(NamedTuple):
+    """For operators. `limit` is for the whole pool, and the rates are per second. `served` is 0 until it is known."""
+
+    limit: int
+    served: float
+    offered: float
+    backends: int
+    one_client: bool
+
+    @property
+    def missing_backends(self) -> int | None:
+        """How many more backends the present load would need, if they add as much capacity as the others have."""
+        return max(math.ceil(self.backends * (self.offered / self.served - 1)), 0) if self.served else None
+
+
+class Limiter:
+    """`limit` is the number of places at a backend of average weight, or 0."""
+
+    __slots__ = (
+        "_board",
+        "_client",
+        "_controller",
+        "_decision",
+        "_pages",
+        "_slot",
+        "_tables",
+        "_waste",
+        "limit",
+        "overload",
+        "places",
+    )
+
+    def __init__(self) -> None:
+        self.places: Places | None = None
+        self.limit = 0.0
+        self.overload: Overload | None = None
+        self._waste = Waste()
+        self._pages = LongPages()
+        self._tables: QueueTables | None = None  # None if the pool may have no limit
+        self._slot = 0
+        self._board: LimitBoard | None = None  # created when it is needed
+        self._controller: Controller | None = None  # set while this worker leads
+        self._decision: Decision | None = None
+        self._client = EVERYONE
+
+    def configure(self, tables: QueueTables | None, backends: Sequence[BackendState], now: float) -> None:
+        """Apply a new configuration. Without `tables`, the limit is switched off."""
+        if tables is None or not backends:
+            self._end()
+            self._tables = self._board = None
+            return
+        self._tables, self._slot = tables, backends[0].slot  # no other pool has this slot
+        if self._board is not None and self._board.key != (self._slot, tuple(tables.others)):
+            self._board.leave()
+            board = self._board = LimitBoard(tables, self._slot)
+            if self._controller is not None:
+                self._controller.begin_round(board.counts(), now)
+                board.renew(self._decision, now)
+        if self.places is not None:
+            self.places.recount(backends)
+
+    @property
+    def is_allowed(self) -> bool:
+        return self._tables is not None
+
+    @property
+    def leads(self) -> bool:
+        return self._controller is not None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether further looks change nothing until an attempt begins."""
+        return self.places is None and self._waste.is_calm
+
+    # Requests under the limit.
+
+    @property
+    def only_client(self) -> int:
+        """The client that alone is under the limit, or EVERYONE."""
+        return self._client
+
+    def passes(self, method: bytes, target: bytes, now: float) -> bool:
+        """Whether a request is known to be a stream or a long poll."""
+        return self._pages.has(method, target, now)
+
+    def arrived(self) -> None:
+        if self._board is not None:
+            self._board.arrived()
+
+    def started(self, holder: object, backend: BackendState, now: float) -> None:
+        """Take a place. `holder` stands for the attempt."""
+        if self.places is not None:
+            self.places.take(holder, backend.slot, now)
+
+    # Results of all attempts.
+
+    def answered(self, holder: object, method: bytes, target: bytes, seconds: float, now: float) -> None:
+        """Report a response below 500. Errors say nothing, because they are often faster than real work."""
+        if seconds >= LONG_POLL and self._is_long_poll(method, target, seconds, now):
+            return
+        self._waste.answered(seconds)
+        if self.places is not None and self.places.give_back(holder) and self._board is not None:
+            self._board.ended(seconds, is_wasted=False)
+
+    def wasted(self, holder: object, request: tuple[bytes, bytes, int], seconds: float, now: float) -> None:
+        """Report an attempt that has ended as in WASTED. `request` has its method, target and client."""
+        method, target, client = request
+        if self._is_long_poll(method, target, seconds, now):
+            return
+        self._waste.wasted(seconds, client, now)
+        board, decision = self._board, self._decision
+        if self.places is None or not self.places.give_back(holder) or board is None or decision is None:
+            return
+        if seconds >= TELLS * decision.patience:
+            board.ended(seconds, is_wasted=True)
+
+    def _is_long_poll(self, method: bytes, target: bytes, seconds: float, now: float) -> bool:
+        if is_long_poll(seconds, self._waste.latest):
+            self._pages.add(method, target, now)
+        return self._pages.has(method, target, now)
+
+    def ended(self, holder: object) -> None:
+        """Report the end of any attempt under the limit, after `answered` or `wasted`."""
+        if self.places is not None:
+            self.places.give_back(holder)
+
+    def streams(self, method: bytes, target: bytes, now: float) -> None:
+        """Report that a response has turned out to be a stream."""
+        self._pages.add(method, target, now)
+
+    # Decisions.
+
+    def look(self, now: float, usual: float, backends: Sequence[BackendState], *, waits: bool) -> bool:
+        """Return whether `limit` has changed. `usual` is the usual response time, and `backends` are those in use.
+        `waits` says whether requests wait in the queue of any worker. O(workers).
+        """
+        tables = self._tables
+        self._waste.configure(usual, self._client)
+        alarm = self._waste.take_alarm(now)
+        if tables is None or (alarm is None and self.places is None and now >= tables.last_limit() + AWAY):
+            return False
+        board = self._board = self._board or LimitBoard(tables, self._slot)
+        before = self.limit
+        is_news = alarm is not None and (self.places is None or (self._client and alarm.client == EVERYONE))
+        # A pool whose usual request takes as long as a long poll may have nothing else.
+        if alarm is not None and is_news and usual < LONG_POLL and not board.is_paused(alarm.client, now):
+            self._controller = Controller(usual, alarm.patience, board.counts(), now)
+            self._client = alarm.client
+        if self._controller is not None:
+            self._lead(self._controller, board, now, len(backends), waits)
+        self._follow(board, now, backends)
+        return self.limit != before
+
+    def _lead(self, controller: Controller, board: LimitBoard, now: float, backends: int, waits: bool) -> None:
+        end = controller.look(board.counts(), now, backends=max(backends, 1), waits=waits)
+        if end is None:
+            figures = controller.patience, controller.served, controller.offered
+            board.renew(Decision(controller.limit, self._client, *figures), now)
+            return
+        if end is End.USELESS:
+            board.pause(now)
+        self._controller = None
+        board.leave()
+
+    def _follow(self, board: LimitBoard, now: float, backends: Sequence[BackendState]) -> None:
+        found = board.leader(now)
+        if found is None:
+            self._end()
+            return
+        leader, decision = found
+        if leader != board.tables.own:
+            self._controller = None
+            board.renew(None, now)
+        if self.places is None:
+            self.places = Places(board.new_table())
+            self.places.recount(backends)
+        board.update(self.places.table, now)
+        self.places.expire(now - PLACE_KEPT * decision.patience)
+        self._decision, self.limit, self._client = decision, decision.limit, int(decision.client)
+        total = round(decision.limit) * len(backends)
+        self.overload = Overload(total, decision.served, decision.offered, len(backends), bool(self._client))
+
+    def _end(self) -> None:
+        if self.places is None:
+            return
+        self.places.expire(math.inf)
+        if self._board is not None:
+            self._board.leave()
+        self.places = self.overload = self._controller = self._decision = None
+        self.limit, self._client = 0.0, EVERYONE
