@@ -31,6 +31,7 @@ _SECTIONS = {
         "faults": ("resilience.faults", "Failed requests while backends fail, beside peers."),
         "ejection": ("resilience.ejection", "How soon a failing backend gets no more requests."),
         "overload": ("resilience.overload", "Whether retries make an overload worse."),
+        "concurrency": ("resilience.concurrency", "What the limit of an overloaded pool wins, in simulations."),
         "fair-queue": ("resilience.fair_queue", "Whether the queue is fair and keeps its order."),
         "floods": ("resilience.floods", "What other clients notice of a flood over HTTP/2."),
         "harm": ("resilience.harm.command", "Whether default protections lose requests in simulations."),

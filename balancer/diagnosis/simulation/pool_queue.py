@@ -85,10 +85,16 @@ class PoolQueue:
 
     def _serve_one(self) -> bool:
         firsts = self._order.firsts(self._patience.late(self._duration, self._timeline.now))
+        blocked: set[object] = set()
         for ticket in sorted(firsts, key=lambda ticket: (-ticket.level, ticket.rank)):
+            if ticket.lane in blocked:
+                continue
             if ticket.request.start_from_queue(self._timeline.now):
                 self._order.remove(ticket.request)
                 return True
+            # Another worker may still have the previous limit. In the daemon, it waits for this request too.
+            if ticket.request.worker.state.is_limited:
+                blocked.add(ticket.lane)
         return False
 
     def _tick(self, now: float) -> bool:

@@ -1,4 +1,4 @@
-"""Compares the default settings with plain ones: without outlier detection and slow start."""
+"""Compares the default settings with plain ones: without outlier detection, slow start and adaptive concurrency."""
 
 from typing import NamedTuple
 
@@ -55,5 +55,5 @@ def _shares(site: Site, pool: model.Pool, seed: int) -> tuple[float, float]:
 
 def compare(seed: int) -> Comparison:
     site = draw(seed)
-    plain = replace(site.pool, outlier_detection=None, slow_start=None)
+    plain = replace(site.pool, outlier_detection=None, slow_start=None, adaptive_concurrency=False)
     return Comparison(seed, site.trouble, *(100 * site.run(pool, seed).in_time for pool in (site.pool, plain)))

@@ -1,0 +1,212 @@
+"""Two workers that share the limit of one pool."""
+
+from random import Random
+
+import pytest
+
+from balancer.balancing.backend import Address, BackendState, LoadTable
+from balancer.balancing.overload.board import AWAY, PAUSE_MIN
+from balancer.balancing.overload.controller import LINGERS
+from balancer.balancing.overload.limiter import PLACE_KEPT, Overload
+from balancer.balancing.overload.long_pages import KEPT, PAGES_MAX, LongPages
+from balancer.balancing.pool import PoolState
+from balancer.balancing.queue_tables import QueueTables, size_of
+from balancer.balancing.round_robin import RoundRobin
+
+PATIENCE = 0.2
+
+
+class Worker:
+    def __init__(self, memory, number):
+        self.tables = QueueTables(memory, rows=2, columns=2, own=number)
+        self.tables.use([0, 1])
+        backends = [BackendState(pool="p", name=f"b{n}", address=Address("", n), slot=n) for n in range(2)]
+        self.state = PoolState("p", RoundRobin(0.0), backends, LoadTable([0, 0]))
+        self.limiter = self.state.limiter
+        self.limiter.configure(self.tables, backends, 0.0)
+
+    def look(self, now, waits=True):
+        if self.limiter.look(now, 0.01, self.state.eligible, waits=waits):
+            self.state.apply_limits()
+        return self.state.is_limited
+
+    def overload(self, now, clients=range(1, 41)):
+        for _ in range(20):
+            self.limiter.answered(None, b"GET", b"/", 0.15, now)
+        for client in clients:
+            self.limiter.wasted(None, (b"GET", b"/", client), PATIENCE, now)
+        return self.look(now)
+
+    def start(self, now):
+        """Return the holder of a new attempt, or None if the pool is full."""
+        backend = self.state.pick(now, None, (), Random(0))
+        holder = None if backend is None else object()
+        if backend is not None:
+            self.limiter.started(holder, backend, now)
+        return holder
+
+
+@pytest.fixture
+def memory():
+    return memoryview(bytearray(size_of(2, 2)))
+
+
+@pytest.fixture
+def workers(memory):
+    return Worker(memory, 0), Worker(memory, 1)
+
+
+def test_a_pool_without_waste_writes_nothing(memory, workers):
+    workers[0].limiter.answered(None, b"GET", b"/", 0.01, 1.0)
+    assert not workers[0].look(1.0)
+    assert memory.tobytes().count(0) == len(memory)
+
+
+def test_the_places_are_counted_over_all_workers(workers):
+    first, second = workers
+    assert second.overload(1.0)
+    assert first.look(1.0)
+    assert second.look(1.0)
+    assert (first.limiter.leads, second.limiter.leads) == (False, True)
+    holder = first.start(1.0)
+    assert holder
+    assert second.start(1.0)
+    assert (first.start(1.0), second.start(1.0)) == (None, None)
+    first.limiter.answered(holder, b"GET", b"/", 0.01, 1.01)
+    first.limiter.ended(holder)
+    assert second.start(1.01)
+    assert not second.start(1.01)
+
+
+def test_a_limit_for_everyone_replaces_that_of_one_client(workers):
+    first, second = workers
+    first.overload(1.0, [7] * 40)
+    second.look(1.0)
+    assert second.limiter.only_client == 7
+    second.overload(1.1)
+    first.look(1.1)
+    assert (first.limiter.only_client, first.limiter.leads, second.limiter.leads) == (0, False, True)
+
+
+def test_the_limit_ends_with_its_leader(workers):
+    first, second = workers
+    first.overload(1.0)
+    assert second.look(1.0 + AWAY / 2)
+    assert not second.look(1.0 + AWAY)
+
+
+def test_the_places_of_a_dead_worker_become_free(workers):
+    first, second = workers
+    first.overload(1.0)
+    second.look(1.0)
+    assert second.start(1.0)
+    assert second.start(1.0)
+    first.look(1.1)
+    assert not first.start(1.1)
+    first.look(1.0 + AWAY)
+    assert first.start(1.0 + AWAY)
+
+
+def test_a_new_worker_does_not_inherit_places(memory, workers):
+    first, second = workers
+    first.overload(1.0)
+    second.look(1.0)
+    assert second.start(1.0)
+    assert second.start(1.0)
+    Worker(memory, 1).look(1.1)
+    first.look(1.1)
+    assert first.start(1.1)
+
+
+def test_attempts_that_never_end_lose_their_places(workers):
+    worker = workers[0]
+    worker.overload(1.0)
+    assert worker.start(1.0)
+    assert worker.start(1.0)
+    assert not worker.start(1.0)
+    worker.look(1.01 + PLACE_KEPT * PATIENCE)
+    assert worker.start(1.5)
+
+
+def test_the_limit_ends_when_no_request_waits(workers):
+    first, second = workers
+    first.overload(1.0)
+    assert first.look(0.9 + LINGERS, waits=False)
+    assert second.look(0.9 + LINGERS)
+    assert not first.look(1.0 + LINGERS, waits=False)
+    assert not second.look(1.0 + LINGERS)
+
+
+def test_a_useless_limit_ends_and_no_worker_begins_it_again_soon(workers):
+    first, second = workers
+    now = 1.0
+    first.overload(now)
+    while first.look(now) and now < 5.0:
+        for turn in range(6):  # a sixth is answered, however few the backends have
+            holder = first.start(now)
+            if turn:
+                first.limiter.wasted(holder, (b"GET", b"/", turn), PATIENCE, now)
+            else:
+                first.limiter.answered(holder, b"GET", b"/", 0.15, now)
+        now += 0.15
+    assert now < 2.5
+    assert not second.overload(now)
+    assert second.overload(now + PAUSE_MIN)
+
+
+def test_switching_the_limit_off_frees_its_places(workers):
+    first, second = workers
+    second.overload(1.0)
+    first.look(1.0)
+    assert first.start(1.0)
+    assert first.start(1.0)
+    first.limiter.configure(None, first.state.backends, 1.0)
+    first.state.apply_limits()
+    second.look(1.0)
+    assert second.start(1.0)
+    assert not first.overload(1.0)
+
+
+def test_weights_share_the_limit(workers):
+    state = workers[0].state
+    state.backends[0].weight = 3
+    workers[0].overload(1.0)
+    state.limiter.limit = 4.0
+    state.rebuild()
+    held = [workers[0].start(1.0) for _ in range(9)]
+    assert (list(state.limiter.places.table.own), held[-1]) == ([6, 2], None)
+
+
+def test_a_request_that_others_overtake_for_seconds_is_a_long_poll(workers):
+    limiter = workers[0].limiter
+    limiter.answered(None, b"GET", b"/poll/17?since=3", 25.0, 30.0)
+    assert limiter.passes(b"GET", b"/poll/18", 31.0)
+    assert not limiter.passes(b"GET", b"/", 31.0)
+    assert not limiter.passes(b"GET", b"/poll/18", 30.0 + KEPT)
+
+
+def test_long_polls_whose_clients_leave_are_no_overload(workers):
+    worker = workers[0]
+    for client in range(1, 100):
+        worker.limiter.wasted(None, (b"GET", b"/poll", client), 20.0, 30.0 * client)
+        assert not worker.look(30.0 * client)
+
+
+def test_pages_are_no_long_polls_if_all_responses_become_slow(workers):
+    limiter = workers[0].limiter
+    for step in range(300):
+        limiter.answered(None, b"GET", b"/", step / 10, 1.0)
+    assert not limiter.passes(b"GET", b"/", 1.0)
+
+
+def test_the_number_of_long_pages_is_limited():
+    pages = LongPages()
+    targets = [b"/" + bytes(ord("g") + int(digit) for digit in str(number)) for number in range(PAGES_MAX + 1)]
+    for target in targets:
+        pages.add(b"GET", target, 1.0)
+    assert [target for target in targets if not pages.has(b"GET", target, 1.0)] == targets[:1]
+
+
+@pytest.mark.parametrize(("served", "missing"), [(1340.0, 16), (4020.0, 0), (5000.0, 0), (0.0, None)])
+def test_the_missing_backends_follow_from_the_rates(served, missing):
+    assert Overload(16, served, 4020.0, 8, one_client=False).missing_backends == missing
