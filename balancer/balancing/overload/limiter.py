@@ -37,6 +37,8 @@ WASTED: Final[tuple[Outcome, ...]] = (
 # An attempt loses its place after this multiple of the patience. Otherwise long polls that are not known yet, or
 # patient clients at a backend that hangs, could occupy all places.
 PLACE_KEPT: Final = 2.0
+# Seconds after which an upload loses its place, because the backend waits for the client. Most bodies arrive at once.
+UPLOAD_KEPT: Final = 0.05
 # A client that leaves within this share of the patience has spent its time in the queue, not at the backend.
 TELLS: Final = 1 / 3
 
@@ -219,6 +221,7 @@ class Limiter:
             self.places.recount(backends)
         board.update(self.places.table, now)
         self.places.expire(now - PLACE_KEPT * decision.patience)
+        self.places.suspend_uploads(now - UPLOAD_KEPT)
         self._decision, self.limit, self._client = decision, decision.limit, int(decision.client)
         total = round(decision.limit) * len(backends)
         self.overload = Overload(total, decision.served, decision.offered, len(backends), bool(self._client))

@@ -534,6 +534,10 @@ class Attempt(ResponseReceiver):
         self._unsent = 0
         if len(request.body) > REPLAY_BYTES:
             self.request = None
+        if requester.uploading:
+            places = self._pool.state.limiter.places
+            if places is not None:
+                places.upload_began(self, now)
         if connections.fastcgi is not None and not request.is_tcp:
             own_address, peer_port = requester.socket_ends()
             request.set_client(ScriptClient(requester.values(), own_address, peer_port))
@@ -589,6 +593,9 @@ class Attempt(ResponseReceiver):
     def _request_sent(self) -> None:
         if self.requester.status == 0:
             self.asked = monotonic()
+            places = self._pool.state.limiter.places if self.running else None
+            if places is not None:
+                places.upload_ended(self, self.asked)
             self._await_head()
 
     def _await_head(self) -> None:
