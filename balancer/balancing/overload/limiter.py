@@ -141,7 +141,9 @@ class Limiter:
 
     def answered(self, holder: object, method: bytes, target: bytes, seconds: float, now: float) -> None:
         """Report a response below 500. Errors say nothing, because they are often faster than real work."""
-        if seconds >= LONG_POLL and self._is_long_poll(method, target, seconds, now):
+        if seconds < LONG_POLL:
+            self._pages.note_short(method, target)
+        elif self._is_long_poll(method, target, seconds, now):
             return
         self._waste.answered(seconds)
         if self.places is not None and self.places.give_back(holder) and self._board is not None:
@@ -171,7 +173,7 @@ class Limiter:
 
     def streams(self, method: bytes, target: bytes, now: float) -> None:
         """Report that a response has turned out to be a stream."""
-        self._pages.add(method, target, now)
+        self._pages.add(method, target, now, is_stream=True)
 
     # Decisions.
 

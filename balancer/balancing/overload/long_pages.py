@@ -2,6 +2,8 @@
 
 A long poll looks like any other request. It shows only afterwards: it waited for seconds, while other requests were
 answered much sooner. In an overload, all requests are slow.
+
+An ordinary page can be that slow once. So a page is forgotten after many short responses without a long one.
 """
 
 from typing import Final
@@ -12,6 +14,8 @@ LONG_POLL: Final = 5.0  # seconds; servers hold a poll for 20 s or more
 OVERTAKEN: Final = 4.0  # a long poll takes this many times as long as the latest responses
 KEPT: Final = 600.0  # seconds; a backend that has paused once makes ordinary pages look like long polls
 PAGES_MAX: Final = 1000  # clients choose the pages; applications have a handful with long polls
+SAMPLED: Final = 15  # one of so many short responses is examined, because finding the page takes time
+SHORT_MAX: Final = 8  # examined responses of a page in a row, which stand for about 120
 
 
 def is_long_poll(seconds: float, latest: float) -> bool:
@@ -20,17 +24,39 @@ def is_long_poll(seconds: float, latest: float) -> bool:
 
 
 class LongPages:
-    __slots__ = ("_until",)
+    __slots__ = ("_short", "_skipped", "_until")
 
     def __init__(self) -> None:
         self._until: dict[bytes, float] = {}  # by page, in LRU order
+        self._short: dict[bytes, int] = {}  # by page that may be ordinary: its examined responses since the last long
+        self._skipped = 0
 
-    def add(self, method: bytes, target: bytes, now: float) -> None:
+    def add(self, method: bytes, target: bytes, now: float, *, is_stream: bool = False) -> None:
+        """The response of a stream begins at once, so short responses say nothing about its page."""
         page = page_of(method, target)
-        self._until.pop(page, None)
+        self._forget(page)
         self._until[page] = now + KEPT
+        if not is_stream:
+            self._short[page] = 0
         if len(self._until) > PAGES_MAX:
-            del self._until[next(iter(self._until))]
+            self._forget(next(iter(self._until)))
+
+    def note_short(self, method: bytes, target: bytes) -> None:
+        """Report a response that began within LONG_POLL seconds."""
+        if not self._short:
+            return
+        self._skipped = (self._skipped + 1) % SAMPLED
+        if self._skipped:
+            return
+        page = page_of(method, target)
+        if page in self._short:
+            self._short[page] += 1
+            if self._short[page] >= SHORT_MAX:
+                self._forget(page)
+
+    def _forget(self, page: bytes) -> None:
+        self._until.pop(page, None)
+        self._short.pop(page, None)
 
     def has(self, method: bytes, target: bytes, now: float) -> bool:
         return bool(self._until) and self._until.get(page_of(method, target), 0.0) > now
