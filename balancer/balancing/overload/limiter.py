@@ -62,6 +62,7 @@ class Limiter:
     """`limit` is the number of places at a backend of average weight, or 0."""
 
     __slots__ = (
+        "_backends",
         "_board",
         "_client",
         "_controller",
@@ -83,6 +84,7 @@ class Limiter:
         self._pages = LongPages()
         self._tables: QueueTables | None = None  # None if the pool may have no limit
         self._slot = 0
+        self._backends: Sequence[BackendState] = ()  # also those that are not in use
         self._board: LimitBoard | None = None  # created when it is needed
         self._controller: Controller | None = None  # set while this worker leads
         self._decision: Decision | None = None
@@ -95,6 +97,7 @@ class Limiter:
             self._tables = self._board = None
             return
         self._tables, self._slot = tables, backends[0].slot  # no other pool has this slot
+        self._backends = backends
         if self._board is not None and self._board.key != (self._slot, tuple(tables.others)):
             self._board.leave()
             board = self._board = LimitBoard(tables, self._slot)
@@ -220,7 +223,7 @@ class Limiter:
             board.renew(None, now)
         if self.places is None:
             self.places = Places(board.new_table())
-            self.places.recount(backends)
+            self.places.recount(self._backends)
         board.update(self.places.table, now)
         self.places.expire(now - PLACE_KEPT * decision.patience)
         self.places.suspend_uploads(now - UPLOAD_KEPT)
