@@ -296,6 +296,8 @@ class Failover:
         """Return the backend for a request that need not wait for a place under the limit of an overloaded pool. `home`
         is the backend for which it would wait.
         """
+        if home is None and not self._attempts:
+            home = self._request.login
         if home is not None:
             return None if home.backoff_until else home
         state, key, rng = self._state, self._request.key, self._rng
