@@ -86,7 +86,7 @@ _D, _U, _I = Source.DOWNSTREAM, Source.UPSTREAM, Source.INTERNAL
 # Remedies that several rows share.
 _BUG = "This is a fault of the balancer. Please report it, with the event `request.failed` from its log."
 _CLIENT_CA = "Give the clients valid certificates, or correct `client_ca` of the listener."
-_FULL = "Add backends, or raise `max_connections` of the backends if they can do more."
+_FULL = "Add backends. If the backends have `max_connections` and can do more, raise it."
 _IMPATIENT = "Often the timeout of the client is shorter than the time that the application needs."
 _LATE = (
     "Look for what the application waits for, such as a database. If it needs this time, raise `timeouts` of the pool."
@@ -364,12 +364,12 @@ POOL_DOWN = _row(
 )
 QUEUE_TIMEOUT = _row(
     "queue_timeout", _I, Phase.PICK, 503, proxy_status="connection_limit_reached",
-    cause="all backends were full, and the request got no turn within `queue_timeout`",
+    cause="the pool was full or overloaded, and the request got no turn within `queue_timeout`",
     remedy=_FULL,
 )
 POOL_FULL = _row(
     "pool_full", _I, Phase.PICK, 503, proxy_status="connection_limit_reached",
-    cause="all backends were full, and the queue was full or off",
+    cause="the pool was full or overloaded, and the queue was full or off",
     remedy=_FULL,
 )
 POOL_RESTING = _row(

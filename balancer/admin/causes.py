@@ -30,6 +30,10 @@ _LOOP = Cause(
     "Correct the address of the backend: it must not be a listener of this balancer, or a proxy that sends to one.",
 )
 FULL = Cause("the backends are full: they are at their `max_connections`", errors.POOL_FULL.remedy)
+LIMITED = Cause(
+    "most attempts were wasted, and `adaptive_concurrency` limited the pool",
+    "Add backends, or look for what slows the application down, such as its database.",
+)
 RESTING = CAUSES[errors.POOL_RESTING.reason]
 
 

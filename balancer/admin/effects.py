@@ -32,7 +32,8 @@ REQUESTS_FAIL = _names(kinds.ERROR_RESPONSES, kinds.REQUESTS_FAIL, kinds.SOME_RE
 ATTEMPTS_FAIL = REQUESTS_FAIL | _names(kinds.MANY_RETRIES)
 _HANGS, _RESTS, _REFUSED = _names(kinds.BACKEND_HANGS), _names(kinds.BACKEND_RESTS), _names(kinds.CLIENTS_REFUSED)
 _SLOW = _names(kinds.POOL_SLOW, kinds.BACKEND_SLOW)
-_WAITING = _names(kinds.POOL_FULL, kinds.CLIENTS_GIVE_UP)
+_WAITING = _names(kinds.POOL_FULL, kinds.POOL_LIMITED, kinds.CLIENTS_GIVE_UP)
+_OVERLOADED = _names(kinds.POOL_OVERLOADED, kinds.CLIENT_OVERLOADS)
 # These symptoms belong to the server. Error statuses and TLS failures may depend on the settings of one pool.
 _OF_SERVER = (Symptom.UNRESOLVED, Symptom.UNREACHABLE, Symptom.LATE, Symptom.BROKEN)
 
@@ -96,10 +97,13 @@ _RULES = (
     _Rule(_RESTS, _names(kinds.POOL_ONLY_REFUSES), _POOL),
     _Rule(_RESTS, ATTEMPTS_FAIL, _POOL, _shows(Symptom.ERROR_STATUS, Symptom.NO_BACKEND)),
     _Rule(_HANGS, _names(kinds.BACKEND_SLOW), _BACKEND),
+    _Rule(_OVERLOADED, _WAITING | _SLOW, _POOL),
+    _Rule(_OVERLOADED, ATTEMPTS_FAIL, _POOL, _shows(Symptom.LATE)),
     _Rule(_names(kinds.POOL_SLOW), _names(kinds.POOL_SLOW), _POOL),
     _Rule(_HANGS | _SLOW, _WAITING, _POOL),
     _Rule(_HANGS | _SLOW, ATTEMPTS_FAIL, _POOL, _shows(Symptom.LATE)),
     _Rule(_names(kinds.POOL_FULL), _names(kinds.CLIENTS_GIVE_UP), _POOL),
+    _Rule(_names(kinds.CLIENTS_GIVE_UP), _names(kinds.POOL_LIMITED), _POOL),
     _Rule(REQUESTS_FAIL, _names(kinds.MANY_RETRIES), _POOL, _same_side),
     _Rule(_names(kinds.POOL_REJECTS), _names(kinds.BACKEND_REJECTS), _POOL),
     _Rule(_names(kinds.LOGIN_BROKEN), _names(kinds.LOGIN_BROKEN), fits=lambda one, other: one.reason == other.reason),

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from balancer import errors
 from balancer.admin import problem_kinds
-from balancer.admin.causes import FULL, Symptom, cause_of, symptom_of
+from balancer.admin.causes import FULL, LIMITED, Symptom, cause_of, symptom_of
 from balancer.admin.problem_kinds import Problem
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
@@ -43,8 +43,8 @@ class _Counts:
 
 
 class FailingRequests:
-    """The requests and errors of the last minute. The caller must keep `counts`, `requests` and `tcp_listeners` up
-    to date.
+    """The requests and errors of the last minute. The caller must keep `counts`, `requests`, `tcp_listeners` and
+    `adaptive_pools` (those that find their limit themselves) up to date.
     """
 
     def __init__(self, counted: Aggregate, now: float, requests: LastMinute) -> None:
@@ -54,6 +54,7 @@ class FailingRequests:
         self._queued = LastMinute(counted, now, QUEUED)
         self.counts = (self._errors, self._retries, self._queued)
         self.tcp_listeners: Collection[str] = ()
+        self.adaptive_pools: Collection[str] = ()
 
     async def problems(self) -> list[Problem]:
         """Return the problems of all pools and routes. O(series)."""
@@ -65,7 +66,7 @@ class FailingRequests:
         delays: list[Problem] = []
         for place, (pool, counts) in enumerate(by_pool.items(), start=1):
             failures += _failures(pool, counts)
-            delays += [] if pool == NO_POOL else _delays(pool, counts)
+            delays += [] if pool == NO_POOL else _delays(pool, counts, is_adaptive=pool in self.adaptive_pools)
             if place % _PER_TURN == 0:
                 await asyncio.sleep(0)
         return failures + delays
@@ -145,7 +146,7 @@ def _failure(reasons: Counter[str], requests: int, *, pool: str | None, route: s
     return kind.problem(text, remedy=cause.remedy, pool=pool, route=route, reason=reason)
 
 
-def _delays(pool: str, counts: _Counts) -> Iterator[Problem]:
+def _delays(pool: str, counts: _Counts, *, is_adaptive: bool) -> Iterator[Problem]:
     """Yield the problems of a pool about delays: requests are queued, wait in vain for a backend, or are retried."""
     requests, retries = counts.requests.total(), counts.retries.total()
     if counts.refused or counts.waited >= max(REQUESTS_MIN, requests * WAITED):
@@ -153,7 +154,8 @@ def _delays(pool: str, counts: _Counts) -> Iterator[Problem]:
         refused = "1 request was" if counts.refused == 1 else f"{counts.refused:,} requests were"
         parts = [f"{waited} waited in the queue"] if counts.waited else []
         parts += [f"{refused} refused with 503"] if counts.refused else []
-        yield problem_kinds.POOL_FULL.problem(f"{FULL.words}, so {' and '.join(parts)} in the last minute", pool=pool)
+        kind, cause = (problem_kinds.POOL_LIMITED, LIMITED) if is_adaptive else (problem_kinds.POOL_FULL, FULL)
+        yield kind.problem(f"{cause.words}, so {' and '.join(parts)} in the last minute", pool=pool)
     if counts.given_up >= max(REQUESTS_MIN, requests * MOST):
         text = f"the backends answer too late: clients gave up {counts.given_up:,} of {requests:,} requests"
         yield problem_kinds.CLIENTS_GIVE_UP.problem(f"{text} in the last minute", pool=pool)

@@ -5,7 +5,7 @@ Invariant: KINDS has every kind. The name of a kind never changes, because progr
 
 import msgspec
 
-from balancer.admin.causes import FULL, RESTING
+from balancer.admin.causes import FULL, LIMITED, RESTING
 from balancer.admin.status import MIXED, PARTLY, UNRESOLVED
 
 
@@ -298,6 +298,21 @@ BACKEND_REJECTS = _kind(
 )
 
 # Some requests fail or are slow
+POOL_OVERLOADED = _kind(
+    "pool_overloaded",
+    "pool",
+    "Most attempts were wasted, so `adaptive_concurrency` limits the pool, and for at least 1 s more requests have "
+    "arrived than it can serve. The text has both rates, and the number of missing backends. The problem is listed "
+    "for 75 s after the last event `pool.overload_measured`.",
+    f"{LIMITED.remedy} `priority` and `fair_by` choose which requests are served first.",
+)
+CLIENT_OVERLOADS = _kind(
+    "client_overloads",
+    "client",
+    "Like `pool_overloaded`, but all wasted attempts came from one client. Only this client is held back.",
+    "`balancer why` shows the client in the requests that were held back. If it is a proxy, add it to "
+    "`trusted_proxies`. If its load is wanted, add backends. Otherwise give it a rate limit, or block it with `deny`.",
+)
 POOL_FULL = _kind(
     "pool_full",
     "pool",
@@ -326,6 +341,13 @@ CLIENTS_GIVE_UP = _kind(
     "requests",
     "Clients cancelled many requests before the answer began: at least 10, and at least half of all requests.",
     "Look for what the application waits for, such as a database, or restart it.",
+)
+POOL_LIMITED = _kind(
+    "pool_limited",
+    "pool",
+    "Like `pool_full`, but the limit is that of `adaptive_concurrency`. Usually this is an effect of "
+    "`pool_overloaded`. It stands alone if the capacity of the pool could not be measured.",
+    LIMITED.remedy,
 )
 MANY_RETRIES = _kind(
     "many_retries",

@@ -95,6 +95,7 @@ def _factor(text: str) -> float:
 )
 @click.option("--without", multiple=True, metavar="BACKEND", help="Remove a backend; repeatable.")
 @click.option("--hedge", type=_Value(_hedge), metavar="on|off|TIME", help="Send copies of late requests.")
+@click.option("--adaptive-concurrency", type=click.Choice(("on", "off")), help="Limit the pool while it is overloaded.")
 @click.option("--rate", type=_Value(_factor), default="1", metavar="FACTOR", help="Multiply the traffic, as in 1.5.")
 @click.option("--deadline", type=_Value(_seconds), metavar="TIME", help="Simulated clients leave after this time.")
 @click.option("--workers", type=click.IntRange(1, WORKERS_MAX), help="Default: as in the configuration, or 1.")

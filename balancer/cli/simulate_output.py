@@ -33,6 +33,8 @@ def as_object(comparison: Comparison, rows: Sequence[Row]) -> str:
             "errors": result.errors,
             "in_time": result.in_time,
             "attempts": result.attempts,
+            "limited_s": round(result.limited_s, 3),
+            "overload": _overload(result),
             "shares": {backend.name: _share(result, backend.name) for backend in comparison.pool.backends},
         }
         for name, result in rows
@@ -48,6 +50,9 @@ def print_comparison(comparison: Comparison, rows: Sequence[Row]) -> None:
     console = table_console()
     for table in (_times(rows), _shares(comparison, rows)):
         console.print(table)
+        console.print()
+    if any(row.result.limited_s for row in rows):
+        console.print(_overloads(rows))
         console.print()
     indent = max(len(row.name) for row in rows) + 2
     width = max(min(PLOT_WIDTH, console.width - indent), PLOT_WIDTH_MIN)
@@ -74,6 +79,32 @@ def _times(rows: Sequence[Row]) -> Table:
         times = (_time(result.percentile(share)) if result.seconds else "-" for share in PERCENTILES.values())
         shares = _percent(result.errors), _percent(result.in_time)
         table.add_row(name, f"{result.requests:,}", *times, *shares, f"{result.attempts:,}")
+    return table
+
+
+def _overload(result: Result) -> dict[str, object] | None:
+    worst = result.overload
+    if worst is None:
+        return None
+    return {
+        "limit": worst.limit,
+        "served_per_second": round(worst.served, 1),
+        "offered_per_second": round(worst.offered, 1),
+        "missing_backends": worst.missing_backends,
+        "one_client": worst.one_client,
+    }
+
+
+def _overloads(rows: Sequence[Row]) -> Table:
+    """Return the table of the rows in which the adaptive limit was on, with the figures of their worst moment."""
+    table = _table("overload", ["limited for", "limit", "offered/s", "served/s", "missing backends"])
+    for name, result in rows:
+        worst = result.overload
+        if worst is not None and worst.served:
+            figures = (worst.limit, worst.offered, worst.served, worst.missing_backends)
+            table.add_row(name, f"{result.limited_s:,.1f} s", *(f"{each:,.0f}" for each in figures))
+        elif result.limited_s:
+            table.add_row(name, f"{result.limited_s:,.1f} s", *"----")
     return table
 
 

@@ -6,10 +6,11 @@ from urllib.parse import urlencode
 
 import click
 
+from balancer.admin.causes import LIMITED
 from balancer.admin.kept_requests import RequestList
 from balancer.cli.running_daemon import RunningDaemon, with_daemon
 from balancer.cli.terminal import printable
-from balancer.errors import COMPLETED, OUTCOMES
+from balancer.errors import COMPLETED, OUTCOMES, POOL_FULL
 from balancer.telemetry.request_record import CACHE, LOGIN, QUEUE, RATE_LIMIT, UPLOAD, AttemptRecord, RequestRecord
 
 _WAITS = {
@@ -74,6 +75,8 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     pool = f"{record.pool} as the fallback for {record.left_pool}" if record.left_pool else record.pool
     way = {"listener": record.listener, "route": record.route, "pool": pool, "cache": record.cache}
     yield ", ".join(f"{part} {name}" for part, name in way.items() if name)
+    if record.concurrency_limit:
+        yield f"held back by adaptive_concurrency: the limit of requests in flight was {record.concurrency_limit:,}"
     if record.trace is not None:
         yield f"trace {record.trace.trace_id}"
     steps = [(each.at_ms, [f"waited {_span(each.duration_ms)} {_WAITS.get(each.kind, '')}"]) for each in record.waits]
@@ -110,6 +113,8 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
         got = "the connection ended"
     if record.reason != COMPLETED.reason:
         remedy = OUTCOMES[record.reason].remedy if record.reason in OUTCOMES else ""
+        if record.concurrency_limit and remedy == POOL_FULL.remedy:  # the pool has no `max_connections`
+            remedy = LIMITED.remedy
         return [f"{got}: {record.reason}", meanings.get(record.reason, ""), remedy]
     if record.status < 400:
         return [got]

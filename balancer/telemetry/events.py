@@ -265,6 +265,24 @@ PROTECTIONS_SUSPENDED = _event(
     "start get their whole share again. Each worker logs this at most every 10 s for a pool.",
     *("pool", "backends"),
 )
+OVERLOAD_BEGAN = _event(
+    "pool.overload_began",
+    "Most attempts of the pool were wasted, because clients left or timeouts ended them. So `adaptive_concurrency` now "
+    "limits the requests in flight. With `one_client`, it limits only the client that caused the waste.",
+    *("pool", "one_client"),
+)
+OVERLOAD_MEASURED = _event(
+    "pool.overload_measured",
+    "The pool gets more requests than it can serve. The rates are means since the previous such event, and this load "
+    "would need `missing_backends` more than the `backends` in use. With `one_client`, the rates are those of this "
+    "client. This is logged at most every 10 s for a pool.",
+    *("pool", "limit", "served_per_second", "offered_per_second", "backends", "missing_backends", "one_client"),
+)
+OVERLOAD_ENDED = _event(
+    "pool.overload_ended",
+    "The pool has had no adaptive limit for 3 s, because no request had to wait, or because the limit did not help.",
+    *("pool", "duration_ms"),
+)
 EJECTION_DETECTED = _event(
     "backend.ejection_detected",
     "The backend would have been ejected or slowed. `kept_by` is the setting that prevented it: observe "

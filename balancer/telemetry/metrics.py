@@ -149,7 +149,7 @@ HEDGES = _family(
 QUEUED = _family(
     "balancer_queued_total",
     Kind.COUNTER,
-    "Times that a request waited in the queue, because the backends were at their `max_connections`.",
+    "Times that a request waited in the queue, because of `max_connections` or `adaptive_concurrency`.",
     "pool",
 )
 QUEUE_LENGTH = _family(
@@ -159,6 +159,26 @@ QUEUE_WAIT = _family(
     "balancer_queue_wait_seconds",
     Kind.HISTOGRAM,
     "Time in the queue of a pool, whether or not the request got a backend. Requests that did not wait are left out.",
+    "pool",
+)
+CONCURRENCY_LIMIT = _family(
+    "balancer_concurrency_limit",
+    Kind.GAUGE,
+    "Requests that may wait for a response at once while `adaptive_concurrency` limits a pool, else 0. The series "
+    "begins with the pool's first overload.",
+    "pool",
+)
+MISSING_BACKENDS = _family(
+    "balancer_missing_backends",
+    Kind.GAUGE,
+    "Further backends that an overloaded pool would need for its present load. 0 without an overload, while the "
+    "capacity is unknown, and if only one client is limited.",
+    "pool",
+)
+LIMITED_SECONDS = _family(
+    "balancer_concurrency_limited_seconds_total",
+    Kind.COUNTER,
+    "Time in which `adaptive_concurrency` has limited a pool.",
     "pool",
 )
 SESSION_REQUESTS = _family(

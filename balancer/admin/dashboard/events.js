@@ -11,7 +11,7 @@ const CHANGING = new Set([
 // These events report that something did not change.
 const NO_CHANGES = new Set([
   ...["daemon.runs_as_root", "daemon.user_ignored", "config.reload_unneeded", "backend.ejection_detected"],
-  ...["cluster.request_refused", "member.client_refused", "member.api_is_open"],
+  ...["cluster.request_refused", "member.client_refused", "member.api_is_open", "pool.overload_measured"],
 ]);
 // An operator causes these events. They and warnings get their labels first, which is the lowest `rank`.
 const CAUSES = /^(config\.|daemon\.upgrade|backend\.(drain|weight))/;

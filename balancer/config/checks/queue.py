@@ -26,6 +26,14 @@ def check_fair_by(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
         yield source.problem(spot, f"has no effect, because no request waits: {why}", warning=True)
 
 
+def check_fair_by_of_tcp(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
+    """Check a pool that only gets TCP connections, which `adaptive_concurrency` never holds back."""
+    if pool.fair_by is None or source.damaged(place) or _why_no_queue(pool) or _can_be_full(pool):
+        return
+    message = "has no effect, because no connection waits: the backends are never full; set their max_connections"
+    yield source.problem((*place, "fair_by"), message, warning=True)
+
+
 def check_priority(
     route: Route, place: Path, pools: Mapping[str, Pool], source: Source, groups: Collection[str]
 ) -> Iterator[Problem]:
@@ -48,7 +56,11 @@ def _why_no_queue(pool: Pool) -> str:
     """Return the reason why requests never wait in the pool's queue, or "" if they can wait."""
     if pool.queue_timeout is None:
         return "queue_timeout is off; remove one of the two"
-    limited = any(backend.max_connections is not None for backend in pool.backends)
-    if limited or pool.respect_retry_after is not None or pool.backends_from is not None:
+    if pool.adaptive_concurrency or _can_be_full(pool):
         return ""
-    return "the backends are never full; set their max_connections"
+    return "the backends are never full; set their max_connections, or switch adaptive_concurrency on"
+
+
+def _can_be_full(pool: Pool) -> bool:
+    limited = any(backend.max_connections is not None for backend in pool.backends)
+    return limited or pool.respect_retry_after is not None or pool.backends_from is not None

@@ -4,6 +4,7 @@ import ipaddress
 from collections.abc import Iterator
 from typing import Final
 
+from balancer.config.checks.queue import check_fair_by_of_tcp
 from balancer.config.checks.role_advice import ADVICE, checks_own_port, may_need_role, pools_of_tcp
 from balancer.config.checks.unknown_pool import no_such_pool
 from balancer.config.model.value_names import named
@@ -155,6 +156,7 @@ def _pool(name: str, file: File, source: Source) -> Iterator[Problem]:
             yield source.problem(
                 (*place, key), "a TCP connection only has the values {client} and {host}, its server name"
             )
+    yield from check_fair_by_of_tcp(pool, place, source)
     check = pool.health_check
     if check is not None and check.type == "http" and checks_own_port(pool):
         yield source.problem(

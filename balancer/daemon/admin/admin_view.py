@@ -20,6 +20,7 @@ from balancer.admin.failing_requests import FailingRequests
 from balancer.admin.full_connections import FullConnections
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.lost_logs import LostLogs
+from balancer.admin.overloads import overloads
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.refused_clients import RefusedClients
 from balancer.admin.rejected_requests import rejected_requests
@@ -161,6 +162,7 @@ class AdminView:
         self._needed = needed_pools(config)
         self.problem_view.configure(config)
         self._failing.tcp_listeners = {listener.name for listener in config.listeners if listener.tcp is not None}
+        self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.finds_limit}
         self.traffic.use_addresses(
             {(pool.name, one.name): address_of(one) for pool in config.pools for one in pool.backends}
         )
@@ -236,6 +238,7 @@ class AdminView:
         found += await self._refusals.problems(RECENT, wall())
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)
+        found += overloads(RECENT, self._started, wall())
         found += [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
         found += [] if self._refused is None else [self._refused]
         self._count_lost_events()

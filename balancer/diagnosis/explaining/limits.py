@@ -56,10 +56,15 @@ def pool_limits(
         limits["grpc-timeout"] = f"{seconds_text(call.timeout)} for the whole call" if has_deadline else "none"
     if pool.hedge is not None and method is not None:
         limits["hedge"] = _hedge_text(pool.hedge, route, method)
-    if pool.can_be_full:
+    is_adaptive = pool.finds_limit and method is not None
+    if pool.can_be_full or is_adaptive:
         wait = "off" if pool.queue_timeout is None else seconds_text(pool.queue_timeout)
-        rest = "" if pool.respect_retry_after is None else " or rest"
-        limits["queue_timeout"] = f"{wait}, if all backends are at their max_connections{rest}"
+        if is_adaptive:
+            rest = "" if pool.respect_retry_after is None else ", or all backends rest"
+            limits["queue_timeout"] = f"{wait}, if adaptive_concurrency limits an overload{rest}"
+        else:
+            rest = "" if pool.respect_retry_after is None else " or rest"
+            limits["queue_timeout"] = f"{wait}, if all backends are at their max_connections{rest}"
         limits |= {} if pool.queue_timeout is None else _order_in_queue(pool, route, request)
     if pool.respect_retry_after is not None and method is not None:
         longest = seconds_text(pool.respect_retry_after)

@@ -22,13 +22,14 @@ class WhatIf(msgspec.Struct, frozen=True, kw_only=True):
     """Backends are given by their name, or by a pattern such as `fast-*`. If several items match, the last one wins.
 
     - `rate`: the factor by which the request rate is multiplied.
-    - `hedge`: None keeps the setting of the pool.
+    - `hedge` and `adaptive_concurrency`: None keeps the setting of the pool.
     """
 
     weights: tuple[tuple[str, int], ...] = ()
     max_connections: tuple[tuple[str, int | None], ...] = ()
     without: tuple[str, ...] = ()
     hedge: Literal["on", "off"] | float | None = None
+    adaptive_concurrency: Literal["on", "off"] | None = None
     rate: float = 1.0
 
     def applied_to(self, pool: model.Pool) -> model.Pool:
@@ -46,7 +47,11 @@ class WhatIf(msgspec.Struct, frozen=True, kw_only=True):
         if self.hedge not in (None, "off") and (pool.retry is None or pool.retry.attempts == 1):
             raise WhatIfError("--hedge needs a second attempt, but `retry` of the pool allows none")
         hedge = pool.hedge if self.hedge is None else None if self.hedge == "off" else self.hedge
-        return replace(pool, backends=left, hedge=hedge)
+        adaptive = pool.adaptive_concurrency if self.adaptive_concurrency is None else self.adaptive_concurrency == "on"
+        changed = replace(pool, backends=left, hedge=hedge, adaptive_concurrency=adaptive)
+        if self.adaptive_concurrency == "on" and not changed.finds_limit:
+            raise WhatIfError("--adaptive-concurrency on needs a `queue_timeout`, and `--max-connections off`")
+        return changed
 
 
 def _matching(pattern: str, names: Sequence[str]) -> list[str]:

@@ -127,6 +127,7 @@ def _record(exchange: "BaseExchange", seconds: float, kept_as: str, traced: bool
         cache="" if exchange.cached is None else exchange.cached.word.decode("ascii"),
         grpc_status="" if exchange.call is None or exchange.call.status < 0 else grpc.NAMES[exchange.call.status],
         left_pool=journal.left_pool,
+        concurrency_limit=journal.concurrency_limit,
         waits=tuple(journal.waits),
         attempts=journal.attempts(),
         trace=journal.trace if traced else None,

@@ -350,6 +350,9 @@ class Attempt(ResponseReceiver):
                 self._retry_reason = reason
                 self._start_after_wait(backend, now)
                 return True
+        overload = pool.state.limiter.overload
+        if overload is not None:
+            requester.open_journal().note_limit(overload.limit)
         backoff_until = pool.state.backoff_until if home is None else home.backoff_until
         if queue is None or (not reason and backoff_until > now + queue.seconds):  # `Failover` checks this for retries
             return False

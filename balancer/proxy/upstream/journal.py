@@ -37,6 +37,7 @@ class Journal:
         "_started",
         "_waiting",
         "_waiting_since",
+        "concurrency_limit",
         "left_pool",
         "queued",
         "trace",
@@ -48,6 +49,7 @@ class Journal:
         self.waits: list[Wait] = []
         self.left_pool = ""
         self.queued = 0.0  # seconds in the queues of pools
+        self.concurrency_limit = 0  # the adaptive limit that has held the request back, or 0
         self._started = started
         self._rng = rng
         self._attempts: list[AttemptRecord] = []
@@ -62,6 +64,7 @@ class Journal:
         """Return a journal for a second attempt that runs at the same time. Both journals share their notes."""
         other = Journal(self._started, self.trace, self._rng)
         other.waits, other.left_pool, other.queued = self.waits, self.left_pool, self.queued
+        other.concurrency_limit = self.concurrency_limit
         other._attempts, other._decisions = self._attempts, self._decisions
         return other
 
@@ -75,6 +78,9 @@ class Journal:
             since = self._waiting_since
             self.waits.append(Wait(self._waiting, milliseconds(since - self._started), milliseconds(now - since)))
             self._waiting = ""
+
+    def note_limit(self, limit: int) -> None:
+        self.concurrency_limit = limit
 
     def left_queue(self, seconds: float) -> None:
         self.queued += seconds

@@ -1,12 +1,108 @@
-"""Reports the limit of an overloaded pool in the metrics and the log."""
+"""Reports the adaptive concurrency limit of each pool as events and metrics.
 
+All workers see the same limit and follow its episodes. An episode lasts from the start of a limit until the pool has
+had none for QUIET seconds.
+
+Invariant: only the worker that leads the limit reports it. So each event is logged once, and the sum of a gauge over
+all workers is the value of the balancer.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from balancer.balancing.overload.limiter import Overload
 from balancer.proxy.upstream.pool_plan import PoolPlan
+from balancer.telemetry import events, metrics
+from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
+
+log = get_logger()
+
+QUIET = 3.0  # seconds; a limit that returns sooner continues its episode, which bounds the rate of events
+MEASURE_FOR = 1.0  # the logged rates are means over at least this many seconds, because single readings vary much
+LOG_EVERY = 10.0  # seconds between two measurements in the log
+
+
+@dataclass(slots=True)
+class _Episode:
+    began: float
+    seen_at: float  # the last look that found a limit
+    logged_at: float
+    leads: bool = False  # at that look
+    is_on: bool = False  # whether the latest look found a limit
+    # The time with excess load since the last logged measurement, and the requests in this time.
+    seconds: float = 0.0
+    served: float = 0.0
+    offered: float = 0.0
 
 
 class OverloadReports:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
+        self._episodes: dict[str, _Episode] = {}  # by pool
 
     def look(self, plan: PoolPlan, now: float) -> None:
-        """Called for each pool, many times per second."""
+        limiter = plan.state.limiter
+        overload = limiter.overload
+        if overload is not None:
+            self._follow(plan.name, overload, now, leads=limiter.leads)
+        elif self._episodes and (episode := self._episodes.get(plan.name)) is not None:
+            episode.is_on = False
+            self._set_gauges(plan.name, None)
+            if now >= episode.seen_at + QUIET:
+                self._end(plan.name)
+
+    def keep_only(self, pools: Collection[str]) -> None:
+        """End the episodes of all other pools, because `look` is no longer called for them."""
+        for pool in [pool for pool in self._episodes if pool not in pools]:
+            self._set_gauges(pool, None)
+            self._end(pool)
+
+    def _follow(self, pool: str, overload: Overload, now: float, *, leads: bool) -> None:
+        episode = self._episodes.get(pool)
+        if episode is None:
+            episode = self._episodes[pool] = _Episode(now, now, now - LOG_EVERY)
+            if leads:
+                log.warning(events.OVERLOAD_BEGAN, pool=pool, one_client=overload.one_client)
+        elapsed = now - episode.seen_at if episode.is_on else 0.0
+        episode.seen_at, episode.leads, episode.is_on = now, leads, True
+        self._set_gauges(pool, overload if leads else None)
+        if leads:
+            self._registry.cells(metrics.LIMITED_SECONDS, pool)[0] += elapsed
+        # A limit outlasts its load. The readings of that time would hide how large the load was.
+        if overload.missing_backends or (overload.one_client and overload.served):
+            episode.seconds += elapsed
+            episode.served += overload.served * elapsed
+            episode.offered += overload.offered * elapsed
+        if episode.seconds >= MEASURE_FOR and now >= episode.logged_at + LOG_EVERY:
+            if leads:
+                seconds = episode.seconds
+                _log_measured(
+                    pool, overload._replace(served=episode.served / seconds, offered=episode.offered / seconds)
+                )
+            episode.logged_at = now
+            episode.seconds = episode.served = episode.offered = 0.0
+
+    def _end(self, pool: str) -> None:
+        episode = self._episodes.pop(pool)
+        if episode.leads:
+            log.info(events.OVERLOAD_ENDED, pool=pool, duration_ms=round((episode.seen_at - episode.began) * 1000))
+
+    def _set_gauges(self, pool: str, overload: Overload | None) -> None:
+        # The rates of one client do not show what the whole pool needs.
+        missing = 0 if overload is None or overload.one_client else overload.missing_backends
+        self._registry.cells(metrics.CONCURRENCY_LIMIT, pool)[0] = 0 if overload is None else overload.limit
+        self._registry.cells(metrics.MISSING_BACKENDS, pool)[0] = missing or 0
+
+
+def _log_measured(pool: str, overload: Overload) -> None:
+    log.warning(
+        events.OVERLOAD_MEASURED,
+        pool=pool,
+        limit=overload.limit,
+        served_per_second=round(overload.served),
+        offered_per_second=round(overload.offered),
+        backends=overload.backends,
+        missing_backends=overload.missing_backends,
+        one_client=overload.one_client,
+    )

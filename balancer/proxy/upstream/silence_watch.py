@@ -71,6 +71,7 @@ class SilenceWatch:
             pool.watch.configure(settings)
             if pool.watch.is_on:
                 self._pools.append(pool)
+        self._overloads.keep_only({pool.plan.name for pool in self._pools})
         count = sum(len(pool.plan.state.backends) for pool in self._pools)
         self._longest = EVERY * (1 + count // BACKENDS_PER_LOOK)
 

@@ -136,3 +136,12 @@ def test_tcp_connections_that_reach_no_backend_are_not_clients_that_give_up() ->
     traffic.failing.tcp_listeners = {"web"}
     traffic.answered("-", "db", 0, 20, CONNECT_FAILED.reason)
     assert [each[:2] for each in traffic.found()] == [("requests_fail", "db")]
+
+
+def test_a_pool_that_finds_its_limit_does_not_blame_max_connections() -> None:
+    traffic = Traffic()
+    traffic.failing.adaptive_pools = {"app"}
+    traffic.answered("a", "app", ERROR, 30, QUEUE_TIMEOUT.reason)
+    [problem] = asyncio.run(traffic.failing.problems())
+    assert problem.kind == "pool_limited"
+    assert "max_connections" not in problem.text + problem.remedy

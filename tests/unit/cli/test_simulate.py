@@ -70,6 +70,21 @@ def test_the_output_has_times_and_shares_and_a_plot_but_no_escape_sequences() ->
     assert "\x1b" not in "".join((*times, *shares, *plot))
 
 
+@pytest.mark.ci
+def test_an_overload_is_shown_and_can_be_compared_with_the_limit_off() -> None:
+    Path("crowd.yaml").write_text(
+        "duration: 10s\nrate: 50\nrates: [{from: 1s, rate: 400}]\ndeadline: 300ms\n"
+        "backends: [{name: app, count: 2, slots: 1, time: 20ms}]\n"
+    )
+    limited, unlimited = rows("crowd.yaml --strategy round_robin --adaptive-concurrency off").values()
+    assert limited["limited_s"] > 0 == unlimited["limited_s"]
+    assert limited["overload"]["missing_backends"] > 0
+    assert unlimited["overload"] is None
+    assert limited["in_time"] > unlimited["in_time"]
+    assert "missing backends" in run("crowd.yaml --strategy round_robin").stdout
+    assert "--max-connections off" in run("crowd.yaml --max-connections 1 --adaptive-concurrency on").output
+
+
 def test_changes_are_compared_with_the_unchanged_pool() -> None:
     found = rows("load.yaml --strategy weighted --without slow --weight fast-1=3 --rate 2")
     before, after = found["unchanged round_robin"], found["weighted"]

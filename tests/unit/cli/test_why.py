@@ -37,9 +37,15 @@ def test_the_steps_of_a_request_are_in_the_order_of_time() -> None:
         "            repeated: yes",
         "    2.3 ms  waited 1.50 s in the queue for a free backend",
         "    1.50 s  the client got 503: queue_timeout",
-        "            All backends were full, and the request got no turn within `queue_timeout`.",
-        "            Add backends, or raise `max_connections` of the backends if they can do more.",
+        "            The pool was full or overloaded, and the request got no turn within `queue_timeout`.",
+        "            Add backends. If the backends have `max_connections` and can do more, raise it.",
     ]
+
+
+def test_a_request_that_the_adaptive_limit_has_refused_names_this_limit() -> None:
+    text = printed([record(attempts=(), status=503, reason="pool_full", concurrency_limit=24)], "id-0")
+    assert "held back by adaptive_concurrency: the limit of requests in flight was 24" in text
+    assert "max_connections" not in text
 
 
 def test_the_list_shows_paths_literally_and_gives_the_total_number_of_requests() -> None:

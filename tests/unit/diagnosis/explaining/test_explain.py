@@ -256,6 +256,7 @@ def test_limits_have_the_values_that_apply_to_the_request() -> None:
         "max_body": "2MiB",
         "timeouts": "connect 3.5s, first_byte 500ms, body_idle 60s",
         "retry": "only after connect_failure, because POST is not idempotent",
+        "queue_timeout": "5s, if adaptive_concurrency limits an overload",
     }
     assert found.gates[0].text == "api: 600 in 60s, burst 20, by {client}; the key is `2001:db8::/64`"
 
@@ -369,6 +370,16 @@ def test_the_limits_show_hedging_and_retry_after_and_queue_order_but_no_secret()
     assert "up to 60s" in limits["respect_retry_after"]
     assert "{header.X-Key}" in limits["fair_by"]
     assert "secret" not in str(limits)
+
+
+def test_the_limits_name_adaptive_concurrency_only_where_it_applies() -> None:
+    def queue_of(**pool: object) -> str:
+        config = config_of(REST, pools={"web": {"backends": ["127.0.0.1:9001"], **pool}})
+        return explained(config, URL).limits.get("queue_timeout", "")
+
+    assert queue_of() == "5s, if adaptive_concurrency limits an overload"
+    assert queue_of(adaptive_concurrency=False) == ""
+    assert queue_of(backends=[{"address": "127.0.0.1:9001", "max_connections": 1}]).endswith("max_connections")
 
 
 def test_the_limits_show_that_a_route_has_turned_hedging_off() -> None:
