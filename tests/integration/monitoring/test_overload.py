@@ -116,11 +116,9 @@ def test_an_overload_is_shown_with_the_missing_backends_and_stays_visible_after_
     assert wait_until(lambda: scene.metric("balancer_concurrency_limit", pool="crowd") == 0, PATIENCE)
     assert scene.metric("balancer_concurrency_limited_seconds_total", pool="crowd") > 0
     assert wait_until(lambda: events(scene, "began") and events(scene, "ended"), PATIENCE)
-    print(life, command(scene, "status"), scene.daemon.stderr)
 
 
 def test_the_status_says_that_only_one_client_is_held_back(scene: Scene) -> None:
     with impatient_clients(scene.daemon.address("web"), "/single", ["127.0.0.1"]):
         assert wait_until(lambda: has_problem(scene, "client_overloads", "single", "only this client"), PATIENCE)
     assert not has_problem(scene, "pool_overloaded", "single", "")
-    print(command(scene, "status", "single"))
