@@ -189,15 +189,17 @@ def test_priorities_decide_who_is_served(open_shop: Open) -> None:
     shop = open_shop(2)
     shop.overload()
 
-    def only_the_important_are_served() -> bool:
+    def the_important_are_served() -> bool:
         with ExitStack() as stack:
             talks = [
                 stack.enter_context(shop.scene.connect("web")).send(request("/page", f"X-Priority: {priority}"))
                 for priority in [1, -1] * 10
             ]
-            return [talk.response().status for talk in talks] == [200, 503] * 10
+            statuses = [talk.response().status for talk in talks]
+        # Every tenth turn goes to a low priority, so that none starves.
+        return statuses[::2] == [200] * 10 and 503 in statuses[1::2]
 
-    assert eventually(only_the_important_are_served)
+    assert eventually(the_important_are_served)
 
 
 def test_the_limit_follows_reloads(open_shop: Open) -> None:

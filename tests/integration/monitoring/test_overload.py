@@ -66,8 +66,9 @@ def impatient_clients(address: tuple[str, int], path: str, sources: Sequence[str
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ExitStack() as stack:
+        queue = {"queue_timeout": "5s", "queue_max": 4}
         pools = {
-            name: {"backends": [f"127.0.0.1:{stack.enter_context(OneSlot()).port}" for _ in range(2)], "queue_max": 4}
+            name: {"backends": [f"127.0.0.1:{stack.enter_context(OneSlot()).port}" for _ in range(2)], **queue}
             for name in POOLS
         }
         routes = [{"name": name, "match": {"path_prefix": f"/{name}"}, "pool": name} for name in POOLS]
