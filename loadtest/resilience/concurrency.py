@@ -16,7 +16,7 @@ from unittest.mock import patch
 import click
 from msgspec.structs import replace
 
-from balancer.balancing.overload import controller, limiter, waste
+from balancer.balancing.overload import controller, waste
 from balancer.diagnosis.simulation.described_load import parse_load
 from balancer.diagnosis.simulation.described_scenario import WARM_UP, pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
@@ -85,14 +85,11 @@ WORKLOADS = OVERLOADS | HARMLESS
 LONG = OVERLOADS["w7"]._replace(lasts=600)
 
 PARTS: dict[str, tuple[object, str, float]] = {
-    "fast responses": (waste, "FAST", 1.0),
     "pauses": (waste, "SLOW", -1.0),
     "outages": (waste, "OUTAGE", math.inf),
     "search": (controller, "SEARCH_MAX", 1.1),
-    "end of the search": (controller, "RISES", math.inf),
     "raised target": (controller, "FALLING", math.inf),
     "giving up": (controller, "BACKLOG", math.inf),
-    "early leavers": (limiter, "TELLS", 0.0),
 }
 """For each part, a constant and the value that switches the part off."""
 

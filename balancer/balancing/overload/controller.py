@@ -5,7 +5,7 @@
                +-> useless
 
 The limit begins at the floor, so that backends can finish the work whose clients have left. The search raises it fast,
-as long as the rate of responses follows. Afterwards it is this rate times a target time (Little's law). The target is
+until responses take too long. Afterwards it is this rate times a target time (Little's law). The target is
 twice the usual response time from before the overload. So it does not drift, and several balancers agree on it.
 
 If responses are too slow even at the floor, load is not their cause. The target rises, or the limit is useless.
@@ -24,7 +24,6 @@ RAISED_RATIO: Final = 1.5  # of the response time at the floor
 ROUND: Final = 0.1  # the least seconds of a round
 ROUND_ATTEMPTS: Final = 20  # the least attempts of a round, unless the pool has very few places
 SEARCH_MAX: Final = 4.0  # the largest growth in a round of the search
-RISES: Final = 1.25  # the search ends if the response time rises by this factor, and the rate does not
 STEP_MIN: Final = 1.1  # the smallest change, so that a limit without an effect reaches the floor or its end
 STEP_MAX: Final = 2.0
 FALLING: Final = 0.8  # response times that fall by this factor in a round show a backlog that shrinks
@@ -53,7 +52,6 @@ class Controller:
     __slots__ = (
         "_before",
         "_latency",
-        "_rate",
         "_round_at",
         "_searches",
         "_slow_since",
@@ -71,7 +69,7 @@ class Controller:
         self.served = self.offered = 0.0
         self._usual_target = min(TARGET_RATIO * usual + TARGET_GAP, patience / 3)
         self._waited_at = now
-        self._latency = self._rate = 0.0  # of the last round
+        self._latency = 0.0  # of the last round
         self._cut()
         self.begin_round(counts, now)
 
@@ -117,16 +115,14 @@ class Controller:
             self._cut()
         else:
             end = End.USELESS
-        self._latency, self._rate = latency, rate
+        self._latency = latency
         return end
 
     def _grow(self, rate: float, latency: float) -> None:
-        is_saturated = self.limit > FLOOR and latency > RISES * self._latency and rate < RISES * self._rate
-        if self._searches and not is_saturated:
+        if self._searches:
             # Even if the backends are saturated already, they stay within a third of the patience.
             self.limit *= min(max(self.patience / 3 / max(latency, 1e-6), STEP_MAX), SEARCH_MAX)
         else:
-            self._searches = False
             self.limit = min(max(rate * self._target, self.limit * STEP_MIN), self.limit * STEP_MAX)
 
     def _slow_at_floor(self, latency: float, now: float, *, fails: bool) -> End | None:

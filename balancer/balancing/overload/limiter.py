@@ -39,8 +39,6 @@ WASTED: Final[tuple[Outcome, ...]] = (
 PLACE_KEPT: Final = 2.0
 # Seconds after which an upload loses its place, because the backend waits for the client. Most bodies arrive at once.
 UPLOAD_KEPT: Final = 0.05
-# A client that leaves within this share of the patience has spent its time in the queue, not at the backend.
-TELLS: Final = 1 / 3
 
 
 class Overload(NamedTuple):
@@ -158,11 +156,8 @@ class Limiter:
         if self._is_long_poll(method, target, seconds, now):
             return
         self._waste.wasted(seconds, client, now)
-        board, decision = self._board, self._decision
-        if self.places is None or not self.places.give_back(holder) or board is None or decision is None:
-            return
-        if seconds >= TELLS * decision.patience:
-            board.ended(seconds, is_wasted=True)
+        if self.places is not None and self.places.give_back(holder) and self._board is not None:
+            self._board.ended(seconds, is_wasted=True)
 
     def _is_long_poll(self, method: bytes, target: bytes, seconds: float, now: float) -> bool:
         if is_long_poll(seconds, self._waste.latest):

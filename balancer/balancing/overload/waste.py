@@ -13,7 +13,6 @@ Invariant: the wasted attempts of one client never raise an alarm for others.
 from typing import Final, NamedTuple
 
 ALARM: Final = 16.0  # if a third of all attempts is wasted, chance reaches this score once in 200,000 attempts
-FAST: Final = 8.0  # the weight of a response within the usual time, which shows that its backend has no backlog
 SLOW: Final = 1 / 3  # of the patience; the latest responses take longer in an overload
 OUTAGE: Final = 20.0  # this multiple of the patience is a long time without responses
 FOLLOWS: Final = 0.125  # the weight of a response in `latest`
@@ -63,9 +62,8 @@ class Waste:
         self.latest += (seconds - self.latest) * FOLLOWS
         self._silent_since = 0.0
         if self._of_all > 0.0 or self._of_others > 0.0:
-            weight = FAST if seconds <= self.usual else 1.0
-            self._of_all = max(self._of_all - weight, 0.0)
-            self._of_others = max(self._of_others - weight, 0.0)
+            self._of_all = max(self._of_all - 1.0, 0.0)
+            self._of_others = max(self._of_others - 1.0, 0.0)
 
     def wasted(self, seconds: float, client: int, now: float) -> None:
         """Count an attempt that a backend had for `seconds`."""
