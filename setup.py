@@ -25,7 +25,7 @@ from balancer.version import COMMIT, commit, version
 DATA_PATH = """
 clock
 transport/scheduling: timers turns
-transport/sockets: acceptor transports
+transport/sockets: acceptor datagrams transports
 protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
        plain_heads proxy_fields request request_fields response trusted_proxies
 protocols: grpc
@@ -40,6 +40,7 @@ balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections connection_server downstream http2_connection http2_ending
        http2_stream listeners protocol_choice request_turns tcp_connection tcp_exchange unread_responses
+proxy/udp: attempt choice plan port report session
 proxy/files: file_stream
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results
 proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel

@@ -567,6 +567,15 @@ TUNNEL_IDLE = _row(
     cause="the tunnel has no traffic for `tunnel_idle` of the pool",
     remedy="Let the client send pings, or raise `tunnel_idle`.",
 )
+SESSION_EVICTED = _row(
+    "session_evicted", _I, Phase.TUNNEL, 0,
+    cause="a UDP session or query without an answer made room for a new one",
+    remedy="If the clients are wanted, raise `udp.max_sessions` of the listener, or lower `udp.idle`.",
+)
+SESSION_OUTDATED = _row(
+    "session_outdated", _I, Phase.TUNNEL, 0,
+    cause="the backend of a UDP session was removed, or the listener no longer allows the session",
+)
 RESET_BY_CLIENT = _row(
     "reset_by_client", _D, Phase.TUNNEL, 0,
     cause="the client resets the connection",

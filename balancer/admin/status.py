@@ -275,7 +275,7 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 def needed_pools(config: model.Config) -> set[str | None]:
     """Return the names of the essential pools. If such a pool fails, clients of a route or TCP listener get errors."""
-    needed = pools_of_tcp(config.listeners)
+    needed = pools_of_tcp(config.listeners) | {each.udp.pool for each in config.listeners if each.udp is not None}
     for route in config.routes:
         match route.action if route.fallback is None else None:
             case model.PoolAction(pool=pool):

@@ -25,16 +25,17 @@ from balancer.config.schema.tables import plain_table
 from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools
 
 
-def plain_bind(form: BindForm, base: str, mode: int = 0o666) -> model.Bind:
+def plain_bind(form: BindForm, base: str, mode: int = 0o666, *, udp: bool = False) -> model.Bind:
     """Convert an address to listen on. `mode` is the default file mode of a Unix socket."""
     if form.path is not None:
         return model.Bind(path=located(form.path, base), mode=mode if form.mode is None else form.mode)
     host, port = addresses.bind_address(form.address or "")
-    return model.Bind(host=host, port=port)
+    return model.Bind(host=host, port=port, udp=udp)
 
 
 def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> model.Listener:
     listener = file.listeners[name]
+    udp = listener.udp
     served = set(routes if listener.served is None else listener.served)
     plain = set(() if listener.redirect_to_https is None else listener.routes or ())
     http2 = {name for name, pool in file.pools.items() if pool.protocol == "http2"}
@@ -46,7 +47,8 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         model.Listener,
         base,
         name=name,
-        bind=tuple(plain_bind(form, base) for form in listener.bind),
+        bind=tuple(plain_bind(form, base, udp=udp is not None) for form in listener.bind),
+        udp=None if udp is None else same(udp, model.Udp, idle=udp.effective_idle),
         routes=tuple(name for name in routes if name in served),
         plain_routes=tuple(name for name in routes if name in plain),
         http2=same(listener.effective_http2(carries_calls=carries_calls), model.Http2),
@@ -203,7 +205,7 @@ def convert(file: File, cores: int, base: str) -> model.Config:
         coordination=_coordination(file.coordination, base),
         containers=plain_containers(file),
         listeners=tuple(
-            each if each.tcp is None else for_tcp(each)
+            each if each.is_http else for_tcp(each)
             for each in (_listener(name, file, routes, base) for name in file.listeners)
         ),
         routes=tuple(_route(route, file, base) for route in enabled),
@@ -225,6 +227,6 @@ def plain_containers(file: File) -> model.Containers | None:
     api = api_address(section.api)
     points = section.entry_points
     if not points:
-        points = {name: name for name, one in file.listeners.items() if one.routes is None and one.tcp is None}
+        points = {name: name for name, one in file.listeners.items() if one.routes is None and one.is_http}
     host = section.host or urlsplit(api).hostname or "127.0.0.1"
     return same(section, model.Containers, api=api, entry_points=points, host=host)

@@ -265,6 +265,7 @@ class Supervisor:
         """Leave the sockets to systemd for the next daemon, and finish the exchanges of our workers."""
         await self._end_member()
         self._keeper.keep_sockets([sock.fileno() for each in self._bindings.heritage() for sock in each.sockets])
+        self._bindings.close_pipes()
         await step_down(self._workers, self._bindings)
         await self._let_go(keep_folder=False)
         self._keeper.leave()

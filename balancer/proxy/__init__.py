@@ -1,8 +1,9 @@
-"""The data path of a worker: requests and TCP connections, from clients to backends and back.
+"""The data path of a worker: requests, TCP connections and datagrams, from clients to backends and back.
 
 The folders, from the client to the backend:
 
-- `downstream`: the connections of clients, in all protocols.
+- `udp`: the datagrams of clients, and their sessions.
+- `downstream`: the connections of clients, in all other protocols.
 - `plans`: the configuration in the form that the data path uses.
 - `gates`: what a request must pass before the action of its route, such as limits and logins.
 - `files` and `cache`: responses without a backend.

@@ -13,7 +13,7 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.queue_tables import QueueTables
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.errors import DRAINED, SHUTDOWN, TUNNEL_CLOSED
+from balancer.errors import BACKEND_UNHEALTHY, DRAINED, ROLE_LOST_IN_TUNNEL, SHUTDOWN, TUNNEL_CLOSED
 from balancer.health.standing import Standing
 from balancer.health.streak import Streak
 from balancer.protocols.http1.host_fields import host_fields
@@ -28,6 +28,7 @@ from balancer.proxy.plans.challenges import Challenges
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
+from balancer.proxy.udp.ports import UdpPorts
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
@@ -82,6 +83,7 @@ class ProxyServer(ConnectionServer):
             rng=rng,
         )
         self.listeners = WorkerListeners(self)
+        self.udp = UdpPorts(self)
         self.retired = RetiredGenerations(self, self.listeners.listening)
         self.live = LiveStates(retry_tokens or LoadTable([0] * len(loads.own)), self.deadlines, queue_tables)
         self.silence_watch = SilenceWatch(registry, self._attempts_at, self.live.limit_changed)
@@ -163,6 +165,7 @@ class ProxyServer(ConnectionServer):
         self.live.rebind(snapshot)
         self.silence_watch.rebind(snapshot.config.pools, snapshot.pools)
         self._snapshot = snapshot
+        self.udp.reloaded()
         if old is not None:
             self.retired.replaced(old, snapshot, monotonic())
             self.free_spares()
@@ -233,6 +236,7 @@ class ProxyServer(ConnectionServer):
         """Update the gauges and counts of bytes that are computed only on demand. O(backends), with pauses."""
         if self._snapshot is None:
             return
+        self.udp.count_kernel_drops()
         for pool, length in self.live.queue_lengths().items():
             self.registry.cells(metrics.QUEUE_LENGTH, pool)[0] = length
         backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
@@ -269,9 +273,10 @@ class ProxyServer(ConnectionServer):
         return (exchange.attempt for exchange in _under_way(list(self.downstreams), slots))
 
     def end_tunnels(self, slots: Collection[int]) -> None:
-        """End all tunnels and streams of gRPC to these backends, because an operator wants no more traffic there. Data
-        that has arrived is still sent. O(clients).
+        """End all tunnels, UDP sessions and streams of gRPC to these backends, because an operator wants no more
+        traffic there. Data that has arrived is still sent. O(clients).
         """
+        self.udp.leave(dict.fromkeys(slots, TUNNEL_CLOSED))
         for exchange in _under_way(list(self.downstreams), slots):
             if exchange.tunnel is not None:
                 exchange.tunnel.end(TUNNEL_CLOSED)
@@ -284,6 +289,13 @@ class ProxyServer(ConnectionServer):
         backends. With many clients, this work is spread over several turns of the event loop. O(clients).
         """
         self.live.apply_standings(changes, down)
+        self.udp.leave(
+            {
+                each.slot: ROLE_LOST_IN_TUNNEL if each.ends_connections else BACKEND_UNHEALTHY
+                for each in changes
+                if each.ends_connections or (each.unhealthy and not each.eligible)
+            }
+        )
         unhealthy = frozenset(each.slot for each in changes if each.unhealthy and not each.ends_connections)
         if unhealthy:
             self._leave_fetches(Attempt.leave_unhealthy, unhealthy)
@@ -327,6 +339,7 @@ class ProxyServer(ConnectionServer):
         connections.
         """
         self.closing = True
+        self.udp.release_all()
         await self.listeners.close()
         for downstream in list(self.downstreams):
             downstream.close_for_shutdown(READ_AFTER_FIN_SECONDS)
@@ -350,6 +363,7 @@ class ProxyServer(ConnectionServer):
             if not left:
                 break
             await self._wait_gone(min(left))
+        await self.udp.finish(self._is_grace_over)
         await self.cache.finish(self._is_grace_over)
         if self._snapshot is not None:
             for backend in self._snapshot.backends.values():

@@ -45,6 +45,11 @@ LISTENER_OPENED = _event(
     "listener.opened", "A reload opened a socket for a new address or worker.", "listener", "address"
 )
 LISTENER_CLOSED = _event("listener.closed", "An address accepts no more connections.", "listener", "address")
+UDP_SESSIONS_LOST = _event(
+    "listener.udp_sessions_lost",
+    "A worker could not take over all UDP sessions from its predecessor. Their clients get new sessions.",
+    *("listener", "error"),
+)
 HANDSHAKE_FAILED = _event(
     "listener.handshake_failed",
     "A TLS handshake with a client failed. Each reason is logged at most once a minute; `unlogged` counts "

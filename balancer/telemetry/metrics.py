@@ -70,6 +70,24 @@ GRPC_CALLS = _family(
     "pool",
     "grpc_code",
 )
+UDP_SESSIONS = _family(
+    "balancer_udp_sessions", Kind.GAUGE, "Open UDP sessions, and queries that wait for their answer.", "listener"
+)
+UDP_DATAGRAMS = _family(
+    "balancer_udp_datagrams_total",
+    Kind.COUNTER,
+    "Datagrams by direction: out = sent to the backend, in = received from it.",
+    "pool",
+    "backend",
+    "direction",
+)
+UDP_DROPPED = _family(
+    "balancer_udp_dropped_total",
+    Kind.COUNTER,
+    "Datagrams of clients or backends that were dropped, also by the kernel.",
+    "listener",
+    "reason",
+)
 REQUEST_DURATION = _family(
     "balancer_request_duration_seconds",
     Kind.HISTOGRAM,

@@ -92,7 +92,7 @@ def _several_balancers(acme: Acme, place: Path, file: File, source: Source) -> I
 
 
 def _challenge(acme: Acme, listener: Listener, place: Path, file: File, source: Source) -> Iterator[Problem]:
-    speaks_http = any(each.tls is None and each.tcp is None for each in file.listeners.values())
+    speaks_http = any(each.tls is None and each.is_http for each in file.listeners.values())
     challenge = acme.challenge
     if challenge == "auto":
         challenge = "http" if speaks_http else "tls"

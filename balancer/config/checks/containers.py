@@ -26,8 +26,8 @@ def check_containers(file: File, source: Source) -> Iterator[Problem]:
         if listener not in listeners:
             advice = did_you_mean(listener, listeners)
             yield source.problem(spot, f"there is no listener {shown(listener)}; {advice}")
-        elif listener in file.listeners and file.listeners[listener].tcp is not None:
-            yield source.problem(spot, f"{shown(listener)} carries TCP connections, and labels make routes for HTTP")
+        elif listener in file.listeners and not file.listeners[listener].is_http:
+            yield source.problem(spot, f"{shown(listener)} carries TCP or UDP, and labels make routes for HTTP")
     if not section.entry_points and all(one.routes is not None for one in file.listeners.values()) and file.listeners:
         yield source.problem(
             place,

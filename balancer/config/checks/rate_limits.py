@@ -27,10 +27,11 @@ def check_rate_limits(file: File, source: Source) -> Iterator[Problem]:
         used.update(listener.rate_limits)
         yield from _references(listener.rate_limits, place, source)
         for index, limit in enumerate(listener.rate_limits):
-            if listener.tcp is not None and limit in file.rate_limits and file.rate_limits[limit].requests is not None:
+            if not listener.is_http and limit in file.rate_limits and file.rate_limits[limit].requests is not None:
+                kind = "TCP" if listener.udp is None else "UDP"
                 yield source.problem(
                     (*place, index),
-                    f"{shown(limit)} limits requests, but this listener carries TCP; use a limit with connections",
+                    f"{shown(limit)} limits requests, but this listener carries {kind}; use a limit with connections",
                 )
     for number, route in enumerate(file.routes):
         if route.exempt:

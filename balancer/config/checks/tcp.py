@@ -51,10 +51,8 @@ def check_tcp(file: File, source: Source) -> Iterator[Problem]:
             yield from _names(listener.tcp.server_names, ("listeners", name, "tcp", "server_names"), file, source)
         if listener.tls is not None:
             yield from _names(listener.tls.passthrough, ("listeners", name, "tls", "passthrough"), file, source)
-    carried = tcp_pools(file)
-    if not carried:
-        return
     yield from _routes(file, source)
+    carried = tcp_pools(file)
     by_tcp = pools_of_tcp(file.listeners.values())
     for name, pool in file.pools.items():
         if name in by_tcp and may_need_role(pool) and not source.damaged(("pools", name, "health_check")):
@@ -133,10 +131,10 @@ def _is_address(name: str) -> bool:
 
 
 def _routes(file: File, source: Source) -> Iterator[Problem]:
-    if file.routes and all(listener.tcp is not None for listener in file.listeners.values()):
+    if file.routes and file.listeners and not any(listener.is_http for listener in file.listeners.values()):
         yield source.problem(
             ("routes",),
-            "no listener serves HTTP, so no request reaches them; add a listener without `tcp`",
+            "no listener serves HTTP, so no request reaches them; add a listener without `tcp` or `udp`",
             warning=True,
         )
 

@@ -28,6 +28,7 @@ from balancer.config.checks.routes import check_routes
 from balancer.config.checks.sticky import check_sticky
 from balancer.config.checks.tables import check_tables
 from balancer.config.checks.tcp import check_tcp
+from balancer.config.checks.udp import check_udp
 from balancer.config.convert import plain_bind
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema import addresses
@@ -35,7 +36,7 @@ from balancer.config.schema.fields import did_you_mean, located
 from balancer.config.schema.file import File
 from balancer.config.schema.listeners import BindForm, Listener, ListenerTls
 from balancer.config.schema.scalars import shown
-from balancer.config.schema.tcp_pools import http_pools, tcp_pools
+from balancer.config.schema.tcp_pools import http_pools, tcp_pools, udp_pools
 from balancer.errors import Problem
 
 
@@ -66,6 +67,7 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
         *check_rate_limits(file, source),
         *check_sticky(file, source),
         *check_tcp(file, source),
+        *check_udp(file, source),
         *_redirects(file, source),
         *_unused(file, source),
         *_switched_off(file, source),
@@ -97,6 +99,11 @@ def _is_only_member(file: File, source: Source) -> bool:
     return source.given(("coordination", "embedded")) and not listens and not traffic
 
 
+def _is_udp(listener: str, source: Source) -> bool:
+    """This also holds if the section has an error, and so is missing in the model."""
+    return source.given(("listeners", listener, "udp"))
+
+
 def _traffic(file: File, source: Source) -> Iterator[Problem]:
     if not source.given(("listeners",)):
         yield source.problem(
@@ -107,7 +114,9 @@ def _traffic(file: File, source: Source) -> Iterator[Problem]:
         )
     elif not file.listeners and not source.damaged(("listeners",)):
         yield source.problem(("listeners",), 'is empty; write at least one, such as web: {bind: "0.0.0.0:8080"}')
-    http = not file.listeners or any(listener.tcp is None for listener in file.listeners.values())
+    http = not file.listeners or any(
+        listener.is_http and not _is_udp(name, source) for name, listener in file.listeners.items()
+    )
     needed = http and not source.given(("containers",))
     if needed and not source.given(("routes",)):
         yield source.problem(
@@ -130,20 +139,22 @@ class _Claim(NamedTuple):
 
     owner: str
     path: Path
+    udp: bool = False
 
 
 def _binds(file: File, source: Source, base: str) -> Iterator[Problem]:
     """Check that each address is complete and used only once. 0.0.0.0 includes all IPv4 addresses."""
     forms = [
-        (form, _Claim(f"listener {name}", ("listeners", name, "bind", index)))
+        (form, _Claim(f"listener {name}", ("listeners", name, "bind", index), _is_udp(name, source)))
         for name, listener in file.listeners.items()
         for index, form in enumerate(listener.bind)
     ]
     forms.append((file.admin.bind, _Claim("the admin API", ("admin", "bind"))))
     for address, what, path in member_binds(file.coordination):
         forms.append((BindForm(address=address), _Claim(what, path)))
-    taken: dict[_Mark, _Claim] = {}
+    by_protocol: dict[bool, dict[_Mark, _Claim]] = {False: {}, True: {}}
     for form, claim in forms:
+        taken = by_protocol[claim.udp]
         wrong = list(_bind_form(form, claim.path, source, base))
         yield from wrong
         if wrong or (form.address is None and form.path is None):
@@ -308,7 +319,7 @@ def _unused(file: File, source: Source) -> Iterator[Problem]:
     used = {*source.names_under(("routes",), "pool"), *source.names_under(("routes",), "fallback")}
     # `names_under` returns names as they are written, such as `${NAME}`. `http_pools` and `tcp_pools` add the same
     # names with their variables replaced.
-    used |= http_pools(file) | tcp_pools(file)
+    used |= http_pools(file) | tcp_pools(file) | udp_pools(file)
     misspelled = not used <= {"", *file.pools}  # an unknown name may be a misspelling of a pool that seems to be unused
     for name in file.pools:
         if name not in used and not misspelled and file.containers is None:  # containers may use the pool

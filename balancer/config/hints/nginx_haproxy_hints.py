@@ -141,7 +141,7 @@ NGINX = {
     "ssl_preread": "tcp.server_names of a listener",
     "proxy_timeout": "tunnel_idle of a pool",
     "preread_timeout": "timeouts.head of a listener",
-    "udp": "unsupported: only HTTP and TCP are forwarded",
+    "udp": "udp of a listener",
 }
 HAPROXY = {
     "global": "the whole file",

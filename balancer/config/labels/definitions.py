@@ -160,7 +160,7 @@ def defined_by(labels: Mapping[str, str]) -> Labels:
             others.add(section)
     if others & {"tcp", "udp"}:
         found.problems.append(
-            "routers for TCP and UDP are not read from labels; write a listener with `tcp` in the file"
+            "routers for TCP and UDP are not read from labels; write a listener with `tcp` or `udp` in the file"
         )
     if "tls" in others:
         found.problems.append("certificates are not read from labels; write them in `tls` of a listener")

@@ -50,6 +50,7 @@ from balancer.config.model.sticky import Sticky
 from balancer.config.model.tables import LookupTable
 from balancer.config.model.tcp import Tcp
 from balancer.config.model.tracing import Tracing
+from balancer.config.model.udp import Udp
 
 __all__ = [
     "IGNORE_WEIGHTS",
@@ -113,4 +114,5 @@ __all__ = [
     "Struct",
     "Tcp",
     "Tracing",
+    "Udp",
 ]

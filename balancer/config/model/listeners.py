@@ -14,15 +14,17 @@ from balancer.config.model.headers import RouteHeaders
 from balancer.config.model.rate_limits import RateLimit
 from balancer.config.model.tables import LookupTable
 from balancer.config.model.tcp import Tcp
+from balancer.config.model.udp import Udp
 
 
 class Bind(Struct, frozen=True, kw_only=True):
-    """One address to listen on: a TCP host and port, or the path of a Unix socket with its file mode."""
+    """One address to listen on: a host and port of TCP or `udp`, or the path of a Unix socket with its file mode."""
 
     host: str = ""
     port: int = 0
     path: str = ""
     mode: int = 0o666
+    udp: bool = False
 
     @property
     def text(self) -> str:
@@ -100,7 +102,8 @@ class Listener(Struct, frozen=True, kw_only=True):
     http10_keepalive: bool = False
     http2: Http2 | None = None  # None means that clients cannot use HTTP/2
     forwarded: bool = False  # whether to send the field Forwarded (RFC 7239)
-    tcp: Tcp | None = None  # None means HTTP
+    tcp: Tcp | None = None
+    udp: Udp | None = None
     proxy_protocol: tuple[str, ...] = ()  # networks and "unix", as in `trusted_proxies`
     allow: tuple[str, ...] = ()
     deny: tuple[str, ...] = ()
@@ -117,3 +120,7 @@ class Listener(Struct, frozen=True, kw_only=True):
     access_log: AccessLog | None = None
     limits: ListenerLimits = ListenerLimits()
     timeouts: ListenerTimeouts = ListenerTimeouts()
+
+    @property
+    def is_http(self) -> bool:
+        return self.tcp is None and self.udp is None

@@ -1,4 +1,4 @@
-"""The routes of TCP connections. The data path uses them like HTTP routes.
+"""The routes of TCP connections and UDP sessions. The data path uses them like HTTP routes.
 
 Such a route has only hosts and a pool. The host of a connection is the server name that its TLS client sends.
 """
@@ -14,7 +14,7 @@ UNNAMED = "-"
 
 
 def for_tcp(listener: model.Listener) -> model.Listener:
-    """Keep only the settings for TCP. Otherwise an HTTP setting, such as a login, could replace the network checks."""
+    """Keep only the settings for TCP or UDP. Otherwise a setting such as a login could replace the network checks."""
     tls, tcp = listener.tls, listener.tcp
     if tls is not None and tcp is not None:
         tls = msgspec.structs.replace(tls, alpn=tcp.alpn)
@@ -23,6 +23,7 @@ def for_tcp(listener: model.Listener) -> model.Listener:
         bind=listener.bind,
         tls=tls,
         tcp=tcp,
+        udp=listener.udp,
         proxy_protocol=listener.proxy_protocol,
         allow=listener.allow,
         deny=listener.deny,
@@ -35,7 +36,9 @@ def for_tcp(listener: model.Listener) -> model.Listener:
 
 
 def tcp_routes(listener: model.Listener) -> dict[str, model.Route]:
-    """Return the routes of a TCP listener by name, in order of priority. An HTTP listener has none."""
+    """Return the routes of a TCP or UDP listener by name, in order of priority. An HTTP listener has none."""
+    if listener.udp is not None:
+        return {UNNAMED: model.Route(name=UNNAMED, action=model.PoolAction(pool=listener.udp.pool))}
     tcp = listener.tcp
     if tcp is None:
         return {}

@@ -33,6 +33,7 @@ from balancer.config.schema.forward_auth import ForwardAuth
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import AnyMethod
 from balancer.config.schema.scalars import boolean, shown
+from balancer.config.schema.udp import Udp
 
 _PROTOCOL = re.compile(r"[!-~]{1,255}")  # RFC 7301 section 3.1 allows any bytes, but all registered names are ASCII
 
@@ -344,6 +345,11 @@ class Listener(Base):
         description="Forward TCP connections instead of HTTP requests: the name of the pool, or a mapping. Unset: the "
         "listener serves HTTP.",
     )
+    udp: Udp | None = key(
+        None,
+        description="Forward UDP datagrams: the name of the pool, or a mapping. Another listener may use the same "
+        "address for TCP. Unset: the listener uses TCP.",
+    )
     proxy_protocol: Annotated[list[Annotated[str, of("CIDR, or unix", _reporting)]], OneOrMany()] = key(
         list,
         description="Load balancers in front that report the client's address with the PROXY protocol, version 1 or 2. "
@@ -396,9 +402,13 @@ class Listener(Base):
     limits: ListenerLimits = key(ListenerLimits, description="Limits for what clients may send.")
     timeouts: ListenerTimeouts = key(ListenerTimeouts, description="Time limits for clients.")
 
+    @property
+    def is_http(self) -> bool:
+        return self.tcp is None and self.udp is None
+
     def effective_http2(self, *, carries_calls: bool) -> Http2 | None:
         """Return None if clients cannot use HTTP/2. `carries_calls` means that a pool of the listener speaks it."""
-        if self.tcp is not None:
+        if not self.is_http:
             return None
         if "http2" in self.model_fields_set:
             return self.http2
@@ -407,7 +417,7 @@ class Listener(Base):
     @property
     def served(self) -> list[str] | None:
         """The names of the routes that requests to this listener can reach. None means all routes."""
-        if self.tcp is not None:
+        if not self.is_http:
             return []
         if self.redirect_to_https is None:
             return self.routes

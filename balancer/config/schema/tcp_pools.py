@@ -1,4 +1,4 @@
-"""Which pools get TCP connections, and which get HTTP requests."""
+"""Which pools get TCP connections, UDP datagrams or HTTP requests."""
 
 from balancer.config.schema.file import File
 from balancer.config.schema.routes import Route
@@ -13,6 +13,10 @@ def tcp_pools(file: File) -> set[str]:
         if listener.tls is not None:
             found |= set(listener.tls.passthrough.values())
     return found - {""}
+
+
+def udp_pools(file: File) -> set[str]:
+    return {listener.udp.pool for listener in file.listeners.values() if listener.udp is not None}
 
 
 def pools_of(route: Route) -> set[str]:

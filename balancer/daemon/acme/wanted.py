@@ -55,7 +55,7 @@ def wanted_by(listener: Listener, config: Config) -> Iterator[Wanted]:
 def _challenges(acme: Acme, config: Config) -> tuple[ChallengeKind, ...]:
     if acme.challenge != "auto":
         return (acme.challenge,)
-    if not any(one.tls is None and one.tcp is None for one in config.listeners):
+    if not any(one.tls is None and one.is_http for one in config.listeners):
         return ("tls",)
     # The authority may not be able to reach the listener for http, so tls is tried as well. In a cluster, tls cannot be
     # used, because other balancers can only answer http challenges.

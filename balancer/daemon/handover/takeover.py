@@ -29,6 +29,7 @@ from balancer.daemon.handover.takeover_messages import (
     Refused,
     Serving,
     TakeOver,
+    UdpAddress,
     WorkerGone,
 )
 from balancer.daemon.workers.listening_sockets import InheritedAddress
@@ -103,6 +104,8 @@ class Predecessor:
                     known = inheritance.admin if admin else inheritance.addresses
                     sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
                     known.append(InheritedAddress(bind, sockets, listener, tls, file))
+                case UdpAddress(listener, bind):
+                    _add_udp(inheritance.addresses, listener, bind, descriptors)
                 case Folder(path):
                     (lock,) = descriptors
                     inheritance.folder = path, lock
@@ -117,7 +120,8 @@ class Predecessor:
 
         channel = self._new_channel(self._sock.dup(), received, lost)
         try:
-            channel.send(Hello(__version__, kinds=(Past.__name__, CacheMemory.__name__, CacheIndex.__name__)))
+            kinds = tuple(kind.__name__ for kind in (Past, CacheMemory, CacheIndex, UdpAddress))
+            channel.send(Hello(__version__, kinds=kinds))
             async with asyncio.timeout(OFFER_TIMEOUT):
                 await done
         except (TimeoutError, ChannelError):
@@ -217,23 +221,37 @@ class Predecessor:
         return Channel(sock, Message, received=received, lost=lost)
 
 
+def _add_udp(addresses: list[InheritedAddress], listener: str, bind: Bind, descriptors: Sequence[int]) -> None:
+    """Add the sockets and pipes of a message. An address with many sockets needs several messages."""
+    sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+    last = addresses[-1] if addresses else None
+    if last is None or last.bind != bind or last.sockets[0].getsockname() != sockets[0].getsockname():
+        last = InheritedAddress(bind, [], listener)
+        addresses.append(last)
+    last.sockets += sockets[::2]
+    last.pipes += sockets[1::2]
+
+
 def inherited_sockets(found: Sequence[tuple[str, int]]) -> Inheritance:
     """Group listening sockets by their addresses. `found` has the names and descriptors that systemd passed.
 
     An address may have several sockets. Descriptors that are not listening sockets are closed.
     """
-    by_place: dict[tuple[str, int, str], InheritedAddress] = {}
+    by_place: dict[Bind, InheritedAddress] = {}
     for _, descriptor in found:
         sock = socket.socket(fileno=descriptor)
-        if sock.type != socket.SOCK_STREAM or not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+        udp = sock.type == socket.SOCK_DGRAM and sock.family in (socket.AF_INET, socket.AF_INET6)
+        if not udp and (
+            sock.type != socket.SOCK_STREAM or not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+        ):
             sock.close()
             continue
         sock.setblocking(False)
-        place = _place(sock)
-        if place not in by_place:
-            host, port, path = place
-            by_place[place] = InheritedAddress(Bind(host=host, port=port, path=path), [], file=_file(path))
-        by_place[place].sockets.append(sock)
+        host, port, path = _place(sock)
+        bind = Bind(host=host, port=port, path=path, udp=udp)
+        if bind not in by_place:
+            by_place[bind] = InheritedAddress(bind, [], file=_file(path))
+        by_place[bind].sockets.append(sock)
     return Inheritance(addresses=list(by_place.values()))
 
 

@@ -52,6 +52,16 @@ class Address(Struct, frozen=True, tag=True):
     admin: bool = False
 
 
+class UdpAddress(Struct, frozen=True, tag=True):
+    """Like `Address`. The descriptor of each socket is followed by that of the pipe for its sessions.
+
+    Sent only if `Hello.kinds` lists this message.
+    """
+
+    listener: str
+    bind: Bind
+
+
 class Folder(Struct, frozen=True, tag=True):
     """The runtime folder. The descriptor that holds its lock comes with the message."""
 
@@ -160,4 +170,4 @@ class Left(Struct, frozen=True, tag=True):
 
 Message = (
     Hello | Address | Folder | Offered | Prepared | Refused | TakeOver | Serving | Counted | Past | WorkerGone | Left
-) | (CacheMemory | CacheIndex)
+) | (CacheMemory | CacheIndex | UdpAddress)

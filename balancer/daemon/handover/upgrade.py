@@ -29,6 +29,7 @@ from balancer.daemon.handover.takeover_messages import (
     Refused,
     Serving,
     TakeOver,
+    UdpAddress,
     WorkerGone,
 )
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
@@ -116,9 +117,21 @@ class Successor:
     def _offer(self, addresses: Iterable[InheritedAddress], *, admin: bool) -> None:
         assert self._channel is not None
         for one in addresses:
+            if one.bind.udp:
+                self._offer_udp(one)
+                continue
             for first in range(0, len(one.sockets), FDS_MAX):
                 part = [sock.fileno() for sock in one.sockets[first : first + FDS_MAX]]
                 self._channel.send(Address(one.listener, one.tls, one.bind, one.file, admin), part)
+
+    def _offer_udp(self, address: InheritedAddress) -> None:
+        assert self._channel is not None
+        if UdpAddress.__name__ not in self._kinds:
+            return
+        descriptors = [each.fileno() for both in zip(address.sockets, address.pipes, strict=True) for each in both]
+        most = FDS_MAX // 2 * 2
+        for first in range(0, len(descriptors), most):
+            self._channel.send(UdpAddress(address.listener, address.bind), descriptors[first : first + most])
 
     async def _next(self, wanted: type[M], timeout: float, late: str) -> M:
         """Wait for the successor's next message, which must be of the type `wanted`.

@@ -3,6 +3,9 @@
 Invariant: the supervisor closes a socket only when workers are about to empty its queue. The reason: when the last
 process closes a socket, the kernel resets all connections that still wait in its queue. A socket that stays in use is
 never closed, even if it moves to another listener.
+
+A UDP address never gets further sockets, because the kernel would then send most clients to a worker that does not have
+their session. Each UDP socket has a pipe, on which its reader passes the sessions on (`balancer.proxy.udp.handover`).
 """
 
 import os
@@ -16,6 +19,7 @@ import msgspec
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
 from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach
+from balancer.transport.ipc.message_channel import pair
 from balancer.transport.sockets.listening import BindError, bind_sockets, bound, file_identity, remove_unix, url
 
 _RETRY = 0.05
@@ -47,6 +51,7 @@ class InheritedAddress(msgspec.Struct):
     listener: str = ""
     tls: bool = False
     file: tuple[int, int] | None = None  # device and inode of a Unix socket's file
+    pipes: list[socket.socket] = []  # for UDP: one for each socket, unless systemd has passed them
 
 
 class _Address(msgspec.Struct):
@@ -62,10 +67,9 @@ class _Address(msgspec.Struct):
         return next(iter(self.sockets.values()))
 
     @property
-    def place(self) -> tuple[str, int, str]:
-        """The host, port and path where the sockets are bound. Several addresses can have the same values here."""
-        real = self.first.bind
-        return real.host, real.port, real.path
+    def place(self) -> tuple[str, int, str, bool]:
+        """Where the sockets are bound. Several addresses can have the same place."""
+        return _place(self.first.bind)
 
 
 class _Wanted(msgspec.Struct, frozen=True):
@@ -120,6 +124,7 @@ class ListeningSockets:
         self._streams: frozenset[str] = frozenset()
         self._files: dict[str, tuple[int, int]] = {}
         self._next_key = 1
+        self._pipes: dict[socket.socket, socket.socket] = {}  # by UDP socket: the pipe from its latest reader
         self._inherited_files: dict[str, tuple[int, int]] = {}
         # The inherited sockets that the configuration does not need; `own` closes them.
         self._not_wanted: Rebinding | None = None
@@ -157,6 +162,7 @@ class ListeningSockets:
             for slot, sock in enumerate(one.sockets):
                 self._add(change, address, slot, sock)
             self._addresses.append(address)
+            self._pipes.update(zip(one.sockets, one.pipes, strict=False))
             if one.file is not None:
                 self._inherited_files[one.bind.path] = one.file
 
@@ -183,9 +189,28 @@ class ListeningSockets:
         """Yield every address with its sockets, so that another process can inherit the sockets."""
         for each in self._addresses:
             sockets = dict.fromkeys(one.sock for one in each.sockets.values())
-            yield InheritedAddress(
-                each.written, list(sockets), each.listener, each.tls, self._files.get(each.written.path)
-            )
+            pipes = [self._pipe_of(sock) for sock in sockets] if each.written.udp else []
+            file = self._files.get(each.written.path)
+            yield InheritedAddress(each.written, list(sockets), each.listener, each.tls, file, pipes)
+
+    def pipes_for_reader(self, sock: socket.socket) -> tuple[socket.socket, socket.socket]:
+        """Return the pipes for the next reader of a UDP socket: from its predecessor, and to its successor. The caller
+        must close both.
+        """
+        incoming = self._pipe_of(sock)
+        self._pipes[sock], outgoing = pair()
+        return incoming, outgoing
+
+    def _pipe_of(self, sock: socket.socket) -> socket.socket:
+        if sock not in self._pipes:  # nobody has read this socket, so its pipe has ended
+            self._pipes[sock], far = pair()
+            far.close()
+        return self._pipes[sock]
+
+    def close_pipes(self) -> None:
+        """Let the workers know that nobody will take their UDP sessions."""
+        while self._pipes:
+            self._pipes.popitem()[1].close()
 
     @property
     def slots(self) -> int:
@@ -223,6 +248,7 @@ class ListeningSockets:
         """
         for each in self.all():
             each.sock.close()
+        self.close_pipes()
         self._addresses.clear()
 
     def remove_files(self) -> None:
@@ -250,8 +276,7 @@ class ListeningSockets:
         for (listener, tls, bind), same in zip(wanted, found, strict=True):
             moved = None
             if same is None and (bind.path or bind.port):
-                place = (bind.host, bind.port, bind.path)
-                moved = next((each for each in left if each.place == place), None)
+                moved = next((each for each in left if each.place == _place(bind)), None)
                 if moved is not None:
                     left.remove(moved)
             addresses.append(_Wanted(listener, tls, bind, same, moved))
@@ -301,6 +326,8 @@ class ListeningSockets:
         """Close the supervisor's copies of unused sockets. Workers then empty the queues and close their copies."""
         for each in change.closing:
             each.sock.close()
+            if each.sock in self._pipes:
+                self._pipes.pop(each.sock).close()
             identity = self._files.pop(each.bind.path, None)
             if identity is not None:
                 _remove(each.bind.path, identity)
@@ -328,10 +355,10 @@ class ListeningSockets:
         try:
             sockets = _open(bind, len(slots))
         except BindError as error:
-            ours = [each for each in self.all() if each.bind.port == bind.port != 0]
+            ours = [each for each in self.all() if each.bind.port == bind.port != 0 and each.bind.udp == bind.udp]
             if not error.in_use or not ours:
                 raise
-            sockets = [_beside_ours(bind, ours)]
+            sockets = _beside_ours(bind, ours, len(slots))
         change._opened += sockets
         if bind.path:
             with as_starter():
@@ -344,7 +371,7 @@ class ListeningSockets:
     def _with_slots(self, change: Rebinding, address: _Address, slots: Sequence[int]) -> _Address:
         """Return `address`. If some of the `slots` have no socket yet, return a copy with sockets for them."""
         missing = [slot for slot in slots if slot not in address.sockets]
-        if not missing:
+        if not missing or address.written.udp:
             return address
         address = _Address(address.listener, address.tls, address.written, dict(address.sockets))
         for slot in missing:
@@ -368,20 +395,17 @@ def _is_the_same(address: _Address, listener: str, tls: bool, bind: Bind) -> boo
 
     Only the mode of a Unix socket's file may differ.
     """
-    written = address.written
-    return (address.listener, address.tls, written.host, written.port, written.path) == (
-        listener,
-        tls,
-        bind.host,
-        bind.port,
-        bind.path,
-    )
+    return (address.listener, address.tls, _place(address.written)) == (listener, tls, _place(bind))
+
+
+def _place(bind: Bind) -> tuple[str, int, str, bool]:
+    return bind.host, bind.port, bind.path, bind.udp
 
 
 def _open(bind: Bind, slots: int) -> list[socket.socket]:
     """Open sockets with `bind_sockets`. If necessary, act as the user that started the daemon (the starter).
 
-    TCP sockets are always bound as the starter. There are two reasons: only root may bind low ports, and the kernel
+    Ports are always bound as the starter. There are two reasons: only root may bind low ports, and the kernel
     lets sockets share a port only if the same user has bound them.
 
     A Unix socket is bound as the starter only if the daemon's user may not create the socket file. The daemon's user
@@ -410,12 +434,15 @@ def _remove(path: str, identity: tuple[int, int]) -> None:
             remove_unix(path, identity)
 
 
-def _beside_ours(bind: Bind, ours: Iterable[ListeningSocket]) -> socket.socket:
+def _beside_ours(bind: Bind, ours: Iterable[ListeningSocket], slots: int) -> list[socket.socket]:
     """Bind a port that we already use with another IP address, for example 127.0.0.1:80 while 0.0.0.0:80 is open."""
     for each in ours:
         each.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    if bind.udp:
+        with as_starter():
+            return bind_sockets(bind, slots, exclusive=False)
     family = socket.AF_INET6 if ":" in bind.host else socket.AF_INET
-    return _another(family, (bind.host, bind.port), bind)
+    return [_another(family, (bind.host, bind.port), bind)]
 
 
 # Act as the user that started the daemon, for two reasons. That user may bind low ports. And a port can be shared only

@@ -217,7 +217,10 @@ class ListenOn(msgspec.Struct, frozen=True):
 
 
 class Listen(Struct, frozen=True, tag=True):
-    """Accept connections on these sockets. Their descriptors come with the message, in the order of `sockets`."""
+    """Accept connections on these sockets. Their descriptors come with the message, in the order of `sockets`.
+
+    Two more follow that of a UDP socket: the pipe from its previous reader, and the pipe to its next one.
+    """
 
     sockets: tuple[ListenOn, ...]
 

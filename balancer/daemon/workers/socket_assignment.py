@@ -12,6 +12,7 @@ socket open.
 import asyncio
 import socket
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 
 from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Listen, ListenOn, Unlisten
@@ -28,6 +29,7 @@ COMMAND_TIMEOUT = 5.0
 # After the kernel begins to refuse new connections, the sockets stay open for this many seconds. A distant client may
 # have sent its SYN just before the refusals began. Its ACK arrives one round trip later, and must still be accepted.
 HANDSHAKE = 0.25
+SOCKETS_PER_MESSAGE = FDS_MAX // 3  # a UDP socket comes with two pipes
 
 
 class SocketAssignment:
@@ -170,10 +172,15 @@ class SocketAssignment:
             child.kill()  # the next worker of this slot gets the correct sockets when it starts
 
     async def _listen(self, child: WorkerProcess, sockets: Sequence[ListeningSocket]) -> None:
-        for first in range(0, max(len(sockets), 1), FDS_MAX):
-            part = sockets[first : first + FDS_MAX]
+        for first in range(0, max(len(sockets), 1), SOCKETS_PER_MESSAGE):
+            part = sockets[first : first + SOCKETS_PER_MESSAGE]
             message = Listen(tuple(ListenOn(each.key, each.listener, each.bind) for each in part))
-            await child.request(message, timeout=COMMAND_TIMEOUT, descriptors=[each.sock.fileno() for each in part])
+            with ExitStack() as stack:
+                descriptors = []
+                for each in part:
+                    pipes = self._bindings.pipes_for_reader(each.sock) if each.bind.udp else ()
+                    descriptors += [each.sock.fileno(), *(stack.enter_context(pipe).fileno() for pipe in pipes)]
+                await child.request(message, timeout=COMMAND_TIMEOUT, descriptors=descriptors)
 
     async def _unlisten(self, child: WorkerProcess, sockets: Iterable[ListeningSocket]) -> None:
         keys = tuple(each.key for each in sockets)

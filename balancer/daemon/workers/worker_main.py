@@ -222,7 +222,10 @@ class Worker:
             case Unlisten(keys):
                 server = self._serving()
                 for key in keys:
-                    await server.listeners.unlisten(self._keys.pop(key))
+                    if key in server.udp:
+                        server.udp.release(key)
+                    else:
+                        await server.listeners.unlisten(self._keys.pop(key))
                 return Done()
             case Drain() as message:
                 await self._drain(message)
@@ -345,7 +348,11 @@ class Worker:
         server = self._serving()
         for each in message.sockets:
             sock = socket.socket(fileno=descriptors.pop(0))
-            self._keys[each.key] = await server.listen(each.listener, sock)
+            if each.bind.udp:
+                incoming, outgoing = (socket.socket(fileno=descriptors.pop(0)) for _ in range(2))
+                server.udp.listen(each.key, each.listener, sock, (incoming, outgoing))
+            else:
+                self._keys[each.key] = await server.listen(each.listener, sock)
         if not self._settled:
             self._settled = True
             settle_memory()

@@ -112,8 +112,13 @@ def _count_failure(exchange: "BaseExchange") -> None:
     registry, destination = exchange.server.registry, exchange.destination
     route = "-" if exchange.route is None else exchange.route.name
     pool = "-" if destination is None else destination.pool.name
-    registry.cells(metrics.FAILED_REQUESTS, exchange.downstream.listener.name, route, pool)[0] += 1
     reason = error_reason(exchange.outcome, exchange.status, attempted=exchange.attempt.number > 0)
+    count_failure(registry, exchange.downstream.listener.name, route, pool, reason)
+
+
+def count_failure(registry: Registry, listener: str, route: str, pool: str, reason: str) -> None:
+    """`reason` is the result of `error_reason`."""
+    registry.cells(metrics.FAILED_REQUESTS, listener, route, pool)[0] += 1
     if reason:
         registry.cells(metrics.REQUEST_ERRORS, route, pool, reason)[0] += 1
 
@@ -141,9 +146,8 @@ def report_refusal(
     listener.bytes_out[0] += len(out)
     count_termination(server.registry, listener.name, outcome)
     if request_failed(outcome, outcome.status):
-        server.registry.cells(metrics.FAILED_REQUESTS, listener.name, "-", "-")[0] += 1
-    if reason := error_reason(outcome, outcome.status, attempted=False):
-        server.registry.cells(metrics.REQUEST_ERRORS, "-", "-", reason)[0] += 1
+        reason = error_reason(outcome, outcome.status, attempted=False)
+        count_failure(server.registry, listener.name, "-", "-", reason)
     if server.access_log is None:
         return
     if listener.log_head is None:
@@ -155,7 +159,7 @@ def report_refusal(
         names = chosen.listener, chosen.route, b"-", b"-"
         words = WORDS[outcome.reason]
         logged = LoggedRequest(wall(), b"-", client, *names, 0, *request, b"-", outcome.status, *words, *sizes, *times)
-        _append(server, chosen, logged)
+        append_chosen(server, chosen, logged)
         return
     server.access_log.append(
         format_line(
@@ -228,10 +232,10 @@ def _log_as_chosen(exchange: "BaseExchange", status: int, seconds: float) -> Non
         -1 if exchange.call is None else exchange.call.status,
     )
     # LoggedRequest(...) would copy the values four times, and take twice as long.
-    _append(exchange.server, chosen, tuple.__new__(LoggedRequest, values))
+    append_chosen(exchange.server, chosen, tuple.__new__(LoggedRequest, values))
 
 
-def _append(server: "WorkerContext", chosen: ChosenLog, logged: LoggedRequest) -> None:
+def append_chosen(server: "WorkerContext", chosen: ChosenLog, logged: LoggedRequest) -> None:
     """Write a line, unless the settings of the log exclude this request."""
     line = chosen.line(logged)
     if not line:

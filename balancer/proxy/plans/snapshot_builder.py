@@ -284,14 +284,14 @@ class SnapshotBuilder:
             alike = known is not None and listeners_before.get(listener.name) == listener
             alike = alike and known is not None and known.tls is tls and known.column == column
             alike = alike and self._pages_stayed(listener)
-            strict = listener.ambiguous_path == "reject" and listener.tcp is None
+            strict = listener.ambiguous_path == "reject" and listener.is_http
             shared = shared_settings(listener)
             table: RoutingTable[RoutePlan] = RoutingTable(strict=strict)
             plain = table if listener.redirect_to_https is None else RoutingTable(strict=strict)
             own, own_before = routes, routes_before
-            if listener.tcp is not None:
+            if not listener.is_http:
                 own, own_before = tcp_routes(listener), tcp_before.get(listener.name, {})
-            for name in listener.routes if listener.tcp is None else own:
+            for name in listener.routes if listener.is_http else own:
                 route = own[name]
                 kept = None if old is None else old.routes.get((listener.name, name))
                 stayed = shared == shared_before.get(listener.name) and self._pools_stayed(route)

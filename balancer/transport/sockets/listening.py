@@ -1,9 +1,9 @@
 """Opens listening sockets, with helpful errors, and empties their queues before they close. Works only on Linux.
 
-A TCP address gets one SO_REUSEPORT socket per worker slot, because a shared queue would leave some workers without
-connections. But with this option, another program of the same user could open the same port and take connections. To
-detect this, the first socket binds and listens before it gets the option. So a port that is in use always causes an
-error.
+An address of TCP or UDP gets one SO_REUSEPORT socket per worker slot, because a shared queue would leave some
+workers without connections. But with this option, another program of the same user could open the same port and take
+connections. To detect this, the first socket binds and listens before it gets the option. So a port that is in use
+always causes an error.
 """
 
 import array
@@ -16,6 +16,7 @@ import struct
 
 from balancer.config.model import Bind
 from balancer.errors import BalancerError
+from balancer.transport.sockets.datagrams import WILDCARDS, new_socket, prepare_listening
 
 # Linux's default for somaxconn. With a smaller value, connections are lost when many clients connect at once. Pass this
 # value in every call of `listen`.
@@ -46,22 +47,22 @@ class BindError(BalancerError):
         self.in_use = in_use
 
 
-def bind_sockets(bind: Bind, slots: int) -> list[socket.socket]:
-    """Open the listening sockets of one address. TCP gets one socket per worker slot. Workers share a Unix socket.
+def bind_sockets(bind: Bind, slots: int, *, exclusive: bool = True) -> list[socket.socket]:
+    """Open the listening sockets of one address. A port gets one socket per worker slot. Workers share a Unix socket.
 
     With port 0, the system chooses a port for all sockets. They are non-blocking, and child processes do not inherit
-    them. Raises BindError, and then leaves no socket open.
+    them. Raises BindError, and then leaves no socket open. Without `exclusive`, other sockets may have the port.
     """
     if bind.path:
         return [_bind_unix(bind)]
     sockets: list[socket.socket] = []
     try:
-        first = _bind_tcp(bind, bind.port, exclusive=True)
+        first = _bind_port(bind, bind.port, exclusive=exclusive)
         sockets.append(first)
         if slots > 1:  # if there is only one slot, no other socket may share the port
             first.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         port = first.getsockname()[1]
-        sockets.extend(_bind_tcp(bind, port, exclusive=False) for _ in range(slots - 1))
+        sockets.extend(_bind_port(bind, port, exclusive=False) for _ in range(slots - 1))
     except OSError as error:
         for sock in sockets:
             sock.close()
@@ -71,11 +72,13 @@ def bind_sockets(bind: Bind, slots: int) -> list[socket.socket]:
 
 def bound(bind: Bind, sock: socket.socket) -> Bind:
     """Return `bind` with the port that `sock` really has. The result differs from `bind` only if `bind` has port 0."""
-    return bind if bind.path else Bind(host=bind.host, port=sock.getsockname()[1])
+    return bind if bind.path else Bind(host=bind.host, port=sock.getsockname()[1], udp=bind.udp)
 
 
 def url(bind: Bind, *, tls: bool = False, tcp: bool = False) -> str:
     """Return the URL for clients, such as https://host:port or unix:/path, or with `tcp`, tls://host:port."""
+    if bind.udp:
+        return f"udp://{bind.text}"
     schemes = ("tcp", "tls") if tcp else ("http", "https")
     return bind.text if bind.path else f"{schemes[tls]}://{bind.text}"
 
@@ -99,10 +102,10 @@ def refuse_new(sock: socket.socket) -> bool:
     Connections whose handshake has begun still arrive. A new SYN is dropped, and the client repeats it after a second.
     The filter affects all processes that share the socket.
 
-    Return False if this is impossible, as for a Unix socket. The kernel may also allow such filters only to root (Linux
-    since 2026). Connections that arrive between the last accept and the close are then reset.
+    Return False if this is impossible, as for UDP or a Unix socket. The kernel may also allow such filters only to root
+    (Linux since 2026). Connections that arrive between the last accept and the close are then reset.
     """
-    if sock.family == socket.AF_UNIX:
+    if sock.family == socket.AF_UNIX or sock.type == socket.SOCK_DGRAM:
         return False
     code = array.array("B", b"".join(struct.pack("HBBI", *step) for step in _DROP_SYN))
     address, _ = code.buffer_info()
@@ -158,29 +161,33 @@ def bind_problem(bind: Bind) -> tuple[int, str]:
             return errno.ENOENT, _why(bind, OSError(errno.ENOENT, ""))
         return (errno.ENOTSOCK, _NO_SOCKET) if _is_no_socket(bind.path) else (0, "")
     try:
-        _bound_tcp(bind, bind.port, exclusive=True).close()
+        _bound_port(bind, bind.port, exclusive=True).close()
     except OSError as error:
         return (0, "") if error.errno == errno.EADDRINUSE else (error.errno or 0, _why(bind, error))
     return 0, ""
 
 
-def _bind_tcp(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
-    sock = _bound_tcp(bind, port, exclusive=exclusive)
+def _bind_port(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
+    sock = _bound_port(bind, port, exclusive=exclusive)
     try:
-        sock.listen(BACKLOG)
+        if not bind.udp:
+            sock.listen(BACKLOG)
     except OSError:
         sock.close()
         raise
     return sock
 
 
-def _bound_tcp(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
+def _bound_port(bind: Bind, port: int, *, exclusive: bool) -> socket.socket:
     family = socket.AF_INET6 if ":" in bind.host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = new_socket(bind.host) if bind.udp else socket.socket(family, socket.SOCK_STREAM)
     try:
-        sock.setblocking(False)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        send_at_once(sock)
+        if bind.udp:  # SO_REUSEADDR would let any other program take its datagrams
+            prepare_listening(sock, is_wildcard=bind.host in WILDCARDS)
+        else:
+            sock.setblocking(False)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            send_at_once(sock)
         if not exclusive:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if family == socket.AF_INET6:
@@ -256,7 +263,7 @@ def _why(bind: Bind, error: OSError) -> str:
     if number in (errno.EACCES, errno.EPERM):
         return "permission denied (needs root or CAP_NET_BIND_SERVICE)"
     if number == errno.EADDRINUSE:
-        return f"address already in use (`ss -ltnp 'sport = :{bind.port}'` shows by whom)"
+        return f"address already in use (`ss -l{'u' if bind.udp else 't'}np 'sport = :{bind.port}'` shows by whom)"
     if number == errno.EADDRNOTAVAIL:
         return "this machine does not have this address (0.0.0.0 or [::] mean all addresses of this machine)"
     if number == errno.EAFNOSUPPORT:

@@ -30,6 +30,7 @@ _LINE: Final = b"PROXY "
 _FIXED: Final = 16
 _PROXY, _LOCAL = 0x21, 0x20
 _TCP4, _TCP6 = 0x11, 0x21
+_DGRAM: Final = 0x02  # the low four bits of a family
 _ADDRESSES: Final = {_TCP4: struct.Struct("!4s4sHH"), _TCP6: struct.Struct("!16s16sHH")}
 # The address families of version 2 that are not TCP: unknown, UDP and Unix sockets. Their addresses are ignored.
 _OTHER_FAMILIES: Final = frozenset({0x00, 0x10, 0x20, 0x30, 0x01, 0x02, 0x12, 0x22, 0x31, 0x32})
@@ -135,8 +136,11 @@ def _check_additions(header: bytes, place: int) -> None:
                 raise ProxyHeaderError("the checksum in the header of the PROXY protocol is wrong")
 
 
-def header_for(version: Version, ends: ConnectionEnds | None) -> bytes:
-    """Return the header for a connection. `ends` is None if no client's address is known."""
+def header_for(version: Version, ends: ConnectionEnds | None, *, udp: bool = False) -> bytes:
+    """Return the header for a connection. `ends` is None if no client's address is known.
+
+    Only version 2 can describe `udp`, where each datagram needs the header.
+    """
     if ends is None:
         return b"PROXY UNKNOWN\r\n" if version == "v1" else OWN_CONNECTION
     addresses = [plain_address(ip_address(text.partition("%")[0])) for text in (ends.client, ends.own)]
@@ -149,7 +153,7 @@ def header_for(version: Version, ends: ConnectionEnds | None) -> bytes:
     ports = ends.client_port, ends.own_port
     if version == "v2":
         form = _ADDRESSES[family]
-        fixed = SIGNATURE + bytes((_PROXY, family)) + form.size.to_bytes(2, "big")
+        fixed = SIGNATURE + bytes((_PROXY, family & 0xF0 | _DGRAM if udp else family)) + form.size.to_bytes(2, "big")
         return fixed + form.pack(*packed, *ports)
     words = [b"TCP4" if family == _TCP4 else b"TCP6", *map(_digits, packed), *(b"%d" % port for port in ports)]
     return _LINE + b" ".join(words) + b"\r\n"

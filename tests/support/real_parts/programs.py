@@ -9,6 +9,8 @@ import pytest
 
 # program -> the Debian package that has it. A program outside these tables is asked for under its own name.
 PACKAGES = {
+    "dig": "bind9-dnsutils",
+    "dnsmasq": "dnsmasq-base",
     "chromium": "chromium",
     "dovecot": "dovecot-imapd",
     "curl": "curl",

@@ -256,7 +256,7 @@ def test_silent_backends_are_found_among_many_that_are_checked_in_batches() -> N
             backend.counters = SimpleNamespace(ended=lambda: 0, first_byte=0.0, rejected=0, timed=int, codes=[0])
             backend.connections = SimpleNamespace(answered=0)
         state = PoolState(f"p{number}", RoundRobin(0.0), members, loads)
-        pools[f"p{number}"] = SimpleNamespace(state=state, queue=None)
+        pools[f"p{number}"] = SimpleNamespace(name=state.name, state=state, queue=None)
     watch = SilenceWatch(Registry())
     config = SimpleNamespace(pools=tuple(Pool(name=name, outlier_detection=ON) for name in pools))
     snapshot: Any = SimpleNamespace(config=config, pools=pools)

@@ -1,0 +1,45 @@
+"""The schema of UDP listeners."""
+
+from typing import Annotated, ClassVar
+
+from balancer.config.schema.base import Base, key
+from balancer.config.schema.fields import Reference, choice, duration, integer
+
+SESSION_IDLE, QUERY_IDLE = 60.0, 10.0
+
+
+class Udp(Base):
+    """Forward UDP datagrams to a pool. A single value is the pool."""
+
+    short: ClassVar[str] = "pool"
+
+    pool: Reference = key(description="Pool that gets the datagrams.", example="dns")
+    mode: Annotated[str, choice("session", "query", "datagram")] = key(
+        "session",
+        description="What gets a backend. query: each datagram is a question, as in DNS, and goes to another backend "
+        "if no answer comes. datagram: each datagram is balanced and needs no answer, as with logs. session: a client "
+        "keeps its backend and its source port until it is idle, which works for every protocol.",
+    )
+    idle: Annotated[float, duration("1s", "24h")] | None = key(
+        None,
+        description="Time without datagrams after which a session ends, or a query is given up. Unset: 60s, which is "
+        "longer than the pings of common VPNs; for queries 10s, after which DNS clients have given up.",
+    )
+    answers: Annotated[int, integer(1, 1000)] = key(
+        1, description="Datagrams with which a backend answers a query. 1: as in DNS, NTP and RADIUS."
+    )
+    retry_after: Annotated[float, duration("10ms", "1h")] = key(
+        "1s",
+        description="Time without an answer after which a query also goes to the next backend, as far as `retry` of "
+        "the pool allows. The first answer wins. 1s: several attempts fit into the 5 s that DNS clients wait.",
+    )
+    max_sessions: Annotated[int, integer(1, 60_000)] = key(
+        10_000,
+        description="Sessions and waiting queries in all workers. At the limit, the oldest that never got an answer "
+        "ends; if there is none, datagrams of new clients are dropped. 10,000: each needs one of the about 28,000 "
+        "local ports of the machine.",
+    )
+
+    @property
+    def effective_idle(self) -> float:
+        return self.idle or (QUERY_IDLE if self.mode == "query" else SESSION_IDLE)

@@ -1,0 +1,63 @@
+"""A UDP listener in the form that its sessions use."""
+
+from balancer.balancing.backend import Address, BackendState
+from balancer.config import model
+from balancer.config.model.tcp_routes import UNNAMED
+from balancer.proxy.plans.snapshot import Snapshot
+from balancer.routing.networks import access_list
+from balancer.telemetry import metrics
+from balancer.telemetry.dropped_datagrams import Drop
+from balancer.telemetry.registry import Registry
+
+
+class UdpPlan:
+    """`spreads` means that each datagram of a session is balanced. `clients` is None if all are allowed."""
+
+    __slots__ = (
+        "_by_address",
+        "_members",
+        "_registry",
+        "answers",
+        "clients",
+        "destination",
+        "gauge",
+        "has_queries",
+        "idle",
+        "listener",
+        "max_sessions",
+        "pool",
+        "retry_after",
+        "route",
+        "spreads",
+    )
+
+    def __init__(self, listener: model.Listener, udp: model.Udp, snapshot: Snapshot, registry: Registry) -> None:
+        self.listener = snapshot.listeners[listener.name]
+        self.route = snapshot.routes[listener.name, UNNAMED]
+        assert self.route.destination is not None
+        self.destination = self.route.destination
+        self.pool = self.destination.pool
+        self.clients = access_list(listener.allow, listener.deny)
+        self.has_queries = udp.mode == "query"
+        self.spreads = udp.mode == "datagram"
+        self.idle = udp.idle
+        self.answers = udp.answers
+        self.retry_after = udp.retry_after
+        self.max_sessions = udp.max_sessions
+        self.gauge = registry.cells(metrics.UDP_SESSIONS, listener.name)
+        self._registry = registry
+        self._members = frozenset(self.pool.state.backends)
+        self._by_address = {backend.address: backend for backend in self.pool.state.backends}
+
+    def admits(self, client: str) -> bool:
+        return self.clients is None or self.clients.admits(client)
+
+    def backend_at(self, address: Address) -> BackendState | None:
+        return self._by_address.get(address)
+
+    def successor_of(self, backend: BackendState) -> BackendState | None:
+        """Return the same server in this plan, even if it or its pool was renamed."""
+        return backend if backend in self._members else self.backend_at(backend.address)
+
+    def count_drop(self, reason: Drop, count: int = 1) -> None:
+        self._registry.cells(metrics.UDP_DROPPED, self.listener.name, reason.value)[0] += count

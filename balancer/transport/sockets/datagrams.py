@@ -1,0 +1,114 @@
+"""UDP sockets, without the event loop's transports, which hide the address that a client asked and queue datagrams."""
+
+import asyncio
+import contextlib
+import select
+import socket
+import struct
+from typing import Any, Final
+
+from balancer.clock import monotonic
+
+WILDCARDS: Final = ("0.0.0.0", "::")
+DATAGRAM_MAX: Final = 65_535
+# Bytes for each direction of a listening socket. Linux's default of 208 KiB holds only 277 small datagrams.
+BUFFER_BYTES: Final = 4 * 1024 * 1024
+BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so that other clients are still served
+SOCKETS_PER_TURN: Final = 128
+DATAGRAMS_PER_TURN: Final = 256  # of all sockets in a `Poller`
+
+# From linux/in.h, asm-generic/socket.h and linux/sock_diag.h; the socket module has no names for them.
+_IP_PKTINFO: Final = 8
+_SO_SNDBUFFORCE: Final = 32
+_SO_RCVBUFFORCE: Final = 33
+_SO_MEMINFO: Final = 55
+_MEMINFO: Final = struct.Struct("32xI")  # SK_MEMINFO_DROPS is its ninth number
+PACKET_INFO_BYTES: Final = socket.CMSG_SPACE(20)
+
+Peer = tuple[Any, ...]
+"""An address as the socket module writes it: the host and the port, and two more numbers for IPv6."""
+Ancillary = list[tuple[int, int, bytes]]
+
+
+def prepare_listening(sock: socket.socket, *, is_wildcard: bool) -> None:
+    """Call this before `bind`. Only root can get buffers above the limits `net.core.rmem_max` and `wmem_max`."""
+    for forced, limited in ((_SO_RCVBUFFORCE, socket.SO_RCVBUF), (_SO_SNDBUFFORCE, socket.SO_SNDBUF)):
+        sock.setsockopt(socket.SOL_SOCKET, limited, BUFFER_BYTES)
+        with contextlib.suppress(PermissionError):
+            sock.setsockopt(socket.SOL_SOCKET, forced, BUFFER_BYTES)
+    if is_wildcard:
+        ask_for_own_address(sock)
+
+
+def ask_for_own_address(sock: socket.socket) -> None:
+    if sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+    else:
+        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+
+
+def own_address(ancillary: Ancillary) -> bytes:
+    """Return the packed address of this machine at which a datagram has arrived, or b"" if it is unknown."""
+    for level, kind, info in ancillary:
+        if level == socket.IPPROTO_IP and kind == _IP_PKTINFO:
+            return info[4:8]  # ipi_spec_dst, which is an address of this machine even for a broadcast
+        if level == socket.IPPROTO_IPV6 and kind == socket.IPV6_PKTINFO:
+            return info[:16]
+    return b""
+
+
+def sent_from(own: bytes) -> Ancillary:
+    """Return the data for `sendmsg` that sets this source address. Routing still chooses the interface."""
+    if len(own) == 4:
+        return [(socket.IPPROTO_IP, _IP_PKTINFO, bytes(4) + own + bytes(4))]
+    return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, own + bytes(4))] if own else []
+
+
+def kernel_drops(sock: socket.socket) -> int:
+    """Return how many datagrams for this socket the kernel has dropped, modulo 2**32."""
+    return int(_MEMINFO.unpack(sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))[0])
+
+
+def new_socket(host: str) -> socket.socket:
+    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
+    sock.setblocking(False)
+    return sock
+
+
+class Reader:
+    def read(self, most: int, now: float) -> None:
+        """Read up to `most` datagrams, or an error."""
+        raise NotImplementedError
+
+
+class Poller:
+    """Watches connected sockets. uvloop's `add_reader` would silently stop watching a socket after an ICMP error."""
+
+    def __init__(self) -> None:
+        self._epoll = select.epoll()
+        self._readers: dict[int, Reader] = {}
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(self._epoll.fileno(), self._run)
+
+    def __len__(self) -> int:
+        return len(self._readers)
+
+    def add(self, sock: socket.socket, reader: Reader) -> None:
+        self._epoll.register(sock, select.EPOLLIN)
+        self._readers[sock.fileno()] = reader
+
+    def remove(self, sock: socket.socket) -> None:
+        self._epoll.unregister(sock)
+        del self._readers[sock.fileno()]
+
+    def close(self) -> None:
+        self._loop.remove_reader(self._epoll.fileno())
+        self._epoll.close()
+
+    def _run(self) -> None:
+        ready = self._epoll.poll(0, SOCKETS_PER_TURN)
+        now, most = monotonic(), min(DATAGRAMS_PER_TURN // (len(ready) or 1), BATCH)
+        for descriptor, _ in ready:
+            reader = self._readers.get(descriptor)
+            if reader is not None:  # otherwise an earlier reader has closed it
+                reader.read(most, now)
