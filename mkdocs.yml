@@ -33,6 +33,7 @@ nav:
       - how-to/grpc.md
       - how-to/cache.md
       - how-to/tcp.md
+      - how-to/udp.md
       - how-to/containers.md
       - how-to/running-a-cluster.md
       - how-to/patroni.md

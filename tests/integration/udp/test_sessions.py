@@ -5,14 +5,14 @@ import random
 import signal
 import socket
 import struct
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
-from tests.support.daemons.scripted import Origin, eventually
+from tests.support.daemons.scripted import eventually
 
 ci = pytest.mark.ci
 
@@ -124,14 +124,17 @@ def test_a_session_moves_with_its_datagram_if_the_backend_closes_its_port(open_s
 
 @ci
 def test_a_session_leaves_a_backend_that_fails_its_health_checks(open_site):
-    with Origin() as first, Origin() as second:
-        site = open_site()
-        backends = [{"address": a.address, "check_port": b.port} for a, b in zip(site.origins, (first, second))]  # noqa: B905
-        check = {"type": "tcp", "interval": "100ms"}
+    site = open_site()
+    with ExitStack() as stack:
+        checks = {each.port: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for each in site.origins}
+        backends = [
+            {"address": each.address, "check_port": checks[each.port].getsockname()[1]} for each in site.origins
+        ]
+        check = {"type": "tcp", "interval": "500ms"}
         site.reload(lambda file: file["pools"]["app"].update(backends=backends, health_check=check))
         client = site.client()
         backend, _ = client.way()
-        (first if backend == site.origins[0].port else second).close()
+        checks[backend].close()
         site.scene.logged(reason="backend_unhealthy")
         assert client.way()[0] != backend
 
