@@ -13,6 +13,7 @@ import click
 
 from balancer.admin.causes import CAUSES
 from balancer.admin.problem_kinds import KINDS
+from balancer.admin.udp_listeners import DROPS
 from balancer.cli.main import main
 from balancer.config.reference import reference as configuration
 from balancer.errors import OUTCOMES, Retryable, Source
@@ -67,6 +68,7 @@ _ENDED_BY = {
     Source.NONE: "Normal ends",
 }
 
+_DROPS = "## Dropped datagrams\n\nThese are the values of `reason` in `balancer_udp_dropped_total`.\n"
 _PROBLEMS = """# Problems
 
 `balancer status`, `balancer top` and the dashboard list problems in the order of this table: those that make most
@@ -115,6 +117,8 @@ def reasons() -> str:
             if each.source is source
         )
         parts += [f"## {heading}\n", _table(("Reason", "Status", "Retry", "Cause and remedy"), rows)]
+    drops = ((f"`{drop}`", cause.words, cause.remedy) for drop, cause in DROPS.items())
+    parts += [_DROPS, _table(("Reason", "Datagrams are dropped because", "Remedy"), drops)]
     return "\n".join(parts)
 
 

@@ -32,6 +32,7 @@ from balancer.admin.problem_kinds import Problem
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
+from balancer.admin.udp_listeners import UdpStatus
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.host_check import HostCheck
@@ -78,6 +79,9 @@ class SupervisorView(Protocol):
 
     def cache_status(self) -> CacheStatus | None:
         """Return the statistics of the cache, or None if no route has `cache`."""
+
+    def udp_listeners(self) -> list[UdpStatus]:
+        """Return the state of every UDP listener."""
 
     def containers(self) -> ContainerList:
         """Return the containers, and the routes that their labels define."""
@@ -207,6 +211,8 @@ class AdminApi:
         }
         if (cache := self._view.cache_status()) is not None:
             known["cache"] = cache
+        if udp := self._view.udp_listeners():
+            known["udp"] = udp
         return msgspec.json.encode(known) + b"\n"
 
     async def _make_status_text(self) -> bytes:

@@ -33,6 +33,7 @@ ATTEMPTS_FAIL = REQUESTS_FAIL | _names(kinds.MANY_RETRIES)
 _HANGS, _RESTS, _REFUSED = _names(kinds.BACKEND_HANGS), _names(kinds.BACKEND_RESTS), _names(kinds.CLIENTS_REFUSED)
 _SLOW = _names(kinds.POOL_SLOW, kinds.BACKEND_SLOW)
 _WAITING = _names(kinds.POOL_FULL, kinds.POOL_LIMITED, kinds.CLIENTS_GIVE_UP)
+_LOST = _names(kinds.DATAGRAMS_LOST)
 _OVERLOADED = _names(kinds.POOL_OVERLOADED, kinds.CLIENT_OVERLOADS)
 # These symptoms belong to the server. Error statuses and TLS failures may depend on the settings of one pool.
 _OF_SERVER = (Symptom.UNRESOLVED, Symptom.UNREACHABLE, Symptom.LATE, Symptom.BROKEN)
@@ -82,6 +83,8 @@ _RULES = (
     _Rule(_names(kinds.INTERNAL_ERROR), REQUESTS_FAIL, fits=_has(errors.INTERNAL_ERROR)),
     _Rule(POOL_FAILS, BACKEND_FAILS, _POOL, _same_symptom),
     _Rule(POOL_OUT, ATTEMPTS_FAIL | _WAITING, _POOL, lambda _, effect: symptom_of(effect.reason) is not Symptom.LOGIN),
+    _Rule(POOL_FAILS | _names(kinds.POOL_FULL), _LOST, _POOL),
+    _Rule(BACKEND_FAILS, _LOST, _POOL),
     _Rule(BACKEND_FAILS, ATTEMPTS_FAIL | _HANGS | _RESTS | _SLOW, _BACKEND, _same_side),
     _Rule(POOL_FAILS, ATTEMPTS_FAIL, _POOL, _same_side),
     _Rule(BACKEND_FAILS, _WAITING, _POOL, lambda cause, _: symptom_of(cause.reason) is Symptom.LATE),

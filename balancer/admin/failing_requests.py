@@ -43,8 +43,8 @@ class _Counts:
 
 
 class FailingRequests:
-    """The requests and errors of the last minute. The caller must keep `counts`, `requests`, `tcp_listeners` and
-    `adaptive_pools` (those that find their limit themselves) up to date.
+    """The requests and errors of the last minute. The caller must keep `counts`, `requests`, `without_http`
+    (listeners) and `adaptive_pools` (those that find their limit themselves) up to date.
     """
 
     def __init__(self, counted: Aggregate, now: float, requests: LastMinute) -> None:
@@ -53,7 +53,7 @@ class FailingRequests:
         self._retries = LastMinute(counted, now, RETRIES)
         self._queued = LastMinute(counted, now, QUEUED)
         self.counts = (self._errors, self._retries, self._queued)
-        self.tcp_listeners: Collection[str] = ()
+        self.without_http: Collection[str] = ()
         self.adaptive_pools: Collection[str] = ()
 
     async def problems(self) -> list[Problem]:
@@ -90,7 +90,7 @@ class FailingRequests:
         for (listener, route, pool), cells in self._requests.each():
             if cells:
                 by_pool[pool].requests[route] += round(sum(cells))
-                if listener not in self.tcp_listeners:  # a TCP connection has no status if no backend accepts it
+                if listener not in self.without_http:  # TCP and UDP have no status until a backend accepts them
                     by_pool[pool].given_up += round(cells[_NO_STATUS])
             yield
 

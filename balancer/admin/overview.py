@@ -16,6 +16,7 @@ from balancer.admin.health_words import PROBLEM, Health, Tone
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
+from balancer.admin.udp_listeners import UdpStatus
 from balancer.config.model import Config, Route
 
 Order = Literal["problems", "name", "requests", "errors", "latency", "in_flight"]
@@ -40,8 +41,8 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     """One listener, route, pool or backend. The name of a backend is its address.
 
     `troubled` is True if a problem refers to this row. People are shown `health` in the colour of `tone`. `state` and
-    `in_flight` exist only for pools and backends, `queued` only for pools, `entries` only for backends, and `rule` and
-    `action` only for routes.
+    `in_flight` exist only for pools and backends, `queued` only for pools, `entries` only for backends, `rule` and
+    `action` only for routes, and `udp` only for UDP listeners.
     """
 
     name: str
@@ -55,6 +56,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     action: str = ""
     last_minute: Lately = Lately()
     entries: tuple[Entry, ...] = ()
+    udp: UdpStatus | None = None
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -107,9 +109,10 @@ class Tables:
         self._selection = selection
         self._match = selection.match.casefold()
 
-    async def listeners(self, config: Config) -> Rows:
-        troubled = {part.listener for part in self._affected}
-        return await self._rows("listener", self._named([each.name for each in config.listeners], troubled))
+    async def listeners(self, config: Config, udp: Iterable[UdpStatus] = ()) -> Rows:
+        troubled, by_name = {part.listener for part in self._affected}, {each.listener: each for each in udp}
+        rows = self._named([each.name for each in config.listeners], troubled)
+        return await self._rows("listener", (msgspec.structs.replace(row, udp=by_name.get(row.name)) for row in rows))
 
     async def routes(self, config: Config, summary: Callable[[Route], tuple[str, str]]) -> Rows:
         """`summary` returns the rule and the action of a route in words."""

@@ -123,7 +123,7 @@ POOL_EMPTY = _kind(
     "pool_empty",
     "pool",
     "The pool has no backends, or all its backends are drained or have the weight 0. This is reported only if a TCP "
-    "listener, or a route without `fallback`, uses the pool.",
+    "or UDP listener, or a route without `fallback`, uses the pool.",
     "Put a backend into use (`balancer undrain`, `balancer weight`), or give the route a `fallback` pool.",
 )
 
@@ -211,6 +211,14 @@ CONNECTIONS_FULL = _kind(
     "connections",
     "New clients were refused because of a configured limit of connections.",
     "Raise the limit, then run `balancer reload`.",
+)
+SESSIONS_FULL = _kind(
+    "sessions_full",
+    "udp",
+    "A UDP listener had no room for another session in the last minute. It dropped datagrams of new clients, or "
+    "evicted sessions without an answer. With `mode: datagram`, an eviction loses nothing and does not count.",
+    "Raise `udp.max_sessions` of the listener or lower `udp.idle`, then run `balancer reload`. If this limit is not "
+    "reached, raise the limit of open files. Block unwanted clients with `allow` or `deny`.",
 )
 
 # Single backends fail
@@ -357,6 +365,13 @@ MANY_RETRIES = _kind(
 )
 SOME_REQUESTS_FAIL = _kind(
     "some_requests_fail", "requests", "At least 10 requests, and at least 2 % of all requests, failed.", _LOOK_UP
+)
+DATAGRAMS_LOST = _kind(
+    "datagrams_lost",
+    "udp",
+    "A UDP listener or the kernel dropped datagrams in the last minute. Clients that `allow`, `deny` or a rate limit "
+    "refuses do not count.",
+    _LOOK_UP,
 )
 RATE_LIMITED = _kind(
     "rate_limited",

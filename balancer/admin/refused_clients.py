@@ -70,9 +70,9 @@ class RefusedClients:
 
     def __init__(self, counted: Aggregate, now: float, requests: LastMinute) -> None:
         self._requests = requests
-        self._ended = LastMinute(counted, now, metrics.TERMINATIONS)
+        self.ended = LastMinute(counted, now, metrics.TERMINATIONS)
         self._limited = LastMinute(counted, now, metrics.RATE_LIMITED)
-        self.counts = (self._ended, self._limited)
+        self.counts = (self.ended, self._limited)
 
     async def problems(self, recent: RecentEvents, now: float) -> list[Problem]:
         """Return the problems. Example clients are taken from `recent`. `now` is in Unix time."""
@@ -81,7 +81,7 @@ class RefusedClients:
     async def _of_listeners(self, recent: RecentEvents, now: float) -> list[Problem]:
         many = [
             (round(cells[0]), listener, reason)
-            for (listener, _, _, reason), cells in self._ended.each()
+            for (listener, _, _, reason), cells in self.ended.each()
             if cells and reason in _LEVELS and cells[0] >= _LEVELS[reason].least
         ]
         if not many:

@@ -176,7 +176,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. `role` is the role that a backend must have in order to serve, or None. In a pool with a role,
     `unhealthy` only means that a backend does not have this role.
 
-    `needed` is true if a route or a TCP listener uses the pool without a fallback. `panic` is true if too few backends
+    `needed` is true if a route or a listener uses the pool without a fallback. `panic` is true if too few backends
     are usable, so that the pool uses failing backends, too. `affinity` is true if sticky sessions or a hash choose the
     backend, so that the backends get different kinds of requests. `queued` is the number of requests that wait in the
     queue now. `last_minute` has the requests of clients, or None from an old daemon.
@@ -274,7 +274,7 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def needed_pools(config: model.Config) -> set[str | None]:
-    """Return the names of the essential pools. If such a pool fails, clients of a route or TCP listener get errors."""
+    """Return the names of the essential pools. If such a pool fails, clients of a route or listener get errors."""
     needed = pools_of_tcp(config.listeners) | {each.udp.pool for each in config.listeners if each.udp is not None}
     for route in config.routes:
         match route.action if route.fallback is None else None:

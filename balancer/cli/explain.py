@@ -45,6 +45,7 @@ def command(
     balancer explain GET https://shop.example/cart -H 'Cookie: beta=1'
     balancer explain POST http://shop.example:8080/admin --file balancer.yaml
     balancer explain TCP tcp://db.example:5432 --client 10.0.0.7
+    balancer explain UDP udp://10.0.0.53:53
 
     Exit status: 0 the request is explained (also if the balancer would refuse it), 1 the request or the file is not
     valid, 2 the daemon was not reached.

@@ -105,4 +105,4 @@ def _print_version(context: click.Context, _option: click.Parameter, wanted: boo
     help="Show the version, and whether the compiled parts are in use.",
 )
 def main() -> None:
-    """A load balancer for HTTP and TCP that needs only one YAML file."""
+    """A load balancer for HTTP, TCP and UDP that needs only one YAML file."""

@@ -25,6 +25,7 @@ from balancer.admin.status import (
     Lately,
     PoolStatus,
 )
+from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.pool_lines import failures, milliseconds, pool_lines, rate
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.terminal import printable, table_console
@@ -66,6 +67,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     remarks: list[Problem] = []
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
+    udp: list[UdpStatus] = []
     last_minute: Lately | None = None
     pools: list[PoolStatus]
 
@@ -123,6 +125,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         for line in pool_lines(sorted(chosen, key=lambda pool: pool.name not in named)):
             click.echo(line)
         click.echo("\n`balancer status POOL` shows the backends of a pool")
+    _show_udp(console, [each for each in known.udp if not pools or each.pool in pools])
     if known.cache is not None and not pools:
         console.print(f"\n[bold]cache[/]  {summary(known.cache)}", highlight=False, soft_wrap=True)
     if known.certificates and not pools:
@@ -153,6 +156,15 @@ def _show_pool(console: Console, pool: PoolStatus, troubled: Collection[object],
             console.print(f"  {escape(printable(_why(backend)))}", highlight=False, soft_wrap=True)
     if any(backend.word == UNCHECKED for backend in backends[:rows_max]):
         console.print("  [dim]unchecked: in use, but without a `health_check` or an answer yet[/]", highlight=False)
+
+
+def _show_udp(console: Console, listeners: Sequence[UdpStatus]) -> None:
+    if listeners:
+        console.print("\n[bold]UDP listeners[/]")
+    for each in listeners:
+        drops = ", ".join(f"{count:,} {reason}" for reason, count in each.dropped.items())
+        line = f"{each.listener}: {each.summary}" + (f"; datagrams dropped in the last minute: {drops}" * bool(drops))
+        console.print(f"  {escape(printable(line))}", highlight=False, soft_wrap=True)
 
 
 def _clients(lately: Lately) -> str:

@@ -267,6 +267,8 @@ def _note(row: Row) -> str:
     if checks:
         check = max(checks, key=lambda each: (not each.ok, each.time))
         return f"{check.time[11:19]} {check.result}, {milliseconds(check.ms)}"
+    if row.udp is not None:
+        return f"UDP: {row.udp.summary}"
     return f"{row.rule} -> {row.action}" if row.rule else ""
 
 

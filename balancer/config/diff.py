@@ -209,9 +209,13 @@ def _value(value: object, path: str = "") -> str:
     return _LONG
 
 
+def _address(bind: model.Bind) -> str:
+    return f"udp://{bind.text}" if bind.udp else bind.text
+
+
 def _listener(old: model.Listener, new: model.Listener) -> Iterator[str]:
-    more = [bind.text for bind in new.bind if bind not in old.bind]
-    less = [bind.text for bind in old.bind if bind not in new.bind]
+    more = [_address(bind) for bind in new.bind if bind not in old.bind]
+    less = [_address(bind) for bind in old.bind if bind not in new.bind]
     if more:
         yield f"also listens on {' and '.join(more)}"
     if less:

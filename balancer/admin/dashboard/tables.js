@@ -91,7 +91,7 @@ function tableRow(kind, row, plots, isChosen, now) {
     kind === "backend" && lastCheck(row, now),
     hasState && counter("in-flight", "In flight", row.in_flight),
     kind === "route" && cell("rule", row.rule, small(`→ ${row.action}`)),
-    kind === "listener" && cell("gap"),
+    kind === "listener" && cell("gap", row.udp && sessions(row.udp)),
     figures(row.last_minute).map((figure, at) => [
       cell(`measure ${MEASURES[at].name}`, figure, plots[at]),
       MEASURES[at].name === "errors" && counter("client-errors", "4xx", row.last_minute.client_errors),
@@ -111,6 +111,12 @@ function figures({ requests, per_second, errors, latency }) {
     figure(errors ? "failure" : "quiet", number(errors), share),
     figure(!requests && "quiet", duration(latency.p99_ms), median),
   ];
+}
+
+function sessions({ mode, sessions: open, max_sessions, dropped }) {
+  const lost = Object.entries(dropped).map(([reason, count]) => `${number(count)} ${reason.replaceAll("_", " ")}`);
+  const text = `UDP: ${number(open)} of ${number(max_sessions)} ${mode === "query" ? "queries" : "sessions"} open`;
+  return [element("p", {}, text), lost.length > 0 && small(`dropped: ${lost.join(", ")}`)];
 }
 
 function traffic({ bytes_in, bytes_out, seconds }) {

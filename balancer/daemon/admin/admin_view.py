@@ -37,6 +37,7 @@ from balancer.admin.status import (
 )
 from balancer.admin.tokens import places_of
 from balancer.admin.traffic import Tallies, Traffic, no_tallies, total
+from balancer.admin.udp_listeners import UdpListeners, UdpStatus
 from balancer.admin.worker_load import Reading, WorkerLoad
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
@@ -116,7 +117,8 @@ class AdminView:
         self._lost_logs = LostLogs(self.counted, now)
         self._full = FullConnections(self.counted, now)
         self._refusals = RefusedClients(self.counted, now, self.traffic.requests)
-        finders = (self._failing, self._full, self._refusals, self._lost_logs)
+        self._udp = UdpListeners(self.counted, now, self._refusals.ended)
+        finders = (self._failing, self._full, self._refusals, self._lost_logs, self._udp)
         self._recent = (*self.traffic.counts, *(each for one in finders for each in one.counts))
         self.cache = CacheView(workers.cache, counted, parts.purges if parts else None)
         self._recent += (self.cache.recent,)
@@ -161,7 +163,8 @@ class AdminView:
         self._without_role = pools_without_role(config)
         self._needed = needed_pools(config)
         self.problem_view.configure(config)
-        self._failing.tcp_listeners = {listener.name for listener in config.listeners if listener.tcp is not None}
+        self._udp.configure(config)
+        self._failing.without_http = {listener.name for listener in config.listeners if not listener.is_http}
         self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.finds_limit}
         self.traffic.use_addresses(
             {(pool.name, one.name): address_of(one) for pool in config.pools for one in pool.backends}
@@ -227,14 +230,14 @@ class AdminView:
         )
 
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
-        return await self.problem_view.listed(own, pools)
+        return self._udp.reworded(await self.problem_view.listed(own, pools))
 
     async def survey(self) -> list[Problem]:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""
         return await self.listed_problems(await self.problems(), await self._statuses(no_tallies()))
 
     async def problems(self) -> list[Problem]:
-        found = self._full.problems() + await self._failing.problems() + self._load.problems
+        found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
         found += await self._refusals.problems(RECENT, wall())
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)
@@ -267,6 +270,9 @@ class AdminView:
 
     def cache_status(self) -> CacheStatus | None:
         return self.cache.status()
+
+    def udp_listeners(self) -> list[UdpStatus]:
+        return self._udp.statuses()
 
     def containers(self) -> ContainerList:
         return self._containers.shown()

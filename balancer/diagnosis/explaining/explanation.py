@@ -11,7 +11,7 @@ import msgspec
 class ChosenListener(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     addresses: tuple[str, ...]
-    protocol: Literal["http", "https", "tcp", "tls", "passthrough"]
+    protocol: Literal["http", "https", "tcp", "tls", "passthrough", "udp"]
 
 
 class Client(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,6 +74,20 @@ def pool_limits(
     return limits
 
 
+def udp_limits(udp: model.Udp, pool: model.Pool) -> dict[str, str]:
+    """Return the limits of a UDP session or query. The timeouts and the queue of the pool do not apply."""
+    limits = {"idle": seconds_text(udp.idle), "max_sessions": f"{udp.max_sessions:,}", "retry": "off"}
+    possible = ("connect_failure", "timeout") if udp.mode == "query" else ("connect_failure",)
+    if pool.retry is not None and RetryRule(pool.retry).total > 1:
+        when = [each for each in possible if each in pool.retry.when]
+        limits["retry"] = f"after {', '.join(when)}" if when else "none"
+        if "timeout" in when:
+            limits["retry_after"] = f"{seconds_text(udp.retry_after)} without an answer is a timeout"
+    if udp.mode == "query":
+        limits["answers"] = f"{udp.answers:,}"
+    return limits
+
+
 def _order_in_queue(pool: model.Pool, route: model.Route, request: RequestValues) -> dict[str, str]:
     """Describe what decides the request's position in the queue. Leave out its `fair_by` value, which may be secret."""
     found = {}

@@ -16,7 +16,9 @@ LISTED_MAX: Final = 12  # an error message lists at most this number of listener
 _ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 
 
-def protocol_of(listener: model.Listener) -> Literal["http", "https", "tcp", "tls"]:
+def protocol_of(listener: model.Listener) -> Literal["http", "https", "tcp", "tls", "udp"]:
+    if listener.udp is not None:
+        return "udp"
     if listener.tcp is None:
         return "http" if listener.tls is None else "https"
     return "tcp" if listener.tls is None else "tls"
@@ -36,7 +38,7 @@ def choose_listener(listeners: Sequence[model.Listener], asked: Asked) -> tuple[
         note = "The system chooses the port of this listener, so the port of the URL was not compared."
     elif not found and asked.address is None:
         # Network routers and containers often forward the default port to another port.
-        found = [listener for listener in fitting if (listener.tcp is None) is (asked.port is not None)]
+        found = [listener for listener in fitting if listener.is_http is (asked.port is not None)]
         note = f"The URL has no port, and this is the only listener for {asked.scheme}."
     if len(found) == 1:
         return found[0], note
@@ -55,6 +57,11 @@ def _named(listeners: Sequence[model.Listener], asked: Asked) -> tuple[model.Lis
         raise QuestionError(f"there is no listener {shown(name)}; choose one of these:\n{_listed(listeners)}")
     if _speaks(listener, asked.scheme):
         return listener, ""
+    if "udp" in (asked.scheme, protocol_of(listener)):
+        raise QuestionError(
+            f"the listener {listener.name} speaks {protocol_of(listener)}, and not {asked.scheme}; change the URL, or "
+            f"choose another listener:\n{_listed(listeners)}"
+        )
     note = f"The listener speaks {protocol_of(listener)}, so the scheme {asked.scheme} of the URL does not count."
     if listener.trusted_proxies:
         note += " A trusted proxy reports the scheme of its client in X-Forwarded-Proto."
@@ -62,7 +69,9 @@ def _named(listeners: Sequence[model.Listener], asked: Asked) -> tuple[model.Lis
 
 
 def _speaks(listener: model.Listener, scheme: str) -> bool:
-    """Whether a client can use `scheme` at a listener. A TCP listener without TLS carries every protocol."""
+    """Whether a client can use `scheme` at a listener. A TCP listener without TLS carries every protocol of TCP."""
+    if listener.udp is not None or scheme == "udp":
+        return listener.udp is not None and scheme == "udp"
     if listener.tls is None:
         return listener.tcp is not None or scheme == "http"
     return scheme == "https" or (scheme == "tls" and (listener.tcp is not None or bool(listener.tls.passthrough)))

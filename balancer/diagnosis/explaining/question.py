@@ -19,7 +19,7 @@ from balancer.protocols.http1.mapped_addresses import plain_address
 UNIX: Final = "unix"
 """If the question has this word as its client, the client connects over a Unix socket."""
 
-_PORTS: Final = {"http": 80, "https": 443, "tcp": None, "tls": None}
+_PORTS: Final = {"http": 80, "https": 443, "tcp": None, "tls": None, "udp": None}
 _TOKEN: Final = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)([^#]*)(?:#.*)?", re.DOTALL)
 _AUTHORITY: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]]+)(?::([0-9]{1,5}))?")
@@ -120,7 +120,7 @@ def _url_parts(url: str) -> tuple[str, str, str]:
     scheme = found[1].lower()
     if scheme not in _PORTS:
         raise QuestionError(
-            f"the scheme {shown(scheme)} is not known; write http, https, or for TCP listeners tcp or tls"
+            f"the scheme {shown(scheme)} is not known; write http, https, udp, or for TCP listeners tcp or tls"
         )
     if "@" in found[2]:
         raise QuestionError("the URL contains a login; leave it out, and name the user with --user NAME")

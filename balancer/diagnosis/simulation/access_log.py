@@ -129,7 +129,7 @@ def needed_backend(line: Line) -> bool:
     long they last. Refused and broken requests are left out, because they say nothing about backends.
     """
     outcome = OUTCOMES.get(line.reason, COMPLETED)
-    if line.pool == NOTHING or line.method == "TCP" or line.status == 101:
+    if line.pool == NOTHING or line.method in ("TCP", "UDP") or line.status == 101:
         return False
     if line.backend == NOTHING:
         return outcome.phase is Phase.PICK

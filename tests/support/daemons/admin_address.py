@@ -11,6 +11,7 @@ from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current
 from balancer.admin.status import CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
+from balancer.admin.udp_listeners import UdpStatus
 from balancer.config import model
 from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.telemetry.aggregate import Aggregate
@@ -71,6 +72,9 @@ class Supervisor:
 
     def remark(self) -> str:
         return ""
+
+    def udp_listeners(self) -> list[UdpStatus]:
+        return []
 
     def cache_status(self) -> None:
         return None

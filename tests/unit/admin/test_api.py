@@ -14,6 +14,7 @@ from balancer.admin.problem_kinds import MEMBER_DOWN, Problem
 from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import Tokens
+from balancer.admin.udp_listeners import UdpStatus
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.transport.api.http_server import Request, Response
@@ -54,6 +55,9 @@ class View:
 
     async def pools(self) -> list[PoolStatus]:
         return [PoolStatus(name="web", strategy="random", backends=(BackendStatus(name="a", address="x:1"),))]
+
+    def udp_listeners(self) -> list[UdpStatus]:
+        return []
 
     def cache_status(self) -> None:
         return None

@@ -133,7 +133,7 @@ def test_a_problem_is_reported_if_most_clients_give_up_waiting() -> None:
 
 def test_tcp_connections_that_reach_no_backend_are_not_clients_that_give_up() -> None:
     traffic = Traffic()
-    traffic.failing.tcp_listeners = {"web"}
+    traffic.failing.without_http = {"web"}
     traffic.answered("-", "db", 0, 20, CONNECT_FAILED.reason)
     assert [each[:2] for each in traffic.found()] == [("requests_fail", "db")]
 

@@ -13,6 +13,7 @@ from balancer.admin.problem_kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
 from balancer.admin.tokens import Tokens
+from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.status import command
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import Supervisor, served
@@ -127,6 +128,9 @@ class View:
 
     def remark(self) -> str:
         return ""
+
+    def udp_listeners(self) -> list[UdpStatus]:
+        return []
 
     def cache_status(self) -> None:
         return None
