@@ -13,10 +13,10 @@ from urllib.parse import unquote
 import msgspec
 import pytest
 
+from balancer.cluster.api.callers import Access, Callers
 from balancer.cluster.api.json import errors as gateway_errors
 from balancer.cluster.api.json import gateway, methods
 from balancer.cluster.api.json import json as gateway_json
-from balancer.cluster.api.json.callers import Access, Callers
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.api.json.json import Decoder, Encoder
 from balancer.cluster.api.json.objects import JsonObjects

@@ -41,7 +41,7 @@ from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.transactions import is_read_only, is_serializable
 from balancer.cluster.store.users import MEMBER_USER, OWN_USER
 from balancer.cluster.store.watch_index import prefix_end
-from balancer.cluster.store.watches import WatchHub, WatchStream
+from balancer.cluster.store.watches import NO_WATCHER, WatchHub, WatchStream
 
 ORPHAN_TTL: Final = 60
 """If a request for a lock or an election has no lease, it gets a lease with this TTL in seconds, as in etcd."""
@@ -458,7 +458,7 @@ class Watches:
 
     def __init__(self, service: CoordinationService, caller: Caller = ANYONE) -> None:
         self._service = service
-        self._caller = caller
+        self.caller = caller
         self._checked_users = service.machine.users.edition
         self._stream = service.hub.open()
         self._something = service.wakers[self._stream] = asyncio.Event()
@@ -467,16 +467,25 @@ class Watches:
         self._progress = self._progress_later()
 
     async def create(self, request: requests.WatchCreateRequest) -> None:
-        while self._stream.congested:
-            self._taken.clear()
-            await self._taken.wait()
+        await self._until_read()
         try:
-            await self._service.check_up_to_date(self._caller, _read_of(request))
+            await self._service.check_up_to_date(self.caller, _read_of(request))
         except CoordinationError:
             self._stream.refuse(request.watch_id, WATCH_DENIED)
         else:
             self._stream.create(request)
         self._service.wake()
+
+    async def refuse(self, reason: str) -> None:
+        """Answer a request for a watch with a refusal, after the answers to all earlier requests."""
+        await self._until_read()
+        self._stream.refuse(NO_WATCHER, reason)
+        self._service.wake()
+
+    async def _until_read(self) -> None:
+        while self._stream.congested:
+            self._taken.clear()
+            await self._taken.wait()
 
     async def cancel(self, watch_id: int) -> None:
         """End a watch. An unknown `watch_id` gets no response."""
@@ -516,7 +525,7 @@ class Watches:
         self._checked_users = self._service.machine.users.edition
         for watcher in list(self._stream.watchers()):
             try:
-                self._service.check(self._caller, _read_of(watcher.request))
+                self._service.check(self.caller, _read_of(watcher.request))
             except CoordinationError:
                 self._stream.cancel(watcher.number, WATCH_DENIED)
 

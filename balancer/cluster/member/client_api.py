@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable
 
 from balancer.clock import monotonic
+from balancer.cluster.api.grpc.server import GrpcApi
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.engine.interface import EngineName
@@ -55,12 +56,8 @@ class ClientApi:
     async def start(self, service: CoordinationService, hosts: frozenset[str], engine: EngineName) -> None:
         """Serve clients from now on. `hosts` are the host names with which clients may address this member."""
         refused = log_refused()
-
-        def refuse_grpc(client: str, address: str) -> str:
-            refused(client, "it speaks gRPC, and this cluster has only the JSON API of etcd")
-            return f"this cluster has only the JSON API of etcd, at {address}/v3/; use it, or `balancer cluster`"
-
-        self._server = Gateway(service, hosts=hosts, engine=engine).server(refuse_grpc=refuse_grpc)
+        gateway = Gateway(service, hosts=hosts, engine=engine)
+        self._server = gateway.server(http2=GrpcApi(gateway.dispatcher, refused).open)
         contexts = self._contexts
         tls = None if contexts is None else ServerTls(contexts.for_clients, contexts.required, refused)
         await self._server.start(self._sock, tls)

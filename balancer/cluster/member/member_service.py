@@ -9,7 +9,7 @@ from random import Random
 import msgspec
 
 from balancer.clock import monotonic
-from balancer.cluster.api.json.gateway import API_VERSION
+from balancer.cluster.api.messages import API_VERSION
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.engine.log_entry import NodeId
 from balancer.cluster.member.backups import BackupSender, backup_of

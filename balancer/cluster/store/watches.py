@@ -8,7 +8,8 @@ Such a watcher reads from the log of the store, like a watcher that starts in th
 writes, and needs only limited memory.
 
 A client gets all events of a revision in one message, unless it asked for fragments. The events of a large deletion are
-created in parts. The stream then serves only this watcher until the message is complete.
+created in parts. The stream then serves only this watcher until the message is complete. Nothing comes between the
+fragments of a message either, because etcd's Go client has one buffer for all watches of a stream.
 """
 
 from collections import OrderedDict, deque
@@ -248,6 +249,7 @@ class WatchStream:
         self._hub = hub
         self._watchers: dict[int, _Watcher] = {}
         self._answers: deque[WatchResponse] = deque()  # finished responses; `take` returns these first
+        self._fragments: deque[WatchResponse] = deque()  # the rest of a message; it precedes even `_answers`
         # Watchers with something to deliver. Each watcher is in this queue only once, so that it cannot starve the
         # others. Unlike a deque, an OrderedDict can remove a watcher without a search.
         self._scheduled: OrderedDict[_Watcher, None] = OrderedDict()
@@ -258,7 +260,7 @@ class WatchStream:
     @property
     def ready(self) -> bool:
         """Whether `take` may have something to return."""
-        return bool(self._answers or self._scheduled or self._progress_wanted)
+        return bool(self._fragments or self._answers or self._scheduled or self._progress_wanted)
 
     @property
     def congested(self) -> bool:
@@ -268,6 +270,8 @@ class WatchStream:
     @property
     def reads_back(self) -> bool:
         """Whether the next `take` reads old revisions. Reading takes about a millisecond: let other tasks run first."""
+        if self._fragments:
+            return False
         if self._unfinished is not None:
             return True
         return not self._answers and bool(self._scheduled) and not next(iter(self._scheduled)).synced
@@ -332,6 +336,7 @@ class WatchStream:
         """End all watches, because the client disconnected. O(watches)."""
         for watcher in list(self._watchers.values()):
             self._remove(watcher)
+        self._fragments.clear()
         self._answers.clear()
         self._progress_wanted = False
         self._hub._streams.pop(self, None)
@@ -344,6 +349,8 @@ class WatchStream:
 
         A call does a limited amount of work and never waits. After a WatchPart, the next call continues its message.
         """
+        if self._fragments:
+            return self._fragments.popleft()
         if self._unfinished is not None:
             del self._scheduled[self._unfinished]
             return self._serve(self._unfinished)
@@ -371,7 +378,7 @@ class WatchStream:
                 self._remove(watcher)
                 return WatchResponse(watch_id=watcher.number, canceled=True, compact_revision=compacted)
             changes = _read_on(watcher, hub._space, hub.revision)
-            self._unfinished = watcher if watcher.part and not watcher.request.fragment else None
+            self._unfinished = watcher if watcher.part else None
             revision = watcher.next_revision if watcher.part else min(watcher.next_revision - 1, hub.revision)
             if watcher.next_revision > hub.revision:
                 hub._catch_up(watcher)
@@ -392,7 +399,7 @@ class WatchStream:
         answers = [
             WatchResponse(header, watcher.number, fragment=more or part is not parts[-1], events=part) for part in parts
         ]
-        self._answers.extendleft(reversed(answers[1:]))
+        self._fragments.extend(answers[1:])
         return answers[0]
 
     def _schedule(self, watcher: _Watcher) -> None:

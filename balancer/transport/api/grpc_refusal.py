@@ -1,11 +1,11 @@
-"""Refuses gRPC calls to an API that supports only HTTP/1.1. Each call fails at once with an error message.
+"""Refuses gRPC calls if the extension for HTTP/2 is missing. Each call fails at once with an error message.
 
 Without this answer, these clients would try again and again, and then report a timeout without a reason.
 
-This module does not use `balancer.protocols.http2.session`, because that module would reject some calls of etcdctl 3.4
-as malformed. The answer does not depend on the request, so no fields have to be decoded.
+The answer does not depend on the request, so no fields have to be decoded.
 """
 
+import asyncio
 import struct
 from typing import Final
 from urllib.parse import quote
@@ -20,6 +20,33 @@ _ACK: Final = 1  # flag of SETTINGS and PING
 _END_STREAM, _END_HEADERS = 1, 4  # flags of HEADERS
 _STATUS_200: Final = b"\x88"  # the field `:status: 200`, which is an entry of HPACK's static table
 _UNIMPLEMENTED: Final = "12"  # the status code of gRPC
+_UNREAD_MAX: Final = 64 * 1024  # bytes of answers
+_OPEN_FOR: Final = 10.0  # seconds; a client makes its first call at once
+
+
+class RefusingProtocol(asyncio.Protocol):
+    """Answers the calls of one client with `message`. A client that does not read loses its connection."""
+
+    def __init__(self, transport: asyncio.Transport, message: str) -> None:
+        self._transport = transport
+        self._refusal = GrpcRefusal(message)
+        transport.set_write_buffer_limits(high=_UNREAD_MAX)
+        self._timer = asyncio.get_running_loop().call_later(_OPEN_FOR, transport.abort)
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            self._transport.write(self._refusal.answer(data))
+        except ConnectionError:
+            self._transport.abort()
+
+    def pause_writing(self) -> None:
+        self._transport.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._timer.cancel()
+
+    def end_soon(self) -> None:
+        self._transport.abort()
 
 
 class GrpcRefusal:

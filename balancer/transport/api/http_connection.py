@@ -2,11 +2,10 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Final, Protocol, cast
+from typing import Any, Final, Protocol, cast
 
 from balancer.clock import DateField
-from balancer.config.model import Bind
-from balancer.transport.api.grpc_refusal import FIRST_BYTES, GrpcRefusal
+from balancer.transport.api.grpc_refusal import FIRST_BYTES
 from balancer.transport.api.http_message import (
     HEAD_MAX,
     UNKNOWN_CLIENT,
@@ -19,8 +18,7 @@ from balancer.transport.api.http_message import (
     parse_head,
     response_head,
 )
-from balancer.transport.api.http_rules import SMALL, Rules
-from balancer.transport.sockets.listening import url
+from balancer.transport.api.http_rules import SMALL, Http2Protocol, OpenHttp2, Rules
 from balancer.transport.tls.client_certificate import common_name_of
 from balancer.transport.tls.contexts import hold_unread
 
@@ -38,7 +36,6 @@ FIRST_REQUEST: Final = 0.2
 This request is probably on its way, and its client does not expect that the connection ends without an answer.
 """
 _TLS_HANDSHAKE: Final = b"\x16\x03"
-_UNREAD_MAX: Final = 64 * 1024  # bytes; if a gRPC client has more unread answers than this, its connection is closed
 _ENCRYPTED_AT_ONCE: Final = 256 * 1024  # bytes; the event loop can encrypt this amount in less than a millisecond
 
 
@@ -47,7 +44,7 @@ class Owner(Protocol):
 
     rules: Rules
     date: DateField
-    tasks: set[asyncio.Task[bool]]
+    tasks: set[asyncio.Task[Any]]
     """The tasks that answer requests."""
 
     def admit(self, connection: "Connection") -> None:
@@ -84,7 +81,7 @@ class Connection(asyncio.Protocol):
         self._writable.set()
         self._deadline = 0.0  # the time limit of the present stage; 0 means that there is none
         self._timer: asyncio.TimerHandle | None = None
-        self._grpc: GrpcRefusal | None = None  # set if the client speaks gRPC
+        self._http2: Http2Protocol | None = None  # set if the client speaks HTTP/2
 
     # ---- called by the transport
 
@@ -109,14 +106,16 @@ class Connection(asyncio.Protocol):
             self._timer.cancel()
         if self._task is None:
             self._drop_body()
+        if self._http2 is not None:
+            self._http2.connection_lost(error)
         self._gone()
         self._owner.forget(self)
 
     def data_received(self, data: bytes) -> None:
         if self._stage == _ENDING:
             return
-        if self._grpc is not None:
-            self._refuse_grpc(data)
+        if self._http2 is not None:
+            self._http2.data_received(data)
             return
         self._input += data
         self._opened = 0.0
@@ -141,9 +140,13 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._writable.clear()
+        if self._http2 is not None:
+            self._http2.pause_writing()
 
     def resume_writing(self) -> None:
         self._writable.set()
+        if self._http2 is not None:
+            self._http2.resume_writing()
 
     # ---- called by the server
 
@@ -159,13 +162,17 @@ class Connection(asyncio.Protocol):
         A new connection has FIRST_REQUEST seconds to begin a request.
         """
         self._closing = True
-        if self._opened:
+        if self._http2 is not None:
+            self._http2.end_soon()
+        elif self._opened:
             self._loop.call_later(self._opened + FIRST_REQUEST - self._loop.time(), self._end_if_idle)
         else:
             self._end_if_idle()
 
     def _end_if_idle(self) -> None:
-        if self._stage == _IDLE:
+        if self._http2 is not None:
+            self._http2.end_soon()
+        elif self._stage == _IDLE:
             self.abort()
 
     def abort(self) -> None:
@@ -176,10 +183,8 @@ class Connection(asyncio.Protocol):
 
     def _advance(self) -> None:
         """Process the received data as far as possible. If the request is complete, start the handler."""
-        if self._stage <= _HEAD and self._speaks_grpc():
-            data = bytes(self._input)
-            self._input.clear()
-            self._refuse_grpc(data)
+        if self._stage <= _HEAD and self._rules.http2 is not None and self._input.startswith(FIRST_BYTES):
+            self._hand_over(self._rules.http2)
             return
         try:
             if self._stage <= _HEAD and not self._read_head():
@@ -197,27 +202,14 @@ class Connection(asyncio.Protocol):
         self._owner.tasks.add(self._task)
         self._task.add_done_callback(self._answered)
 
-    def _refuse_grpc(self, data: bytes) -> None:
-        """Answer the calls of a gRPC client. The idle timeout later closes the connection."""
-        assert self._grpc is not None
-        if self._transport is None:
-            return
-        try:
-            self._transport.write(self._grpc.answer(data))
-        except ConnectionError:
-            self.abort()
-            return
-        if self._transport.get_write_buffer_size() > _UNREAD_MAX:
-            self.abort()
-
-    def _speaks_grpc(self) -> bool:
-        """Whether the client begins an HTTP/2 connection, and `GrpcRefusal` must answer it."""
-        if self._rules.refuse_grpc is None or self._transport is None or not self._input.startswith(FIRST_BYTES):
-            return False
-        host, port = self._transport.get_extra_info("sockname")[:2]
-        address = url(Bind(host=host, port=port), tls=self._encrypted)
-        self._grpc = GrpcRefusal(self._rules.refuse_grpc(self._client.address, address))
-        return True
+    def _hand_over(self, open_http2: OpenHttp2) -> None:
+        """Let another protocol serve this connection. It has its own time limits, but counts as before."""
+        assert self._transport is not None
+        data = bytes(self._input)
+        self._input.clear()
+        self._expect_within(0)
+        self._http2 = open_http2(self._transport, self._client, self._owner.tasks)
+        self._http2.data_received(data)
 
     def _read_head(self) -> bool:
         data = self._input

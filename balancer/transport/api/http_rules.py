@@ -2,16 +2,32 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
-from balancer.transport.api.http_message import RefusedError, Request, Response
+from balancer.transport.api.http_message import Client, RefusedError, Request, Response
 
 Handler = Callable[[Request], Awaitable[Response]]
 
-RefuseGrpc = Callable[[str, str], str]
-"""Gets the address of a client that speaks gRPC and the URL of this server. Returns the message for the client."""
+
+class Http2Protocol(Protocol):
+    """Serves a connection whose client began with the preface of HTTP/2. The server passes on the transport's calls."""
+
+    def data_received(self, data: bytes) -> None: ...
+
+    def pause_writing(self) -> None: ...
+
+    def resume_writing(self) -> None: ...
+
+    def connection_lost(self, error: Exception | None) -> None: ...
+
+    def end_soon(self) -> None:
+        """Close the connection, because the server closes."""
+
+
+OpenHttp2 = Callable[[asyncio.Transport, Client, set[asyncio.Task[Any]]], Http2Protocol]
+"""Takes over a connection. The set is for its running tasks, which the server waits for when it closes."""
 
 HELD_MAX: Final = 256 * 1024 * 1024
 """The size of the budget for all large bodies together, in bytes.
@@ -69,12 +85,12 @@ class Budget:
         self.held -= size
         self._freed.set()
 
-    async def room(self, size: int) -> None:
+    async def room(self, size: int, free: int = SMALL) -> None:
         """Wait until `size` bytes fit into the budget. Several callers wait in a queue.
 
-        Handlers can call this before they create a large answer.
+        Handlers can call this before they create a large answer. Sizes up to `free` never wait.
         """
-        if size <= SMALL:
+        if size <= free:
             return
         async with self._turn:
             while not self.has(size):
@@ -96,7 +112,7 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
     body_timeout: float
     send_timeout: float
     linger: float
-    refuse_grpc: RefuseGrpc | None
+    http2: OpenHttp2 | None
 
     def fitting(
         self, request: Request, response: Response, body: tuple[bytes, ...]

@@ -10,6 +10,7 @@ sends the answer.
 import asyncio
 import socket
 from collections.abc import Callable
+from typing import Any
 
 from balancer.clock import DateField
 from balancer.transport.api.http_connection import Connection
@@ -22,7 +23,7 @@ from balancer.transport.api.http_message import (
     error_response,
     refusal_response,
 )
-from balancer.transport.api.http_rules import Budget, Handler, RefuseGrpc, Rules
+from balancer.transport.api.http_rules import Budget, Handler, OpenHttp2, Rules
 from balancer.transport.api.tls_server import ServerTls, TlsServer
 
 __all__ = [
@@ -63,7 +64,7 @@ class HttpServer:
     - `budget`: the memory for large bodies of requests, and for large answers that clients have not read yet. If a
       request or its answer does not fit, the request is refused with 429. But if the handler may have changed
       something, the connection is closed instead.
-    - `refuse_grpc`: returns the message for clients that speak gRPC. Without it, these clients get 400.
+    - `http2`: takes over the connections of clients that speak HTTP/2. Without it, these clients get 400.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class HttpServer:
         cancel_when_gone: bool = False,
         refusal: Callable[[int, str], Response] = refusal_response,
         budget: Budget | None = None,
-        refuse_grpc: RefuseGrpc | None = None,
+        http2: OpenHttp2 | None = None,
     ) -> None:
         self.rules = Rules(
             handler=handler,
@@ -91,10 +92,10 @@ class HttpServer:
             body_timeout=BODY_TIMEOUT,
             send_timeout=SEND_TIMEOUT,
             linger=LINGER,
-            refuse_grpc=refuse_grpc,
+            http2=http2,
         )
         self.date = DateField()
-        self.tasks: set[asyncio.Task[bool]] = set()  # requests that are being answered
+        self.tasks: set[asyncio.Task[Any]] = set()  # requests that are being answered
         self._connections_max = connections_max
         self._connections: set[Connection] = set()
         # Connections that are refused because there are too many. There are at most `_connections_max` of them.

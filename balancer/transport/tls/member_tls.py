@@ -138,8 +138,7 @@ def _contexts(tls: model.ClusterTls, files: Files) -> _Contexts:
         files=files,
         own=own,
         members=_accepting(tls, files, "required"),
-        # Offer HTTP/2 in the handshake, because gRPC clients could not get an answer without it. All other clients
-        # choose HTTP/1.1.
+        # HTTP/2 serves only gRPC, whose clients offer nothing else. All other clients get HTTP/1.1, which comes first.
         clients=_accepting(tls, files, tls.client_auth, ("http/1.1", "h2")),
         outgoing=client_context(model.PoolTls(ca=tls.ca, cert=tls.cert, key=tls.key), files),
     )

@@ -1,10 +1,9 @@
-"""Clients that speak gRPC learn at once that the cluster has only the JSON API. The tests use the real `etcdctl`."""
+"""The real `etcdctl` at a member."""
 
 import os
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -63,15 +62,16 @@ def member(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 FILES = {"ca": "ca.pem", "cert": "n1.pem", "key": "n1.key"}
 
 
-@pytest.mark.parametrize("words", others_in_ci(["put color green", "get color", "member list", "endpoint status"]))
-def test_each_command_fails_at_once_and_names_the_json_api(member: tuple[Daemon, str], words: str) -> None:
+def test_keys_watches_and_locks(member: tuple[Daemon, str]) -> None:
     daemon, options = member
-    began = time.monotonic()
-    done = etcdctl(daemon.folder, *options.split(), *words.split())
-    assert time.monotonic() - began < TIMEOUT, "it was told, and did not give up"
-    assert done.returncode != 0
-    url = options.partition("=")[2].partition(" ")[0]
-    assert f"this cluster has only the JSON API of etcd, at {url}/v3/" in done.stderr
-    # etcdctl connects again at once, and may exit in the middle of that handshake.
-    refused = [each for each in daemon.events("member.client_refused") if "closed the connection" not in each["reason"]]
-    assert {(each["client"], "gRPC" in each["reason"]) for each in refused} == {("127.0.0.1", True)}
+
+    def ask(words: str) -> str:
+        done = etcdctl(daemon.folder, *options.split(), *words.split())
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    assert ask("put color green") == "OK\n"
+    assert ask("get color") == "color\ngreen\n"
+    assert ask("lock job echo held") == "held\n"
+    assert "n1" in ask("member list")
+    assert ask("alarm list") == ""

@@ -16,7 +16,7 @@ import pytest
 
 from balancer.client import Coordination
 from balancer.client.errors import NotReachedError, RefusedError
-from balancer.cluster.api.json.callers import REFUSALS
+from balancer.cluster.api.callers import REFUSALS
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.engine.log_entry import Entry
 from balancer.cluster.member.bootstrap import load_origin

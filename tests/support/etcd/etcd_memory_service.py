@@ -8,7 +8,8 @@ from typing import Self
 
 import msgspec
 
-from balancer.cluster.api.json.gateway import API_VERSION, Gateway
+from balancer.cluster.api.json.gateway import Gateway
+from balancer.cluster.api.messages import API_VERSION
 from balancer.cluster.api.passwords import Passwords
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store import requests, responses

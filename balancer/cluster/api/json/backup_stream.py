@@ -8,7 +8,7 @@ incomplete.
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from balancer.cluster.api.json.callers import Access, Callers
+from balancer.cluster.api.callers import Access, Callers
 from balancer.cluster.api.json.errors import error_answer
 from balancer.cluster.api.json.methods import Route
 from balancer.cluster.api.service import CoordinationService

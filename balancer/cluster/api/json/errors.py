@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from balancer.cluster.api.messages import TOO_LARGE
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import TOO_MANY_REQUESTS
 from balancer.transport.api.http_server import Response
@@ -34,14 +35,8 @@ HTTP_STATUSES: Final[dict[int, tuple[int, str]]] = {
 }
 """The HTTP status for each gRPC code, as in grpc-gateway 1.16."""
 
-TOO_LARGE: Final = "etcdserver: request is too large"
 PERMISSION_DENIED: Final = 7
 INTERNAL: Final = 13
-
-# The lock and election services keep these codes, because clients use them to decide whether to try again. All other
-# codes become UNKNOWN, as in etcd. In etcd, these two services call the other services as clients, and pass on only the
-# text of an error.
-_KEPT: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED)
 
 _CODES_OF_STATUSES: Final = {408: 4, 413: 3, 429: 8, 431: 8, 500: INTERNAL, 503: 14}
 
@@ -76,7 +71,3 @@ def refusal(status: int, message: str) -> Response:
         return error_answer(*TOO_MANY_REQUESTS)
     body = {"error": message, "code": int(code), "message": message, "details": []}
     return Response(status, msgspec.json.encode(body), JSON)
-
-
-def opaque(error: CoordinationError) -> CoordinationError:
-    return error if error.code in _KEPT else CoordinationError(Code.UNKNOWN, error.message)

@@ -10,22 +10,22 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 
 from balancer import __version__
+from balancer.cluster.api.dispatcher import Dispatcher
 from balancer.cluster.api.json.backup_stream import backup_route
-from balancer.cluster.api.json.callers import Callers
 from balancer.cluster.api.json.errors import JSON, PERMISSION_DENIED, error_answer, refusal
-from balancer.cluster.api.json.methods import Methods, Route
-from balancer.cluster.api.json.required_leader import RequiredLeader, requires_leader
-from balancer.cluster.api.json.routes import key_routes, lease_routes, lock_routes, member_routes, user_routes
+from balancer.cluster.api.json.methods import Route, route_of
+from balancer.cluster.api.json.required_leader import call_with_leader, requires_leader, stream_with_leader
+from balancer.cluster.api.json.routes import PATHS
 from balancer.cluster.api.json.streams import GatewayStreams
+from balancer.cluster.api.messages import API_VERSION
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.store.checks import REQUEST_MAX
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.transport.api.host_check import HostCheck
-from balancer.transport.api.http_rules import RefuseGrpc
+from balancer.transport.api.http_rules import OpenHttp2
 from balancer.transport.api.http_server import Budget, HttpServer, Request, Response
 
-API_VERSION: Final = "3.5.1"  # the version of etcd whose answers were compared with ours
 # Bytes of a request body. This is enough for REQUEST_MAX bytes as base64, and for the JSON around them.
 BODY_MAX: Final = REQUEST_MAX * 4 // 3 + 512 * 1024
 CONNECTIONS_MAX: Final = 4096  # each watch and each waiting lock request needs a connection
@@ -67,27 +67,21 @@ class Gateway:
         self._service = service
         self._engine = engine
         self._hosts = HostCheck(hosts)
-        self._budget = Budget()
-        self._leader = RequiredLeader(service)
-        callers = Callers(service.users, own=own)
-        streams = GatewayStreams(service, self._budget, callers)
-        methods = Methods(callers)
+        self.dispatcher = dispatcher = Dispatcher(service, Budget(), own=own)
+        streams = GatewayStreams(dispatcher)
+        routes = {name: route_of(dispatcher.methods[name], dispatcher) for name in set(PATHS.values())}
         self._methods: dict[str, Route] = {
-            **key_routes(methods, service),
-            **lease_routes(methods, service),
-            **lock_routes(methods, service),
-            **member_routes(methods, service),
-            **user_routes(methods, service.users),
+            **{path: routes[name] for path, name in PATHS.items()},
             "/v3/watch": streams.watch,
             "/v3/lease/keepalive": streams.keep_alive,
             "/v3/election/observe": streams.observe,
-            "/v3/balancer/snapshot": backup_route(service, callers),
+            "/v3/balancer/snapshot": backup_route(service, dispatcher.callers),
         }
         self._pages: dict[str, Route] = {"/version": self._version, "/health": self._health}
         if metrics is not None:
             self._pages["/metrics"] = metrics
 
-    def server(self, *, connections_max: int = CONNECTIONS_MAX, refuse_grpc: RefuseGrpc | None = None) -> HttpServer:
+    def server(self, *, connections_max: int = CONNECTIONS_MAX, http2: OpenHttp2 | None = None) -> HttpServer:
         """Return an HTTP server for this API: with streams, large bodies, and refusals in etcd's form."""
         return HttpServer(
             self,
@@ -96,8 +90,8 @@ class Gateway:
             streamed=_is_streamed,
             cancel_when_gone=True,
             refusal=refusal,
-            budget=self._budget,
-            refuse_grpc=refuse_grpc,
+            budget=self.dispatcher.budget,
+            http2=http2,
         )
 
     async def __call__(self, request: Request) -> Response:
@@ -114,7 +108,8 @@ class Gateway:
                 return _not_allowed("POST")
             if not requires_leader(request):
                 return await method(request)
-            return await (self._leader.stream if path in _STREAMED_ANSWERS else self._leader.call)(method, request)
+            serve = stream_with_leader if path in _STREAMED_ANSWERS else call_with_leader
+            return await serve(self.dispatcher.leader, method, request)
         page = self._pages.get(path)
         if page is not None:
             allowed = ("GET", "HEAD") if path == "/metrics" else ("GET",)

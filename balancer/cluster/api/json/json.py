@@ -22,19 +22,13 @@ from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, ge
 
 import msgspec
 
-from balancer.cluster.api.json.errors import TOO_LARGE
+from balancer.cluster.api.messages import TOO_LARGE, VALUES_MAX
 from balancer.cluster.store.errors import Code, CoordinationError
 
 S = TypeVar("S", bound=msgspec.Struct)
 
 DEPTH_MAX: Final = 260
 """The highest number of nested structs: two for each of the 128 operations that a transaction may have."""
-
-VALUES_MAX: Final = 32_768
-"""The highest number of commas and opening brackets in a text. No valid request needs more.
-
-Decoding millions of values would block the member for longer than an election timeout.
-"""
 
 FAULT_MAX: Final = 200
 """A longer error message of msgspec is shown without its JSON path, because that path may be deeply nested."""
@@ -73,7 +67,10 @@ class Decoder(Generic[S]):
 
 
 def json_value(text: bytes) -> Any:
-    """Decode the first JSON value of `text`. An empty text and null give {}."""
+    """Decode the first JSON value of `text`. An empty text and null give {}.
+
+    Each comma and each opening bracket counts as a value.
+    """
     if len(text) > VALUES_MAX and text.count(b",") + text.count(b"{") + text.count(b"[") > VALUES_MAX:
         raise JsonError(TOO_LARGE)
     try:

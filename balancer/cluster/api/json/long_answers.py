@@ -1,79 +1,44 @@
-"""Encodes long answers in short steps. One long step could block a leader until the cluster replaces it.
+"""Encodes long answers as JSON in short steps.
 
 The result stays in pieces, because joining them would also take long. An answer never changes while it is encoded, so
 all of its pieces belong to the same revision.
 """
 
-import asyncio
 from collections.abc import Callable
 from itertools import chain
-from time import monotonic
 from typing import Any, Final
 
 import msgspec
 
 from balancer.cluster.api.json.json import Encoder
+from balancer.cluster.api.long_answers import KEYS, LIST_FIELDS, Turns
 from balancer.cluster.store.responses import (
-    DeleteRangeResponse,
-    LeaseLeasesResponse,
-    LeaseTimeToLiveResponse,
     PutResponse,
-    RangeResponse,
     TxnResponse,
 )
-from balancer.cluster.store.sessions import size
-
-LONG: Final = 64 * 1024
-"""An answer counts as long if its `sessions.size` exceeds this many bytes.
-
-That is about 100 keys, or 1 ms of encoding.
-"""
-
-TURN: Final = 0.002
-"""After this many seconds of encoding, the event loop does other work."""
-
-KEYS: Final = 16
-"""The encoder checks the clock after this many keys. This many keys and their values have at most 24 MiB."""
-
-ITEMS: Final = 1_000
-"""An answer with more keys or leases than this is long."""
 
 _GAP: Final = b"\0"
 """A placeholder that marks where encoded pieces belong in the outline of an answer. JSON never contains this byte."""
 
 
-_FIELDS: Final[dict[type[msgspec.Struct], str]] = {
-    RangeResponse: "kvs",
-    DeleteRangeResponse: "prev_kvs",
-    LeaseLeasesResponse: "leases",
-    LeaseTimeToLiveResponse: "keys",
-}
-"""For each kind of answer, the field that has the keys or leases."""
-
-_KINDS: Final[tuple[type[msgspec.Struct], ...]] = (*_FIELDS, PutResponse, TxnResponse)
+_KINDS: Final[tuple[type[msgspec.Struct], ...]] = (*LIST_FIELDS, PutResponse, TxnResponse)
 _convert: Final[dict[type[msgspec.Struct], Callable[[Any], dict[str, Any]]]] = {
     kind: Encoder(kind).convert for kind in _KINDS
 }
 _encode: Final = msgspec.json.Encoder().encode
 
 
-def is_long(answer: msgspec.Struct) -> bool:
-    """Whether `encode_long` should encode this answer."""
-    field = _FIELDS.get(type(answer))
-    return (field is not None and len(getattr(answer, field)) > ITEMS) or size(answer) > LONG
-
-
 async def encode_long(answer: msgspec.Struct) -> tuple[bytes, ...]:
-    """Return the JSON text of an answer in pieces. Joined, the pieces are the text that `Encoder` returns."""
-    turns = _Turns()
-    first, *others = _encode(await turns.value(answer)).split(_GAP)
-    return (first, *chain.from_iterable((*text, rest) for text, rest in zip(turns.made, others, strict=True)))
+    """Return the JSON text of an answer in pieces. Joined, the pieces are the text that `Encoder` reoutline."""
+    outline = _Outline()
+    first, *others = _encode(await outline.value(answer)).split(_GAP)
+    return (first, *chain.from_iterable((*text, rest) for text, rest in zip(outline.made, others, strict=True)))
 
 
-class _Turns:
+class _Outline:
     def __init__(self) -> None:
         self.made: list[list[bytes]] = []  # the pieces for each gap, in order
-        self._until = monotonic() + TURN
+        self._pause = Turns().pause
 
     async def value(self, answer: msgspec.Struct) -> Any:
         """Return the answer as a short JSON value with gaps for the long parts."""
@@ -84,7 +49,7 @@ class _Turns:
                 value["responses"] = [await self._operation(response) for response in answer.responses]
             return value
         kind = type(answer)
-        field = _FIELDS.get(kind)
+        field = LIST_FIELDS.get(kind)
         if field is None:
             return self._gap([_encode(_convert[kind](answer))])
         items: tuple[Any, ...] = getattr(answer, field)
@@ -109,8 +74,3 @@ class _Turns:
     def _gap(self, text: list[bytes]) -> msgspec.Raw:
         self.made.append(text)
         return msgspec.Raw(_GAP)
-
-    async def _pause(self) -> None:
-        if monotonic() >= self._until:
-            await asyncio.sleep(0)
-            self._until = monotonic() + TURN

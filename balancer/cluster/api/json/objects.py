@@ -6,7 +6,7 @@ It looks only at brackets and strings, and leaves all checks to the decoder.
 import re
 from collections.abc import Iterator
 
-from balancer.cluster.api.json.errors import TOO_LARGE
+from balancer.cluster.api.messages import TOO_LARGE
 from balancer.cluster.store.errors import Code, CoordinationError
 
 _SPACE = re.compile(rb"[ \t\r\n]*")

@@ -12,58 +12,33 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Final
 
-import msgspec
-
-from balancer.cluster.api.json.callers import REFUSALS, Access, Callers
+from balancer.cluster.api.callers import REFUSALS, REFUSED_WITHIN, Access
+from balancer.cluster.api.dispatcher import Dispatcher
 from balancer.cluster.api.json.errors import JSON, error_answer, error_piece, stream_error_answer
 from balancer.cluster.api.json.json import Decoder, Encoder
 from balancer.cluster.api.json.objects import JsonObjects
-from balancer.cluster.api.json.watch_text import CHUNK_MAX, WatchText, size_at_most
-from balancer.cluster.api.service import WATCH_DENIED, CoordinationService, Watches
+from balancer.cluster.api.json.watch_text import CHUNK_MAX, WatchText
+from balancer.cluster.api.long_answers import size_at_most
+from balancer.cluster.api.messages import STREAMED_MAX, LeaseKeepAliveRequest, WatchRequest
+from balancer.cluster.api.service import WATCH_DENIED, Watches
 from balancer.cluster.store.command import ANYONE, Caller
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import PERMISSION_DENIED
 from balancer.cluster.store.requests import LeaderRequest, WatchCreateRequest
 from balancer.cluster.store.responses import LeaderResponse, LeaseKeepAliveResponse, WatchPart, WatchResponse
-from balancer.transport.api.http_server import Budget, Request, Response
+from balancer.transport.api.http_server import Request, Response
 
 AT_A_TIME: Final = 16  # after this many objects from one piece of the body, the event loop does other work
-OBJECT_MAX: Final = 64 * 1024  # the maximum size of one request in a stream, in bytes
-REFUSED_WITHIN: Final = 10.0
-"""A client without a valid user must send its first object within this many seconds.
-
-Such a client is refused in any case. The limit prevents strangers from holding connections open.
-"""
-
-
-class WatchCancelRequest(msgspec.Struct, frozen=True):
-    watch_id: int = 0
-
-
-class WatchProgressRequest(msgspec.Struct, frozen=True):
-    pass
-
-
-class WatchRequest(msgspec.Struct, frozen=True):
-    """A request on a watch stream, with one of these fields. A request without any of them gets no answer."""
-
-    create_request: WatchCreateRequest | None = None
-    cancel_request: WatchCancelRequest | None = None
-    progress_request: WatchProgressRequest | None = None
-
-
-class LeaseKeepAliveRequest(msgspec.Struct, frozen=True):
-    ID: int = 0
 
 
 class GatewayStreams:
-    def __init__(self, service: CoordinationService, budget: Budget, callers: Callers) -> None:
-        self._service = service
-        self._callers = callers
-        self._budget = budget
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self._service = dispatcher.service
+        self._callers = dispatcher.callers
+        self._budget = dispatcher.budget
         self._watch_requests = Decoder(WatchRequest, frozenset([WatchRequest]))
         self._watch_responses = Encoder(WatchResponse)
-        self._joining = asyncio.Lock()
+        self._joining = dispatcher.joining
         self._keep_alive_requests = Decoder(LeaseKeepAliveRequest)
         self._keep_alive_responses = Encoder(LeaseKeepAliveResponse)
         self._leader_requests = Decoder(LeaderRequest)
@@ -137,7 +112,7 @@ class GatewayStreams:
         text = WatchText()
         async for response in stream:
             if isinstance(response, WatchPart):
-                async with self._joining:  # the lock lets only one connection at a time hold unsent pieces
+                async with self._joining:
                     last, chunk = await self._joined(stream, response, text)
             else:
                 # Reserve memory only now. Until the response is encoded, it only refers to values in the store, and
@@ -231,7 +206,7 @@ async def _nothing() -> None:
 
 async def _objects(request: Request) -> AsyncGenerator[bytes, None]:
     """Yield the JSON objects of the request's body as they arrive."""
-    objects = JsonObjects(OBJECT_MAX)
+    objects = JsonObjects(STREAMED_MAX)
     async for piece in _pieces(request):
         for number, text in enumerate(objects.feed(piece)):
             if number % AT_A_TIME == AT_A_TIME - 1:

@@ -42,9 +42,3 @@ class WatchText:
             return text
         others = {name: field for name, field in value.items() if name not in ("header", "watch_id")}
         return text + (b"],%b}}\n" % _encode(others)[1:-1] if others else _END)
-
-
-def size_at_most(response: WatchResponse) -> int:
-    """Return an upper limit for the size of the JSON text. Keys and values are base64."""
-    pairs = [pair for event in response.events for pair in (event.kv, event.prev_kv) if pair is not None]
-    return 1024 + sum(400 + (len(pair.key) + len(pair.value)) * 4 // 3 for pair in pairs)

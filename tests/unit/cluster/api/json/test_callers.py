@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.cluster.api import service
-from balancer.cluster.api.json import callers, streams
+from balancer.cluster.api import callers, service
+from balancer.cluster.api.json import streams
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.api.passwords import Passwords
 from balancer.cluster.store.command import ANYONE, Caller

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from balancer.cluster.api.json.json import VALUES_MAX, Decoder, Encoder, JsonError, json_value
+from balancer.cluster.api.json.json import Decoder, Encoder, JsonError, json_value
+from balancer.cluster.api.messages import VALUES_MAX
 from balancer.cluster.store import requests, responses
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import (

@@ -6,6 +6,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
+from balancer.cluster.api import long_answers as limits
 from balancer.cluster.api.json import long_answers, methods
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.api.json.json import Encoder
@@ -43,7 +44,7 @@ DELETION = DeleteRangeResponse(HEADER, 50, keys(50))
         RANGE,
         RangeResponse(HEADER, count=5),
         RangeResponse(HEADER, keys(1)),
-        RangeResponse(HEADER, keys(long_answers.KEYS)),
+        RangeResponse(HEADER, keys(limits.KEYS)),
         DELETION,
         LeaseLeasesResponse(HEADER, tuple(LeaseStatus(number) for number in range(1, 40))),
         LeaseLeasesResponse(HEADER),
@@ -81,20 +82,20 @@ def test_a_long_answer_that_is_made_in_pieces_has_the_same_text(answer: msgspec.
 def test_a_long_answer_consists_of_short_pieces(answer: msgspec.Struct) -> None:
     """Copying a large piece would block other tasks."""
     pieces = asyncio.run(long_answers.encode_long(answer))
-    assert max(map(len, pieces)) < 200 * long_answers.KEYS
+    assert max(map(len, pieces)) < 200 * limits.KEYS
 
 
 @pytest.mark.parametrize("more", [0, 1])
 def test_an_answer_with_many_small_items_counts_as_long(more: int) -> None:
     """Counting the bytes of a million keys would also take too long."""
-    count = long_answers.ITEMS + more
-    assert long_answers.is_long(LeaseLeasesResponse(HEADER, (LeaseStatus(1),) * count)) == bool(more)
-    assert long_answers.is_long(DeleteRangeResponse(HEADER, count, keys(1) * count))
+    count = limits.ITEMS + more
+    assert limits.is_long(LeaseLeasesResponse(HEADER, (LeaseStatus(1),) * count)) == bool(more)
+    assert limits.is_long(DeleteRangeResponse(HEADER, count, keys(1) * count))
 
 
 @pytest.mark.parametrize("path", ["range", "txn"])
 def test_other_tasks_run_while_a_long_answer_is_made(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_answers, "TURN", 0.0)
+    monkeypatch.setattr(limits, "TURN", 0.0)
     found = RangeResponse(HEADER, keys(10_000))
     answer = found if path == "range" else TxnResponse(HEADER, responses=(ResponseOp(response_range=found),))
 
@@ -109,12 +110,12 @@ def test_other_tasks_run_while_a_long_answer_is_made(path: str, monkeypatch: pyt
         assert (await asked).status == 200
         return turns
 
-    assert asyncio.run(turns_of_others()) > 10_000 // long_answers.KEYS
+    assert asyncio.run(turns_of_others()) > 10_000 // limits.KEYS
 
 
 def test_long_answers_are_made_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each encoding takes a part of every turn of the event loop, so 100 at once would make the turns too long."""
-    monkeypatch.setattr(long_answers, "TURN", 0.0)
+    monkeypatch.setattr(limits, "TURN", 0.0)
     found = RangeResponse(HEADER, keys(3_000))
     answers = [found, TxnResponse(HEADER, responses=(ResponseOp(response_range=found),))] * 2
 
@@ -135,7 +136,7 @@ def test_long_answers_are_made_one_after_the_other(monkeypatch: pytest.MonkeyPat
             if turn == 10:
                 asked[0].cancel()  # the client has left, so others need not wait for its answer
         assert len(ended) == 3
-        assert all(later - earlier > 3_000 // long_answers.KEYS for earlier, later in pairwise(ended))
+        assert all(later - earlier > 3_000 // limits.KEYS for earlier, later in pairwise(ended))
 
     asyncio.run(scenario())
 

@@ -1,4 +1,4 @@
-"""Finds the user that makes an HTTP request, and checks whether this user may call the method.
+"""Finds the user that makes a request of any protocol, and checks whether this user may call the method.
 
 A user authenticates with a token in the field `Authorization`, or with a client certificate. The common name of the
 certificate is then the user name. If a request has both, the token is used.
@@ -34,6 +34,12 @@ NAMES_MAX: Final = 8
 """If refusals differ only in their user, at most this many of them are logged within QUIET seconds.
 
 If a client tries to guess passwords, the log then shows several of the attacked users.
+"""
+
+REFUSED_WITHIN: Final = 10.0
+"""A client without a valid user must send its first request on a stream within this many seconds.
+
+Such a client is refused in any case. The limit prevents strangers from holding connections open.
 """
 
 REFUSALS: Final = frozenset(refusal.message for refusal in (INVALID_TOKEN, LOGIN_FAILED, PERMISSION_DENIED, USER_EMPTY))
