@@ -25,6 +25,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
       for a response move to other backends.
     - `ends_connections`: the backend has lost the role that its pool requires (`health_check.role`). All connections to
       it end.
+    - `fails_checks`: the backend fails its health checks in any way, and is not eligible. Its UDP sessions end.
     """
 
     slot: int
@@ -41,3 +42,4 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     starting: bool = False
     backup: bool = False
     trial_patience: float | None = TRIAL_PATIENCE
+    fails_checks: bool = False

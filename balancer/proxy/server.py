@@ -293,7 +293,7 @@ class ProxyServer(ConnectionServer):
             {
                 each.slot: ROLE_LOST_IN_TUNNEL if each.ends_connections else BACKEND_UNHEALTHY
                 for each in changes
-                if each.ends_connections or each.unhealthy
+                if each.ends_connections or each.fails_checks
             }
         )
         unhealthy = frozenset(each.slot for each in changes if each.unhealthy and not each.ends_connections)
