@@ -12,7 +12,7 @@ from balancer.config.schema.access_log import listener_log, log_path, plain_acce
 from balancer.config.schema.base import same
 from balancer.config.schema.cache import plain_cache, plain_store
 from balancer.config.schema.containers import api_address
-from balancer.config.schema.coordination import Coordination
+from balancer.config.schema.coordination import Coordination, ZooKeeper
 from balancer.config.schema.errors import ErrorPages
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
@@ -178,8 +178,16 @@ def _coordination(section: Coordination | None, base: str) -> model.Coordination
             base,
             client=model.Bind(host=client[0], port=client[1]),
             peer=model.Bind(host=peer[0], port=peer[1]),
+            zookeeper=_zookeeper(from_file.zookeeper),
         )
     return model.Coordination(embedded=embedded, etcd=same(section.etcd, model.Etcd, base))
+
+
+def _zookeeper(section: ZooKeeper | None) -> model.ZooKeeper | None:
+    if section is None:
+        return None
+    host, port = addresses.bind_address(section.bind)
+    return same(section, model.ZooKeeper, bind=model.Bind(host=host, port=port))
 
 
 def _workers(file: File, cores: int) -> int:

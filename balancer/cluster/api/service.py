@@ -12,7 +12,7 @@ follower forwards requests that only the leader can answer.
 
 import abc
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from random import Random
 from typing import Final, TypeVar
 
@@ -81,7 +81,10 @@ class CoordinationService(abc.ABC):
         self.users = UserCalls(self)
         self._own_readable = KeyRanges(())
         self._checked_users = machine.users.edition
-        self._turns = LockWaits(lambda: self._machine.space, self.catch_up, self._apply_as_member)
+        # Called at the end of `changed` and `replaced`.
+        self.on_changed: Callable[[], None] = lambda: None
+        self.on_replaced: Callable[[], None] = lambda: None
+        self._turns = LockWaits(lambda: self._machine.space, self.catch_up, self.apply_as_member)
 
     # ---- the methods of a subclass
 
@@ -134,7 +137,7 @@ class CoordinationService(abc.ABC):
         return self._machine
 
     def changed(self, changes: Changes, revision: int) -> None:
-        """Notify watchers and waiting clients after a log entry has changed keys, users or roles.
+        """Notify watchers and waiting clients after a log entry has changed keys, nodes, users or roles.
 
         Waiting locks are checked against the present state. So call this before the next entry is applied.
         """
@@ -143,6 +146,7 @@ class CoordinationService(abc.ABC):
         self.hub.publish(changes)
         self._turns.changed(changes)
         self.wake()
+        self.on_changed()
 
     def replaced(self, machine: StateMachine) -> None:
         """Continue with the state of a snapshot, which replaced the old state."""
@@ -151,6 +155,7 @@ class CoordinationService(abc.ABC):
         self._turns.replaced()
         self._check_watches()
         self.wake()
+        self.on_replaced()
 
     def wake(self) -> None:
         """Wake the callers whose watch streams have something to send."""
@@ -200,7 +205,7 @@ class CoordinationService(abc.ABC):
             await self.catch_up()
             self.check(caller, request)
 
-    async def _apply_as_member(self, request: Request) -> msgspec.Struct:
+    async def apply_as_member(self, request: Request) -> msgspec.Struct:
         """Apply a request of the member itself, for example to clean up after a client that has gone."""
         return await self.apply(request, Caller(MEMBER_USER) if self.users.enabled else ANYONE)
 

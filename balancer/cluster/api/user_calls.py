@@ -92,6 +92,10 @@ class UserCalls:
                 raise PERMISSION_DENIED.error()
         return Caller(common_name)
 
+    async def caller_of_password(self, name: str, password: str) -> Caller:
+        """Return the user for a connection that logs in without a token. Raise CoordinationError if that fails."""
+        return Caller(name, login=(await self._proven(name, password)).login)
+
     def check_known(self, caller: Caller) -> None:
         """Raise CoordinationError if calls need a user and the caller has none."""
         if self.enabled and not caller.user:

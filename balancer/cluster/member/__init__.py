@@ -3,5 +3,5 @@
 - `bootstrap` starts a member for the first time. `backups` creates backups, and `restored_start` starts from a backup.
 - `client_api` serves clients, and the balancer of the same machine.
 - `disk_watch` notices a disk that hangs. `peer_survey` asks the other members for their state.
-- `user_gate` refuses commands that name a user, until all members can apply such commands.
+- `release_gate` refuses newer kinds of commands until all members can apply them.
 """

@@ -15,7 +15,7 @@ from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.store.errors import CoordinationError
 from balancer.config.checks.open_api import open_api
-from balancer.config.model import Bind, ClusterTls
+from balancer.config.model import Bind, ClusterTls, ZooKeeper
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -51,6 +51,7 @@ class ClientApi:
         self._insecure = insecure
         self._server: HttpServer | None = None
         self._warning: asyncio.Task[None] | None = None
+        self._close_zookeeper: Callable[[], None] = lambda: None
         self.url = url_of((self._host, port), tls)
 
     async def start(self, service: CoordinationService, hosts: frozenset[str], engine: EngineName) -> None:
@@ -63,7 +64,18 @@ class ClientApi:
         await self._server.start(self._sock, tls)
         self._warning = asyncio.create_task(warn_if_open(service, self._host, self._tls, insecure=self._insecure))
 
+    async def start_zookeeper(self, service: CoordinationService, sock: socket.socket, settings: ZooKeeper) -> None:
+        """Serve ZooKeeper's clients at `sock`, with the same TLS."""
+        from balancer.cluster.api.zookeeper.port import ZooKeeperPort
+
+        refused, contexts = log_refused(), self._contexts
+        tls = None if contexts is None else ServerTls(contexts.for_clients, contexts.required, refused)
+        port = ZooKeeperPort(service, settings, refused)
+        self._close_zookeeper = port.close
+        await port.start(sock, tls)
+
     async def close(self) -> None:
+        self._close_zookeeper()
         if self._warning is not None:
             self._warning.cancel()
         if self._server is not None:

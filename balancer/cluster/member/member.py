@@ -36,10 +36,10 @@ from balancer.cluster.member.member_addresses import moved
 from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.member.membership_changes import MembershipChanges
 from balancer.cluster.member.peer_survey import PeerSurvey
+from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate
 from balancer.cluster.member.removal import RemovedError, until_removed
 from balancer.cluster.member.replica import Replica
 from balancer.cluster.member.restored_start import discard_copy, make_log
-from balancer.cluster.member.user_gate import GuardedLog, UserGate
 from balancer.cluster.peers.frames import Ask, Listed, Member
 from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
@@ -50,7 +50,7 @@ from balancer.cluster.storage.wal_record import Identity
 from balancer.cluster.storage.wal_replay import Recovered
 from balancer.cluster.store.snapshot import Reader, View
 from balancer.cluster.store.state_machine import StateMachine
-from balancer.config.model import ClusterTls
+from balancer.config.model import ClusterTls, ZooKeeper
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.key_pairs import UnusableFileError
@@ -78,11 +78,12 @@ class MemberSettings:
     secret: bytes = b""
     tls: ClusterTls | None = None
     insecure: bool = False
+    zookeeper: ZooKeeper | None = None
     hosts: frozenset[str] = frozenset()
 
 
 class _Snapshots:
-    def __init__(self, storage: Storage, gate: UserGate) -> None:
+    def __init__(self, storage: Storage, gate: ReleaseGate) -> None:
         self._storage = storage
         self._gate = gate
 
@@ -110,11 +111,18 @@ def load_state(storage: Storage, mark: SnapshotMark) -> StateMachine:
 
 
 class RunningMember:
-    """One member. It takes over the listening sockets `peer` and `client`. Create it inside the event loop."""
+    """One member. It takes over the listening sockets. Create it inside the event loop."""
 
-    def __init__(self, settings: MemberSettings, peer: socket.socket, client: socket.socket) -> None:
+    def __init__(
+        self,
+        settings: MemberSettings,
+        peer: socket.socket,
+        client: socket.socket,
+        zookeeper: socket.socket | None = None,
+    ) -> None:
         self._settings = settings
         self._client = client
+        self._zookeeper = zookeeper
         self.own = OwnAccess()
         self._disk: Disk = OsDisk(settings.data_dir)
         self._rng: Random = SystemRandom()
@@ -183,6 +191,8 @@ class RunningMember:
         finally:
             await peers.close()
             self._client.close()
+            if self._zookeeper is not None:
+                self._zookeeper.close()
 
     def _removed(self) -> RemovedError:
         return RemovedError(self._settings.name, self._settings.members.get(self._settings.name, "ADDRESS"))
@@ -235,7 +245,7 @@ class RunningMember:
             node_id=origin.node_id,
             client=api.url,
         )
-        gate = self._gate_for_users(origin, machine)
+        gate = self._release_gate(origin, machine)
         service.guard_by(gate)
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(
@@ -256,6 +266,8 @@ class RunningMember:
             driver.linked(self._rng)  # no new connection may follow: the member may be alone, or connected already
             self._use(origin, node.status().membership)
             await api.start(service, settings.hosts, settings.engine)
+            if self._zookeeper is not None and settings.zookeeper is not None:
+                await api.start_zookeeper(service, self._zookeeper, settings.zookeeper)
             ready()
             if advice := moved(service.members(), origin.node_id, settings.members.get(settings.name, "")):
                 log.warning(events.MEMBER_MOVED, name=settings.name, reason=advice)
@@ -310,10 +322,10 @@ class RunningMember:
             heartbeat_ticks=max(1, round(self._settings.heartbeat / TICK)),
         )
 
-    def _gate_for_users(self, origin: Origin, machine: StateMachine) -> UserGate:
-        """Return the gate that refuses members with older releases if the cluster has users. Blocks."""
+    def _release_gate(self, origin: Origin, machine: StateMachine) -> ReleaseGate:
+        """Return the gate that refuses members with releases that cannot read the data. Blocks."""
         assert self._peers is not None
-        gate = UserGate(self._disk, origin, self._peers.newest_kind)
+        gate = ReleaseGate(self._disk, origin, self._peers.newest_kind)
         gate.loaded(machine)
         self._peers.needed_kind = gate.needed_kind
         return gate

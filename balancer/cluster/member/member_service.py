@@ -19,11 +19,11 @@ from balancer.cluster.member.member_addresses import PublishedMember, advertised
 from balancer.cluster.member.membership_changes import MembershipChanges
 from balancer.cluster.member.peer_survey import PeerSurvey
 from balancer.cluster.member.proposals import Done, timed_out
-from balancer.cluster.member.user_gate import UserGate
+from balancer.cluster.member.release_gate import ReleaseGate
 from balancer.cluster.peers.frames import ChangeKind, Member
 from balancer.cluster.storage.errors import hang_of
 from balancer.cluster.store import requests, responses
-from balancer.cluster.store.command import ANYONE, Caller, Request, needs_users
+from balancer.cluster.store.command import ANYONE, Caller, Request, kind_for
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.cluster.store.state_machine import StateMachine
@@ -51,7 +51,7 @@ class MemberService(CoordinationService):
         self._client = client
         self._driver: Driver | None = None
         self._changes: MembershipChanges | None = None
-        self._gate: UserGate | None = None
+        self._gate: ReleaseGate | None = None
         self._survey: PeerSurvey | None = None
         self._probe: asyncio.Future[str] | None = None
         self._probed_at = 0.0
@@ -62,7 +62,7 @@ class MemberService(CoordinationService):
     def drive(self, driver: Driver) -> None:
         self._driver = driver
 
-    def guard_by(self, gate: UserGate) -> None:
+    def guard_by(self, gate: ReleaseGate) -> None:
         self._gate = gate
 
     def survey_by(self, survey: PeerSurvey) -> None:
@@ -80,8 +80,9 @@ class MemberService(CoordinationService):
 
     async def apply(self, request: Request, caller: Caller = ANYONE) -> msgspec.Struct:
         """Submit the command. This member computes the answer itself, when it applies the command."""
-        if needs_users(request, caller.user) and self._gate is not None and not self._gate.is_open:
-            await self._gate.open(self.members)
+        kind = kind_for(request, caller.user)
+        if kind and self._gate is not None and not self._gate.allows(kind):
+            await self._gate.open(kind, self.members)
         try:
             answer = await self._ask(partial(self._running.replica.submit, request, caller=caller))
         except CoordinationError as error:

@@ -21,7 +21,7 @@ from balancer.cluster.engine.refusals import BusyError, RefusedError
 from balancer.cluster.member.proposals import Done, NumberedProposals, Proposals, no_leader, timed_out
 from balancer.cluster.member.read_rounds import ReadCallback, ReadRounds
 from balancer.cluster.peers.frames import Change, ChangeReply, Forward, ForwardReply, Frame, KeepAlive, KeepAliveReply
-from balancer.cluster.store.command import ANYONE, Caller, Command, RegisterSessionResponse, Request, encode, has_user
+from balancer.cluster.store.command import ANYONE, Caller, Command, RegisterSessionResponse, Request, encode, kind_of
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.lessor import DUE_MAX, Lessor, Renewal
 from balancer.cluster.store.requests import LeaseRevokeRequest
@@ -337,8 +337,8 @@ class Replica:
             self._lessor.promote(self.machine.leases, self._now, self._grace)
 
     def _applied(self, applied: Applied) -> None:
-        self._changes_left -= len(applied.changes)
-        if applied.changes or applied.changed_users:
+        self._changes_left -= len(applied.changes) + len(self.machine.tree.events)
+        if applied.changes or applied.changed_users or self.machine.tree.has_changes:
             self._outlet.changed(applied.changes, applied.revision)
         command = applied.command
         if command is None:
@@ -397,7 +397,7 @@ class Replica:
         if command not in self._under_way:
             if self._is_leader and self.congested:
                 raise BusyError("too much waits for the disk of the leader", self._leader)
-            self._node.propose(command, EntryKind.USER_COMMAND if has_user(command) else EntryKind.COMMAND)
+            self._node.propose(command, kind_of(command))
             self._under_way.add(command)
 
     def _begin_round(self) -> int:
@@ -443,7 +443,7 @@ class Replica:
         for _ in range(1 if self._held else DUE_MAX):
             if keys >= CHANGES_MAX or not (due := self._lessor.due(now, 1)):
                 break
-            keys += self.machine.leases.number_of_keys(due[0])
+            keys += self.machine.leases.number_of_keys(due[0]) + len(self.machine.tree.ephemerals(due[0]))
             self._expire(due[0])
 
     def _expire(self, lease: int) -> None:

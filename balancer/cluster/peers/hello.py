@@ -292,8 +292,9 @@ class Handshake(msgspec.Struct):
         if peer.engine != self.own.engine:
             raise HelloError(_different_engines(self.own, peer))
         if peer.newest_kind < self.needed_kind:
+            data = "users" if self.needed_kind == EntryKind.USER_COMMAND else "ZooKeeper nodes"
             raise HelloError(
-                f"{peer.name} runs an older release, which cannot read the users of this cluster: install the same "
+                f"{peer.name} runs an older release, which cannot read the {data} of this cluster: install the same "
                 f"release on {peer.name} as on {self.own.name}"
             )
         if self.purpose == "link":

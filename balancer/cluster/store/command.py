@@ -8,6 +8,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from balancer.cluster.engine.log_entry import EntryKind
 from balancer.cluster.store.refusals import DAMAGED_COMMAND
 from balancer.cluster.store.requests import (
     CompactionRequest,
@@ -28,6 +29,7 @@ from balancer.cluster.store.responses import (
     TxnResponse,
 )
 from balancer.cluster.store.responses_of_users import AuthChangeResponse
+from balancer.cluster.store.tree.commands import TREE_CHANGES, TreeChange, Written
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
@@ -56,6 +58,7 @@ Request = (
     | LeaseRevokeRequest
     | RegisterSession
     | UserChange
+    | TreeChange
 )
 
 Result = (
@@ -67,6 +70,7 @@ Result = (
     | LeaseRevokeResponse
     | RegisterSessionResponse
     | AuthChangeResponse
+    | Written
 )
 
 
@@ -103,6 +107,12 @@ class _CommandWithoutUser(msgspec.Struct, frozen=True, array_like=True):
     decided_term: Number = 0
 
 
+class _TreeCommand(Command, frozen=True, array_like=True):
+    """A command with one more element, so that its first byte shows its kind. The decoder ignores that element."""
+
+    kind: int = EntryKind.TREE_COMMAND.value
+
+
 class Ticket(NamedTuple):
     """The numbers that identify a client's change, so that the client can safely send the change again.
 
@@ -129,8 +139,12 @@ class Caller(NamedTuple):
 ANYONE = Caller()
 """The caller in a cluster without users."""
 
-_WITH_USER = b"\x97"
-"""The first byte of a command with `user` and `login`: a msgpack array with seven elements."""
+_KINDS = {b"\x97": EntryKind.USER_COMMAND, b"\x98": EntryKind.TREE_COMMAND}
+"""By the first byte of a command, which has the number of elements of its msgpack array."""
+_LATER_CHANGES: dict[type, EntryKind] = {
+    **dict.fromkeys(USER_CHANGES, EntryKind.USER_COMMAND),
+    **dict.fromkeys(TREE_CHANGES, EntryKind.TREE_COMMAND),
+}
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Command)
@@ -138,24 +152,22 @@ _decoder = msgspec.msgpack.Decoder(Command)
 
 def encode(command: Command) -> bytes:
     """Encode a command as the data of a log entry. Transactions must have passed `checks.check_txn`."""
-    if command.user or type(command.request) in USER_CHANGES:  # the same test as `needs_users`, inlined to save a call
-        return _encoder.encode(command)
+    if command.user or type(command.request) in _LATER_CHANGES:
+        is_for_tree = type(command.request) in TREE_CHANGES
+        return _encoder.encode(_TreeCommand(*msgspec.structs.astuple(command)) if is_for_tree else command)
     return _encoder.encode(
         _CommandWithoutUser(command.session, command.seq, command.answered_below, command.request, command.decided_term)
     )
 
 
-def needs_users(request: Request, user: str) -> bool:
-    """Whether a command with this `request` and this `user` needs a release that supports users."""
-    return bool(user) or type(request) in USER_CHANGES
+def kind_for(request: Request, user: str) -> EntryKind:
+    """Return the kind of the log entry for a command with this `request` and this `user`."""
+    return _LATER_CHANGES.get(type(request)) or (EntryKind.USER_COMMAND if user else EntryKind.COMMAND)
 
 
-def has_user(data: bytes) -> bool:
-    """Whether an encoded command needs a release that supports users.
-
-    If so, its log entry has the kind USER_COMMAND.
-    """
-    return data.startswith(_WITH_USER)
+def kind_of(data: bytes) -> EntryKind:
+    """Return the kind of the log entry for an encoded command."""
+    return _KINDS.get(data[:1], EntryKind.COMMAND)
 
 
 def decode(data: bytes) -> Command:

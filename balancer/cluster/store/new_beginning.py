@@ -9,6 +9,8 @@ snapshot restore --bump-revision 1000000000 --mark-compacted`.
 Invariant: members that begin with the same state and the same jump reach the same state.
 """
 
+from msgspec.structs import replace
+
 from balancer.cluster.store.key_space import EVERYTHING_ON, KeySpace
 from balancer.cluster.store.leases import Leases
 from balancer.cluster.store.responses import KeyValue
@@ -41,6 +43,8 @@ def begin_new_cluster(state: StateMachine, jump: int) -> None:
       an answer from the time of the backup, for example "you hold the lock" for a lock that it has since lost.
     - The index of the log jumps too, because session numbers are derived from this index. So a new session never reuses
       a number that the old cluster gave out after the backup.
+    - The zxid of ZooKeeper's tree jumps. Its sessions cannot be resumed, for the same reason for which sessions end.
+      Their ephemeral nodes stay until the leases expire.
     """
     before, leases = state.space, Leases()
     for number, ttl in state.leases:
@@ -55,5 +59,9 @@ def begin_new_cluster(state: StateMachine, jump: int) -> None:
     space.restore_revision((KeyValue(mod_revision=space.revision),))
     state.space, state.leases = space, leases
     state.sessions = Sessions()
+    if state.tree.zxid:
+        state.tree.zxid += jump
+    for number, session in list(state.tree.sessions.items()):
+        state.tree.put_session(number, replace(session, password=b"", connection=0))
     state.applied_index += jump
     state.applied_term = max(state.applied_term, 1)

@@ -29,6 +29,10 @@ from balancer.cluster.store.requests import (
     TxnRequest,
 )
 from balancer.cluster.store.requests_of_users import Permission, PermissionType
+from balancer.cluster.store.tree.commands import OpenSession, ResumeSession, Write
+
+READ_TREE = RangeRequest(b"/zookeeper")
+"""The rights for this key apply to the whole tree of ZooKeeper's clients."""
 
 
 class KeyRanges:
@@ -192,6 +196,14 @@ def _time_to_live(rights: Rights, leases: Leases, request: LeaseTimeToLiveReques
     return not request.keys or _contains_lease(rights.readable, leases, request.ID)
 
 
+def _read_tree(rights: Rights, leases: Leases, request: object) -> bool:
+    return READ_TREE.key in rights.readable
+
+
+def _write_tree(rights: Rights, leases: Leases, request: object) -> bool:
+    return READ_TREE.key in rights.writable
+
+
 def _any_user(rights: Rights, leases: Leases, request: object) -> bool:
     return True
 
@@ -206,4 +218,7 @@ _RULES: dict[type, Callable[[Rights, Leases, Any], bool]] = {
     LeaseGrantRequest: _any_user,
     CompactionRequest: _any_user,
     RegisterSession: _any_user,
+    OpenSession: _read_tree,
+    ResumeSession: _read_tree,
+    Write: _write_tree,
 }

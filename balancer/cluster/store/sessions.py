@@ -14,6 +14,7 @@ from balancer.cluster.store.command import Command, Result
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, TOO_MANY_REQUESTS, UNKNOWN_SESSION
 from balancer.cluster.store.responses import DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, TxnResponse
+from balancer.cluster.store.tree.commands import Written
 
 SESSIONS_MAX = 1000
 """The maximum number of sessions. The sessions of members and the sessions of clients are counted separately.
@@ -208,6 +209,8 @@ def size(answer: object) -> int:
         return _size_of_all(answer.kvs)
     if isinstance(answer, DeleteRangeResponse):
         return _size_of_all(answer.prev_kvs)
+    if isinstance(answer, Written):
+        return sum(len(path) + 128 for path, _ in answer.results)
     if isinstance(answer, TxnResponse):
         return sum(
             64 + size(part)

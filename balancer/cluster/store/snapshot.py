@@ -2,7 +2,8 @@
 
 A snapshot starts with MAGIC, which contains the number of the format. Blocks follow. Each block consists of a length (4
 bytes, big-endian) and that many bytes of msgpack. `_SECTIONS` defines the order of the blocks. If there never were
-users or roles, the snapshot has no block for them. Releases that do not support users can then read the snapshot.
+users or roles, the snapshot has no block for them. Releases that do not support users can then read the snapshot. The
+same holds for ZooKeeper's tree.
 
 The last block has two checks: a digest of all earlier bytes, and the hash of the state. The reader computes the hash
 again from the state that it restored. This reveals damage as well as bugs in writing and reading.
@@ -11,7 +12,7 @@ again from the state that it restored. This reveals damage as well as bugs in wr
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from struct import Struct
-from typing import Annotated, TypeVar
+from typing import Annotated, TypeVar, get_args
 
 import msgspec
 
@@ -21,6 +22,7 @@ from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.revision_log import RevisionLog
 from balancer.cluster.store.sessions import Answer, Session
 from balancer.cluster.store.state_machine import StateMachine
+from balancer.cluster.store.tree import tree
 from balancer.cluster.store.users import FIRST_REVISION, SavedUsers
 from balancer.errors import BalancerError
 
@@ -77,6 +79,18 @@ class _Answers(msgspec.Struct, frozen=True, array_like=True, tag="answers"):
     answers: list[tuple[Number, Number, int, str, Result | None]]
 
 
+class _TreeHead(msgspec.Struct, frozen=True, array_like=True, tag="tree"):
+    zxid: Number
+
+
+class _TreeSessions(msgspec.Struct, frozen=True, array_like=True, tag="tree sessions"):
+    sessions: list[tuple[Number, tree.Session]]
+
+
+class _Nodes(msgspec.Struct, frozen=True, array_like=True, tag="nodes"):
+    nodes: list[tuple[str, tree.Node]]
+
+
 class _End(msgspec.Struct, frozen=True, array_like=True, tag="end"):
     """`content` is a digest of all bytes before this block. `hash` is the hash of the state."""
 
@@ -84,8 +98,9 @@ class _End(msgspec.Struct, frozen=True, array_like=True, tag="end"):
     content: bytes
 
 
-_Block = _Head | _Leases | _Bases | _Log | _Sessions | _Answers | SavedUsers | _End
-_SECTIONS: tuple[type, ...] = (_Head, _Leases, _Bases, _Log, _Sessions, _Answers, SavedUsers, _End)
+_TreeBlock = _TreeHead | _TreeSessions | _Nodes
+_Block = _Head | _Leases | _Bases | _Log | _Sessions | _Answers | SavedUsers | _TreeBlock | _End
+_SECTIONS: tuple[type, ...] = get_args(_Block)
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Block)
 
@@ -112,6 +127,9 @@ class View:
         self._users: SavedUsers | None = None
         if state.users.revision != FIRST_REVISION:
             self._users = state.users.saved(state.sessions.owners(), token_key=token_key)
+        self._zxid = state.tree.zxid
+        self._tree_sessions = state.tree.sessions.copy()
+        self._nodes = state.tree.nodes.copy()
 
     def slices(self) -> Iterator[bytes]:
         """Yield the bytes of the snapshot in order, in slices of about BLOCK bytes."""
@@ -131,6 +149,10 @@ class View:
         yield from self._answers()
         if self._users is not None:
             yield _block(self._users)
+        if self._zxid:
+            yield _block(_TreeHead(self._zxid))
+            yield from _blocks(_TreeSessions, self._tree_sessions.items(), lambda _: 64)
+            yield from _blocks(_Nodes, self._nodes.items(), lambda each: tree.cost(each[0], each[1].data, each[1].acl))
 
     def _answers(self) -> Iterator[bytes]:
         answers = ((number, seq, *_answer_fields(answer)) for number, _, kept in self._sessions for seq, answer in kept)
@@ -252,8 +274,21 @@ class Reader:
             state.users.restore(block)
             for number, owner in block.owners:
                 state.sessions.restore_owner(number, owner)
-        else:
+        elif isinstance(block, _End):
             self._restore_end(block)
+        else:
+            self._restore_tree(block)
+
+    def _restore_tree(self, block: _TreeBlock) -> None:
+        restored = self._state.tree
+        if isinstance(block, _TreeHead):
+            restored.zxid = block.zxid
+        elif isinstance(block, _TreeSessions):
+            for number, session in block.sessions:
+                restored.put_session(number, session)
+        else:
+            for path, node in block.nodes:
+                restored.put(path, node)
 
     def _restore_head(self, head: _Head) -> None:
         self._state = state = StateMachine(quota=head.quota)

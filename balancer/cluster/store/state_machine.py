@@ -46,6 +46,9 @@ from balancer.cluster.store.responses import (
 from balancer.cluster.store.responses_of_users import AuthChangeResponse
 from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.sessions import CLIENTS_FROM, Answer, Sessions
+from balancer.cluster.store.tree import writes
+from balancer.cluster.store.tree.commands import DeleteContainers, OpenSession, ResumeSession, Write, Written
+from balancer.cluster.store.tree.tree import NODE_COST, Tree
 from balancer.cluster.store.users import FIRST_REVISION, Users
 from balancer.errors import BalancerError
 
@@ -97,7 +100,7 @@ class HalfDoneError(BalancerError):
 class StateMachine:
     """The state after the entry `applied_index`.
 
-    Other modules may read `space`, `leases` and `users`. They may change them only to restore a snapshot.
+    Other modules may read `space`, `leases`, `users` and `tree`. They may change them only to restore a snapshot.
     """
 
     def __init__(self, *, quota: int = QUOTA) -> None:
@@ -109,6 +112,7 @@ class StateMachine:
         self.space = KeySpace(self.leases)
         self.sessions = Sessions()
         self.users = Users()
+        self.tree = Tree()
         self._handlers: dict[type, Callable[..., Result]] = {
             PutRequest: self._put,
             DeleteRangeRequest: self._delete_range,
@@ -117,6 +121,10 @@ class StateMachine:
             LeaseGrantRequest: self._grant,
             LeaseRevokeRequest: self._revoke,
             **dict.fromkeys(USER_CHANGES, self._change_users),
+            OpenSession: self._open_session,
+            ResumeSession: lambda request: writes.resume_session(self.tree, request),
+            Write: self._write,
+            DeleteContainers: lambda request: writes.delete_containers(self.tree, request),
         }
 
     @property
@@ -126,7 +134,7 @@ class StateMachine:
     @property
     def size(self) -> int:
         """The bytes that count towards the quota."""
-        return self.space.size + self.leases.size
+        return self.space.size + self.leases.size + self.tree.size
 
     @property
     def full(self) -> bool:
@@ -146,6 +154,8 @@ class StateMachine:
             raise OutOfOrderError(f"entry {index} cannot be applied after entry {self.applied_index}")
         self.applied_index = index
         self.applied_term = term
+        if self.tree.has_changes:
+            self.tree.forget_changes()
         space = self.space
         if not space.swept:
             space.sweep(SWEEP_PER_ENTRY)
@@ -231,7 +241,20 @@ class StateMachine:
             for key in self.leases.keys(request.ID):
                 self.space.delete(key)
         self.leases.remove(request.ID)
+        if request.ID in self.tree.sessions:
+            writes.end_session(self.tree, request.ID)
         return LeaseRevokeResponse(self._header())
+
+    def _open_session(self, request: OpenSession) -> LeaseGrantResponse:
+        self._check_room(LEASE_COST + NODE_COST)
+        granted = self._grant(LeaseGrantRequest(TTL=request.ttl, ID=request.session))
+        writes.open_session(self.tree, request)
+        return granted
+
+    def _write(self, request: Write) -> Written:
+        if added := writes.size_added(request):
+            self._check_room(added)
+        return writes.write(self.tree, request)
 
     def _register(self, request: RegisterSession, user: str) -> RegisterSessionResponse:
         number = self.applied_index + (CLIENTS_FROM if request.client else 0)
@@ -248,6 +271,8 @@ class StateMachine:
         """Raise CoordinationError if the user lacks a right for this request. Call this only if users are enabled."""
         if isinstance(request, RegisterSession) and not request.client:
             return  # members may always open a session for themselves
+        if isinstance(request, LeaseRevokeRequest) and request.ID in self.tree.sessions:
+            request = None  # this needs the role `root`: the lease has no keys whose rights would protect it
         try:
             self.users.check(user, self.leases, request)
         except CoordinationError:
@@ -315,4 +340,6 @@ class StateMachine:
         # If there never were users, the hash must be the same as in older releases, which do not support users.
         if self.users.revision != FIRST_REVISION:
             state += self.users.digest_with(self.sessions.owners())
+        if self.tree.zxid:
+            state += b"tree %d %d %d" % (self.tree.zxid, self.tree.size, self.tree.digest)
         return blake2b(state, digest_size=16).digest()

@@ -46,6 +46,8 @@ def member_binds(section: Coordination | None) -> Iterator[tuple[str, str, Path]
         return
     place: Path = (*_PLACE, "embedded")
     yield embedded.client, "the API of coordination", (*place, "client")
+    if embedded.zookeeper is not None:
+        yield embedded.zookeeper.bind, "the port for ZooKeeper's clients", (*place, "zookeeper")
     if embedded.bind is not None:
         yield embedded.bind, "the cluster member", (*place, "bind")
     elif (own := embedded.members.get(embedded.name)) is not None and _is_address(own):
@@ -125,6 +127,19 @@ def _embedded(embedded: Embedded, place: Path, source: Source) -> Iterator[Probl
             f"an election timeout must have room for {HEARTBEATS} heartbeats; raise it, or lower heartbeat",
         )
     yield from _protection(embedded, far, place, source)
+    yield from _zookeeper(embedded, place, source)
+
+
+def _zookeeper(embedded: Embedded, place: Path, source: Source) -> Iterator[Problem]:
+    section = embedded.zookeeper
+    if section is None:
+        return
+    if section.min_session_timeout > section.max_session_timeout:
+        yield source.problem((*place, "zookeeper"), "min_session_timeout is above max_session_timeout; lower it")
+    host = addresses.bind_address(section.bind)[0]
+    reason = open_api(host, embedded.tls, insecure=embedded.insecure, login=True)
+    if reason and not source.damaged((*place, "tls")):
+        yield source.problem((*place, "zookeeper"), reason, warning=True)
 
 
 def _protection(embedded: Embedded, far: list[str], place: Path, source: Source) -> Iterator[Problem]:
@@ -150,7 +165,7 @@ def _protection(embedded: Embedded, far: list[str], place: Path, source: Source)
     host = addresses.bind_address(embedded.client)[0]
     if reason := open_api(host, tls, insecure=embedded.insecure, login=True):
         yield source.problem((*place, "client") if tls is None else (*place, "tls", "required"), reason, warning=True)
-    if not embedded.insecure:
+    if not embedded.insecure or (embedded.zookeeper is not None and not _is_loopback(embedded.zookeeper.bind)):
         return
     if ipaddress.ip_address(host).is_loopback:
         yield source.problem(

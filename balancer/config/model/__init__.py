@@ -13,7 +13,7 @@ from balancer.config.model.cache import Cache, CacheStore
 from balancer.config.model.compression import Compression
 from balancer.config.model.config import Admin, Config, Dns, Log
 from balancer.config.model.containers import Containers
-from balancer.config.model.coordination import ClusterTls, Coordination, EmbeddedCluster, Etcd
+from balancer.config.model.coordination import ClusterTls, Coordination, EmbeddedCluster, Etcd, ZooKeeper
 from balancer.config.model.cors import Cors
 from balancer.config.model.errors import ErrorPages
 from balancer.config.model.fastcgi import FastCgi
@@ -115,4 +115,5 @@ __all__ = [
     "Tcp",
     "Tracing",
     "Udp",
+    "ZooKeeper",
 ]

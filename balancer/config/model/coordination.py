@@ -20,6 +20,15 @@ class ClusterTls(Struct, frozen=True, kw_only=True):
     required: bool = True
 
 
+class ZooKeeper(Struct, frozen=True, kw_only=True):
+    """The port for ZooKeeper's clients. `superuser` is a name with the hash of its password."""
+
+    bind: Bind
+    superuser: str | None = None
+    min_session_timeout: float = 4.0
+    max_session_timeout: float = 40.0
+
+
 class EmbeddedCluster(Struct, frozen=True, kw_only=True):
     """A member of an embedded cluster. `members` maps names to host:port. The member listens on `client` and `peer`."""
 
@@ -35,6 +44,13 @@ class EmbeddedCluster(Struct, frozen=True, kw_only=True):
     heartbeat: float = 0.05
     election: float = 0.3
     engine: Literal["raft", "paxos"] = "raft"
+    zookeeper: ZooKeeper | None = None
+
+    @property
+    def addresses(self) -> dict[str, Bind]:
+        """All addresses on which the member listens, by their purpose."""
+        further = {} if self.zookeeper is None else {"zookeeper": self.zookeeper.bind}
+        return {"client": self.client, "peer": self.peer, **further}
 
 
 class Etcd(Struct, frozen=True, kw_only=True):

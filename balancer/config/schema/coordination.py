@@ -1,6 +1,7 @@
 """The schema of the section `coordination`."""
 
-from typing import Annotated
+import re
+from typing import Annotated, ClassVar
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
@@ -80,6 +81,34 @@ class EmbeddedTls(Base):
     key: FilePath = key(description="PEM file with the key of `cert`.", example="/etc/balancer/cluster/n1.key")
 
 
+def _superuser(text: str) -> str:
+    if not re.fullmatch(r"[^:]+:[A-Za-z0-9+/]{27}=", text):
+        raise ValueError(
+            "is not a name with a hash; write NAME:HASH, with the hash that `printf NAME:PASSWORD | openssl sha1 "
+            "-binary | base64` prints"
+        )
+    return text
+
+
+class ZooKeeper(Base):
+    """A port for the clients of ZooKeeper, with the `tls` and the users of the cluster. A single value is `bind`."""
+
+    short: ClassVar[str] = "bind"
+
+    bind: BindAddress = key(description="Address to listen on.", example="127.0.0.1:2181")
+    superuser: Annotated[str, of("NAME:HASH", _superuser)] | None = key(
+        None,
+        description="A digest login to which no ACL applies, written like ZooKeeper's `superDigest`. Unset: there is "
+        "none, because a known one would open every node.",
+    )
+    min_session_timeout: Annotated[float, duration("1s", "1h")] = key(
+        "4s", description="Shortest session timeout that a client gets. 4s: as in ZooKeeper."
+    )
+    max_session_timeout: Annotated[float, duration("1s", "24h")] = key(
+        "40s", description="Longest session timeout that a client gets. 40s: as in ZooKeeper."
+    )
+
+
 class Embedded(Base):
     """A member of a small cluster of balancers. It runs in its own process."""
 
@@ -129,6 +158,11 @@ class Embedded(Base):
         "raft",
         description="Consensus algorithm. All members need the same one. Only a backup and its restore change the "
         "engine of an existing cluster. raft: all releases have it, and clients get the same guarantees from both.",
+    )
+    zookeeper: ZooKeeper | None = key(
+        None,
+        description="Also serve the clients of ZooKeeper: an address, or a mapping. Unset: off, because after the "
+        "first client, releases up to 0.3 cannot run the cluster any more.",
     )
     heartbeat: Annotated[float, duration("10ms", "5s")] = key(
         "50ms",

@@ -67,7 +67,7 @@ class EarlyMember(msgspec.Struct, frozen=True):
 
     def fits(self, orders: MemberStart) -> bool:
         """Whether the member was started with these orders. The file descriptors in them are ignored."""
-        return msgspec.structs.replace(self.orders, channel=-1, peer=-1, client=-1) == orders
+        return self.orders.without_descriptors() == orders
 
     def close(self) -> None:
         """End the member. Call this if the daemon cannot use it."""
@@ -86,7 +86,7 @@ def spawn(orders: MemberStart) -> "subprocess.Popen[bytes]":
             env=python_process.environ(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            pass_fds=(orders.channel, orders.peer, orders.client),
+            pass_fds=[each for each in (orders.channel, orders.peer, orders.client, orders.zookeeper) if each >= 0],
         )
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
@@ -111,8 +111,7 @@ def save(config: Config, source: str, orders: MemberStart) -> None:
         if not source or config.include or config.user or config.group:
             os.unlink(path)
             return
-        orders = msgspec.structs.replace(orders, channel=-1, peer=-1, client=-1)
-        saved = msgspec.json.encode(SavedOrders(source, not config.listeners, orders))
+        saved = msgspec.json.encode(SavedOrders(source, not config.listeners, orders.without_descriptors()))
         partial = f"{path}.new"
         with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
             file.write(saved)
@@ -131,7 +130,7 @@ def start(config_path: str) -> EarlyMember | None:
     sockets: dict[str, socket.socket] = {}
     ours, theirs = socket.socketpair()
     try:
-        for what, address in (("client", saved.orders.cluster.client), ("peer", saved.orders.cluster.peer)):
+        for what, address in saved.orders.cluster.addresses.items():
             sockets[what] = _bound(address)
         descriptors = {what: sock.fileno() for what, sock in sockets.items()}
         orders = msgspec.structs.replace(saved.orders, channel=theirs.fileno(), **descriptors)

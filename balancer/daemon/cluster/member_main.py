@@ -66,9 +66,11 @@ class MemberProgram:
             secret=secret,
             tls=cluster.tls,
             insecure=cluster.insecure,
+            zookeeper=cluster.zookeeper,
             hosts=frozenset(orders.hosts),
         )
-        self._member = RunningMember(settings, _listening(orders.peer), _listening(orders.client))
+        zookeeper = _listening(orders.zookeeper) if orders.zookeeper >= 0 else None
+        self._member = RunningMember(settings, _listening(orders.peer), _listening(orders.client), zookeeper)
 
     async def run(self) -> int:
         """Run the member until it is asked to stop, or fails. Returns the exit code."""

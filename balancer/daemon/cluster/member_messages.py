@@ -11,7 +11,7 @@ REPORT_EVERY = 1.0
 
 
 class MemberStart(msgspec.Struct, frozen=True):
-    """The orders for a member. `channel`, `peer` and `client` are file descriptors.
+    """The orders for a member. `channel`, `peer`, `client` and `zookeeper` are file descriptors, or -1.
 
     `hosts` are additional names that clients may use in the Host header. `record` is the file of earlier_member.py.
     """
@@ -23,6 +23,10 @@ class MemberStart(msgspec.Struct, frozen=True):
     log: Log
     hosts: tuple[str, ...] = ()
     record: str = ""
+    zookeeper: int = -1
+
+    def without_descriptors(self) -> "MemberStart":
+        return msgspec.structs.replace(self, channel=-1, peer=-1, client=-1, zookeeper=-1)
 
 
 class MemberReady(msgspec.Struct, frozen=True, tag="ready"):

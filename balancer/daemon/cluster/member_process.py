@@ -87,7 +87,7 @@ class MemberProcess:
         self._hosts = (*hosts, backend_address(cluster.members[cluster.name])[0].removesuffix("."))
         self._counted = counted
         self._record = record
-        self._addresses = {"client": cluster.client, "peer": cluster.peer}
+        self._addresses = cluster.addresses
         if early is not None and not early.fits(self.orders):
             early.close()
             early = None
@@ -210,8 +210,8 @@ class MemberProcess:
         process.kill()
 
     def _spawn(self, channel: socket.socket) -> "subprocess.Popen[bytes]":
-        peer, client = (self._sockets[what].fileno() for what in ("peer", "client"))
-        return spawn(MemberStart(self._cluster, channel.fileno(), peer, client, self._log, self._hosts, self._record))
+        descriptors = {what: sock.fileno() for what, sock in self._sockets.items()}
+        return spawn(msgspec.structs.replace(self.orders, channel=channel.fileno(), record=self._record, **descriptors))
 
     @property
     def orders(self) -> MemberStart:

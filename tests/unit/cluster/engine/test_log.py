@@ -117,7 +117,12 @@ def test_the_newer_of_two_logs_has_the_higher_last_term_or_more_entries() -> Non
 
 def test_the_kinds_of_entries_have_the_same_numbers_in_every_version() -> None:
     """These numbers are in the logs of members, and in frames between members of different versions."""
-    assert {kind.name: kind.value for kind in EntryKind} == {"COMMAND": 0, "MEMBERSHIP": 1, "USER_COMMAND": 2}
+    assert {kind.name: kind.value for kind in EntryKind} == {
+        "COMMAND": 0,
+        "MEMBERSHIP": 1,
+        "USER_COMMAND": 2,
+        "TREE_COMMAND": 3,
+    }
 
 
 def test_the_log_returns_entries_that_just_fit_from_any_start_index() -> None:

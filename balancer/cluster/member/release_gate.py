@@ -1,11 +1,11 @@
-"""Refuses commands that name or change users, until all members are able to apply such commands.
+"""Refuses a newer kind of command until all members are able to apply it.
 
-Members of release 0.1.0 cannot apply entries of the kind USER_COMMAND. The first entry of this kind changes the cluster
-permanently:
+Release 0.1.0 cannot apply entries of the kind USER_COMMAND, and releases up to 0.3 none of the kind TREE_COMMAND. The
+first entry of such a kind changes the cluster permanently:
 
 - A member creates this entry only if all other members have connected since its start, and none runs an older release.
 - After this entry, the members refuse connections of older releases.
-- Release 0.1.0 does not start on the data of these members any more.
+- Older releases do not start on the data of these members any more.
 
 Invariant: before a member writes the first such entry to its log, it saves in its file `origin` that the cluster has
 changed.
@@ -32,9 +32,10 @@ from balancer.cluster.store.users import FIRST_REVISION
 PATIENCE = 2.0
 """Seconds that a starting member waits for the other members. In this time, each of them tries to connect."""
 POLL = 0.02
+_FEATURES = {EntryKind.USER_COMMAND: "users", EntryKind.TREE_COMMAND: "ZooKeeper's protocol"}
 
 
-class UserGate:
+class ReleaseGate:
     """The gate of one member. It owns the member's origin while the member runs.
 
     `newest_kind(node_id)` returns the highest `EntryKind` that the program of another member can apply, or None if that
@@ -45,49 +46,49 @@ class UserGate:
         self._disk = disk
         self._origin = origin
         self._newest_kind = newest_kind
-        self._opened = False
+        self._opened = 0  # the newest kind that `open` has allowed
         self._saving = threading.Lock()
 
     def needed_kind(self) -> int:
         """Return the highest `EntryKind` that each member of the cluster must be able to apply."""
-        return EntryKind.USER_COMMAND if self._opened else self._origin.newest_kind
+        return max(self._opened, self._origin.newest_kind)
 
-    @property
-    def is_open(self) -> bool:
-        """Whether commands that name or change users are allowed."""
-        return self.needed_kind() >= EntryKind.USER_COMMAND
+    def allows(self, kind: EntryKind) -> bool:
+        return self.needed_kind() >= kind
 
-    async def open(self, members: Callable[[], Sequence[Member]]) -> None:
-        """Allow commands that name or change users. Raises CoordinationError if one of the `members` cannot apply them.
+    async def open(self, wanted: EntryKind, members: Callable[[], Sequence[Member]]) -> None:
+        """Allow commands of this kind. Raises CoordinationError if one of the `members` cannot apply them.
 
         If another member has not connected yet, wait for it: this member may have started only a moment ago.
         """
         until = monotonic() + PATIENCE
-        while not self.is_open:
+        while not self.allows(wanted):
             kinds = {member.name: self._newest_kind(member.node_id) for member in members() if not self._is_own(member)}
-            older = [name for name, kind in sorted(kinds.items()) if kind is not None and kind < EntryKind.USER_COMMAND]
+            older = [name for name, kind in sorted(kinds.items()) if kind is not None and kind < wanted]
             unseen = [name for name, kind in sorted(kinds.items()) if kind is None]
             if not older and not unseen:
                 # From now on, no older member can connect. So this member cannot send the command to an older leader.
-                self._opened = True
+                self._opened = wanted
             elif older or monotonic() >= until:
-                raise self._refusal(older, unseen)
+                raise self._refusal(wanted, older, unseen)
             else:
                 await asyncio.sleep(POLL)
 
     def _is_own(self, member: Member) -> bool:
         return member.node_id == self._origin.node_id
 
-    def _refusal(self, older: Sequence[str], unseen: Sequence[str]) -> CoordinationError:
+    def _refusal(self, wanted: EntryKind, older: Sequence[str], unseen: Sequence[str]) -> CoordinationError:
         reasons = [f"{name} runs an older release: upgrade it" for name in older]
         reasons += [f"{name} has not connected to {self._origin.name} yet: start it, or remove it" for name in unseen]
         return CoordinationError(
-            Code.FAILED_PRECONDITION, f"all members must run a release with users. {'; '.join(reasons)}"
+            Code.FAILED_PRECONDITION, f"all members must run a release with {_FEATURES[wanted]}. {'; '.join(reasons)}"
         )
 
     def loaded(self, machine: StateMachine) -> None:
-        """If a loaded snapshot shows that the cluster has or had users, record this in the file `origin`. Blocks."""
-        if machine.users.revision != FIRST_REVISION:
+        """If a loaded snapshot shows that the cluster has used a newer kind, record it in the file `origin`. Blocks."""
+        if machine.tree.zxid:
+            self.save(newest_kind=EntryKind.TREE_COMMAND)
+        elif machine.users.revision != FIRST_REVISION:
             self.save(newest_kind=EntryKind.USER_COMMAND)
 
     def save(self, *, newest_kind: int = 0, removed: bool = False, distrusted: str = "") -> None:
@@ -106,17 +107,18 @@ class UserGate:
 
 
 class GuardedLog(Storage):
-    """The log of a member. It saves the origin before it writes the first entry of the kind USER_COMMAND."""
+    """The log of a member. It saves the origin before it writes the first entry of a newer kind."""
 
-    def __init__(self, log: Storage, gate: UserGate) -> None:
+    def __init__(self, log: Storage, gate: ReleaseGate) -> None:
         self._log = log
         self._gate = gate
-        self._saved = False
+        self._saved = EntryKind.MEMBERSHIP
 
     def write(self, readys: Sequence[Ready]) -> None:
-        if not self._saved and any(map(_has_user_command, readys)):
-            self._gate.save(newest_kind=EntryKind.USER_COMMAND)
-            self._saved = True
+        newest = max(map(_newest_kind, readys), default=EntryKind.COMMAND)
+        if newest > self._saved:
+            self._gate.save(newest_kind=newest)
+            self._saved = newest
         self._log.write(readys)
 
     def idle(self) -> None:
@@ -126,6 +128,6 @@ class GuardedLog(Storage):
         self._log.probe()
 
 
-def _has_user_command(ready: Ready) -> bool:
+def _newest_kind(ready: Ready) -> EntryKind:
     entries = ready.entries or [slot.entry for slot in ready.slots]
-    return any(entry.kind is EntryKind.USER_COMMAND for entry in entries)
+    return max((entry.kind for entry in entries), default=EntryKind.COMMAND)

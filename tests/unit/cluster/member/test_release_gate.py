@@ -10,10 +10,10 @@ import pytest
 
 from balancer.cluster.engine.log_entry import Entry, EntryKind
 from balancer.cluster.engine.ready import Ready
-from balancer.cluster.member import user_gate
+from balancer.cluster.member import release_gate
 from balancer.cluster.member.bootstrap import load_origin, save_origin
 from balancer.cluster.member.bootstrap_rules import Origin
-from balancer.cluster.member.user_gate import GuardedLog, UserGate
+from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate
 from balancer.cluster.peers.frames import Member
 from balancer.cluster.peers.hello import NONCE_SIZE, Handshake, Hello, HelloError, PeerIdentity, Proof, Purpose
 from balancer.cluster.storage.disk import OsDisk
@@ -28,10 +28,10 @@ MEMBERS = tuple(Member(number, f"n{number}", f"10.0.0.{number}:7001", bytes([num
 ORIGIN = Origin("n1", b"1" * 16, 5, 1, MEMBERS, begun=True)
 
 
-def gate_of(folder: Path, kinds: dict[int, int]) -> UserGate:
+def gate_of(folder: Path, kinds: dict[int, int]) -> ReleaseGate:
     disk = OsDisk(str(folder))
     save_origin(disk, ORIGIN)
-    return UserGate(disk, ORIGIN, kinds.get)
+    return ReleaseGate(disk, ORIGIN, kinds.get)
 
 
 # ---- the first command
@@ -48,10 +48,10 @@ def gate_of(folder: Path, kinds: dict[int, int]) -> UserGate:
 def test_the_error_for_a_user_command_names_the_members_that_must_be_upgraded(
     kinds: dict[int, int], reasons: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(user_gate, "PATIENCE", 0.0)
+    monkeypatch.setattr(release_gate, "PATIENCE", 0.0)
     gate = gate_of(tmp_path, kinds)
     with pytest.raises(CoordinationError) as refused:
-        asyncio.run(gate.open(lambda: MEMBERS))
+        asyncio.run(gate.open(NEW, lambda: MEMBERS))
     assert refused.value.code is Code.FAILED_PRECONDITION
     assert refused.value.message == f"all members must run a release with users. {reasons}"
     assert gate.needed_kind() == OLD, "older members may still connect"
@@ -62,23 +62,23 @@ def test_a_member_waits_for_members_that_connect_a_little_later(tmp_path: Path) 
     gate = gate_of(tmp_path, kinds)
 
     async def scenario() -> None:
-        opening = asyncio.ensure_future(gate.open(lambda: MEMBERS))
+        opening = asyncio.ensure_future(gate.open(NEW, lambda: MEMBERS))
         await asyncio.sleep(0)
-        assert not gate.is_open
+        assert not gate.allows(NEW)
         kinds[3] = NEW
         await opening
 
     asyncio.run(scenario())
-    assert gate.is_open
+    assert gate.allows(NEW)
 
 
 def test_the_releases_of_the_members_are_checked_only_for_the_first_user_command(tmp_path: Path) -> None:
     kinds: dict[int, int] = {2: NEW, 3: NEW}
     gate = gate_of(tmp_path, kinds)
-    asyncio.run(gate.open(lambda: MEMBERS))
+    asyncio.run(gate.open(NEW, lambda: MEMBERS))
     assert gate.needed_kind() == NEW
     kinds.clear()
-    asyncio.run(gate.open(lambda: MEMBERS))
+    asyncio.run(gate.open(NEW, lambda: MEMBERS))
 
 
 # ---- the data directory
@@ -121,8 +121,8 @@ def test_a_member_remembers_after_a_restart_that_there_were_users(tmp_path: Path
     disk = OsDisk(str(tmp_path))
     origin = load_origin(disk)
     assert origin is not None
-    gate = UserGate(disk, origin, {}.get)
-    asyncio.run(gate.open(lambda: MEMBERS))
+    gate = ReleaseGate(disk, origin, {}.get)
+    asyncio.run(gate.open(NEW, lambda: MEMBERS))
     assert gate.needed_kind() == NEW
 
 
