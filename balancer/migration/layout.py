@@ -87,8 +87,12 @@ def note_ipv6(plan: Plan) -> None:
 
     Our listener uses only IPv4, because a listener with an IPv6 address fails on machines without IPv6.
     """
-    if any(each.bind[0].startswith("0.0.0.0:") for each in plan.listeners):
+    if any(each.bind[0].startswith("0.0.0.0:") for each in (*plan.listeners, *_of_udp(plan))):
         plan.remark(f'{plan.product} also listens on IPv6. Add such as "[::]:80" to `bind` for that.')
+
+
+def _of_udp(plan: Plan) -> list[Listener]:
+    return [each for each in plan.streams if "udp" in each.settings]
 
 
 def join_listeners(plan: Plan) -> None:

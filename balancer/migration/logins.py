@@ -41,7 +41,7 @@ def refusal(match: Match, place: Place, reason: object, plan: Plan, body: str = 
 
 
 def close(listener: Listener, place: Place, reason: object, plan: Plan) -> None:
-    if "tcp" in listener.settings:
+    if listener.settings.keys() & {"tcp", "udp"}:
         plan.omit(place, f"{reason}, so the listener accepts no clients", Loss.CLOSED)
         listener.settings.pop("allow", None)
         listener.settings["deny"] = ["all"]

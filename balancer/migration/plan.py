@@ -175,8 +175,8 @@ def note_proxy(listener: Listener, place: Place, plan: "Plan") -> None:
 class Plan(Struct):
     """Everything that a reader found in the original.
 
-    `streams` has the listeners for TCP, which have no rules. `sites` maps the heading of each site to its first line.
-    `needless` has the directives that the balancer does not need, with the reasons. `remarks` are about the whole
+    `streams` has the listeners for TCP and UDP, which have no rules. `sites` maps the heading of each site to its first
+    line. `needless` has the directives that the balancer does not need, with the reasons. `remarks` are about the whole
     result.
     """
 

@@ -91,7 +91,8 @@ def _listener(listener: Listener, names: list[str], routes: int) -> dict[str, An
         made["tls"] = {**({} if gets_all else {"certificates": listener.certificates}), **listener.tls}
     if redirects:
         made["redirect_to_https"] = redirects
-    if "tcp" not in settings and ((redirects and names) or (not redirects and len(names) < routes)):
+    is_http = not settings.keys() & {"tcp", "udp"}
+    if is_http and ((redirects and names) or (not redirects and len(names) < routes)):
         made["routes"] = names
     if headers := _headers(Edits(**settings.pop("headers", {}))):
         made["headers"] = headers

@@ -304,7 +304,8 @@ _STREAM_TRANSLATED: Final = names(
     """allow deny listen log_format map proxy_connect_timeout proxy_pass proxy_protocol proxy_ssl proxy_ssl_certificate
     proxy_ssl_certificate_key proxy_ssl_name proxy_ssl_trusted_certificate proxy_ssl_verify proxy_timeout server
     set_real_ip_from ssl_alpn ssl_certificate ssl_certificate_key ssl_client_certificate ssl_preread
-    stream upstream health_check limit_conn proxy_next_upstream proxy_next_upstream_tries resolver ssl_protocols"""
+    stream upstream health_check limit_conn proxy_next_upstream proxy_next_upstream_tries resolver ssl_protocols
+    proxy_requests proxy_responses"""
 )
 _STREAM_GUARDS: Final = {
     **_GUARDS,
@@ -316,7 +317,7 @@ _STREAM_MISSING: Final = {
     **with_one_reason("geo set", "its variable has no value"),
     **with_one_reason("js_filter mqtt mqtt_preread", "the bytes of connections are not changed"),
     **with_one_reason("proxy_upload_rate proxy_download_rate", "the bandwidth of clients is not limited"),
-    **with_one_reason("return pass", "a listener for TCP needs a pool"),
+    **with_one_reason("return pass", "a listener for TCP or UDP needs a pool"),
     "access_log": "connections are written to the access log of the file (`log.access`)",
     "proxy_session_drop": "write `balancer drain --end-tunnels`",
     "proxy_ssl_alpn": "backends are not offered a protocol",
@@ -326,8 +327,7 @@ _STREAM_MISSING: Final = {
 _STREAM_NEEDLESS: Final = {
     **_NEEDLESS,
     **with_one_reason(
-        """preread_buffer_size preread_timeout proxy_half_close proxy_protocol_timeout proxy_requests proxy_responses
-        ssl_handshake_timeout""",
+        "preread_buffer_size preread_timeout proxy_half_close proxy_protocol_timeout ssl_handshake_timeout",
         "the balancer does this by itself",
     ),
     **with_one_reason(

@@ -1,4 +1,4 @@
-"""Converts the servers in the `stream` block of nginx into TCP listeners."""
+"""Converts the servers in the `stream` block of nginx into listeners for TCP and UDP."""
 
 from typing import Any, Final
 
@@ -11,7 +11,8 @@ from balancer.migration.nginx.conditions import hosts
 from balancer.migration.nginx.directives import STREAM, closing, dismiss, note_omissions, why_closed
 from balancer.migration.nginx.pools import Target, Upstreams, target, timeouts
 from balancer.migration.nginx.text import Context
-from balancer.migration.plan import Listener, Place, accept_proxy_protocol
+from balancer.migration.nginx.udp import NOTES, forwarding
+from balancer.migration.plan import Listener, Loss, Place, accept_proxy_protocol
 from balancer.migration.units import duration, present, seconds
 from balancer.migration.words import flag, use
 
@@ -22,22 +23,21 @@ _USUAL_IDLE: Final = 3600  # the default of `tunnel_idle`, in seconds
 
 def read_streams(stream: Scope, context: Context) -> None:
     """Add a listener for each server in the block `stream`."""
-    upstreams = Upstreams(stream)
+    upstreams, of_udp = Upstreams(stream), Upstreams(stream)  # the two protocols need different settings of a pool
     maps = {each.args[1]: each for each in stream.own("map") if len(each.args) > 1}
     for block in stream.own("server"):
         scope = Scope(block.block or [], stream)
         to = scope.one("proxy_pass")
         listens = [each for each in scope.own("listen") if each.args]
-        if any("udp" in each.args for each in listens):
-            context.plan.omit(block.place, "only TCP is forwarded, and not UDP")
-            use(*(word for each in listens if "udp" in each.args for word in each.args))
-            listens = [each for each in listens if "udp" not in each.args]
-        if to is None or not to.args or not listens:
+        if to is None or not to.args:
             continue
-        tcp = _destination(to, maps, scope, context, upstreams)
-        if tcp is not None:
+        for_udp = [each for each in listens if flag(each.args, "udp")]
+        listens = [each for each in listens if "udp" not in each.args]
+        if listens and (tcp := _destination(to, maps, scope, context, upstreams)) is not None:
             block.is_read = True
             context.plan.streams.append(_listener(block, listens, scope, tcp, context))
+        if for_udp:
+            _add_udp(block, for_udp, scope, context, of_udp)
     dismiss([each for each in stream.directives if each.block is None])
     note_omissions(stream.directives, context.plan, STREAM)
 
@@ -50,10 +50,9 @@ def _listener(
     secure = bool(flag(words, "ssl"))
     if secure and (protocols := [use(name) for each in scope.all("ssl_alpn") for name in each.args]):
         tcp = {**tcp, "alpn": protocols}
-    addresses = [host_and_port(use(each.args[0])) for each in listens]
     listener = Listener(
         name=unique(str(name), [each.name for each in context.plan.streams]),
-        bind=[f"{host}:{port}" if port else host for host, port in addresses],
+        bind=_addresses(listens),
         secure=secure,
         place=block.place,
         settings={"tcp": tcp["pool"] if list(tcp) == ["pool"] else tcp},
@@ -65,12 +64,37 @@ def _listener(
     if flag(words, "proxy_protocol"):
         accept_proxy_protocol(listener, [use(each.args[0]) for each in scope.all("set_real_ip_from") if each.args])
     listener.settings |= present(limits=_limits(scope))
+    _restrict(listener, scope, context)
+    return listener
+
+
+def _add_udp(block: Directive, listens: list[Directive], scope: Scope, context: Context, upstreams: Upstreams) -> None:
+    to, bind = scope.all("proxy_pass")[0], _addresses(listens)
+    found = target(use(to.args[0]))
+    if found is None:
+        context.plan.omit(to.place, "variables cannot choose the pool for UDP; write a listener for each", Loss.BROKEN)
+        return
+    block.is_read = True
+    pool = upstreams.pool(found, context, to.place, scope=scope)
+    udp = forwarding(pool, scope, context.plan)
+    name = unique(pool, [each.name for each in context.plan.streams])
+    notes = [note] if (note := NOTES.get(udp.get("mode", "session"))) else []
+    context.plan.streams.append(listener := Listener(name, bind, settings={"udp": udp}, place=block.place, notes=notes))
+    _restrict(listener, scope, context)
+
+
+def _addresses(listens: list[Directive]) -> list[str]:
+    addresses = [host_and_port(use(each.args[0])) for each in listens]
+    return [f"{host}:{port}" if port else host for host, port in addresses]
+
+
+def _restrict(listener: Listener, scope: Scope, context: Context) -> None:
+    """Add `allow` and `deny`. Close the listener if a rule for its clients has no counterpart."""
     found = networks(scope)
     listener.settings.update({"deny": ["all"]} if found is None else found)
     for each in closing(scope, STREAM):
         if each.args[:1] != ["off"]:
             close(listener, each.place, why_closed(each, STREAM), context.plan)
-    return listener
 
 
 def _limits(scope: Scope) -> dict[str, int]:

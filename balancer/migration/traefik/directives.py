@@ -275,7 +275,7 @@ ENTRY_POINTS: Final = Table(
         "proxyprotocol.insecure proxyprotocol.trustedips transport.keepalivemaxrequests transport.keepalivemaxtime "
         "transport.respondingtimeouts.idletimeout transport.respondingtimeouts.readtimeout "
         "transport.respondingtimeouts.writetimeout transport.lifecycle.gracetimeout "
-        "transport.lifecycle.requestacceptgracetimeout"
+        "transport.lifecycle.requestacceptgracetimeout udp.timeout"
     ),
     needless={
         "allowacmebypass": "only requests for the balancer's own certificates are answered by itself",
@@ -286,7 +286,6 @@ ENTRY_POINTS: Final = Table(
         "observability.metrics": "all requests are counted",
         **with_one_reason("observability.tracing observability.traceverbosity", _NO_TRACES),
         "reuseport": "all workers share each address",
-        "udp.timeout": "UDP is not supported",
     },
     missing={
         "forwardedheaders.addxforwardedschemeheaders": "set X-Forwarded-Scheme in `headers` of the listener",
@@ -360,7 +359,7 @@ OWN: Final = Table(
         **with_one_reason("log log.nocolor", _ALWAYS_LOGGED),
         **with_one_reason("api api.*", "the dashboard is at the admin address"),
         "core.stricttlsoptions": "hosts with conflicting demands for certificates always get 403",
-        **with_one_reason("tcp.* udp.*", "each router for TCP and UDP is named"),
+        **with_one_reason("tcp.* udp.*", "each router for TCP or UDP that is left out is named"),
         "core.defaultrulesyntax": "the rules of Traefik 2 and 3 are both read",
         "experimental.*": "each router with a plugin is named",
         **with_one_reason("global.*", "the balancer sends nothing about its use"),
@@ -412,11 +411,21 @@ TLS_OF_POOLS: Final = {
 }
 """Options of a transport, with the corresponding key in `tls` of a pool."""
 
+UDP_ROUTERS: Final = Table(translated=names("entrypoints service"), needless={}, missing={}, guards={})
+UDP_SERVICES: Final = Table(
+    translated=names("loadbalancer.servers.address weighted.services.name weighted.services.weight"),
+    needless={},
+    missing={"loadbalancer.server.port": "the labels of containers make no pools for UDP"},
+    guards={},
+)
+
 TABLES: Final[Mapping[str, Table]] = {
     "http.routers": ROUTERS,
     "http.services": SERVICES,
     "http.middlewares": MIDDLEWARES,
     "http.serverstransports": TRANSPORTS,
+    "udp.routers": UDP_ROUTERS,
+    "udp.services": UDP_SERVICES,
     "tls.options": TLS_OPTIONS,
     "tls.stores": TLS_STORES,
     "tls.certificates": CERTIFICATES,

@@ -70,6 +70,12 @@ def section(settings: Settings, name: str) -> Settings | None:
     return found or None
 
 
+def udp_address(point: Entry) -> str:
+    """Return the address of an entry point as `bind` has it, or "" if it is not for UDP."""
+    address = _ADDRESS.fullmatch(point.settings.get("address", ""))
+    return f"{address[1] or '0.0.0.0'}:{address[2]}" if address is not None and address[3] == "udp" else ""
+
+
 def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
     """Return the entry points by name. If Traefik's own settings are missing, the names come from the routers."""
     routers = [entry.settings for entry in found["http.routers"].values()]
@@ -81,10 +87,11 @@ def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
     without_tls = [settings for settings in streams if section(settings, "tls") is None]
     taken = {name for settings in without_tls for name in names(settings, "entrypoints")}
     for name, entry in found["entrypoints"].items():
-        if name in taken:
+        use(entry.settings.get("udp.timeout", ""))  # it has no effect on TCP
+        if name in taken or udp_address(entry):
             continue
         address = _ADDRESS.fullmatch(use(entry.settings.get("address", "")))
-        if address is None or address[3] == "udp":
+        if address is None:
             plan.omit(entry.place, "its address has no port for TCP")
             continue
         bind, port = f"{address[1] or '0.0.0.0'}:{address[2]}", address[2]
@@ -100,7 +107,7 @@ def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
     if not points and any(key.partition(".")[0] not in _SECTIONS for key in found.own.settings):
         # Without configured entry points, Traefik also listens on port 80.
         points["http"] = Point(Listener("http", ["0.0.0.0:80"]), "80", Entry(found.own.place))
-    elif not points:
+    elif not points and (routers or not found["udp.routers"]):
         _guess(found, points, secure)
         plan.remark(
             "The addresses of the entry points, and middlewares that apply to all of their routers, are in Traefik's "

@@ -17,6 +17,7 @@ from balancer.migration.traefik.leftovers import account
 from balancer.migration.traefik.points import Point, add_tls, names, points_of, section, switch
 from balancer.migration.traefik.routers import Routers
 from balancer.migration.traefik.services import join_services
+from balancer.migration.traefik.udp import add_udp
 from balancer.migration.units import duration, present, seconds
 from balancer.migration.variables import Environment
 from balancer.migration.words import use
@@ -61,7 +62,7 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
             if entry.reason and kind in _NOT_FOR_CLIENTS:
                 plan.omit(entry.place, entry.reason, Loss.BROKEN)
     has_docker = section(found.own.settings, _DOCKER) is not None
-    if not (found["http.routers"] or found["http.middlewares"] or has_docker):
+    if not (found["http.routers"] or found["http.middlewares"] or found["udp.routers"] or has_docker):
         reasons = ["there is no router in it"]
         reasons += [f"the files in {place} {files.why_missing(place)}" for place in found.missing]
         reasons += [each.advice for each in plan.omissions if each.loss is Loss.BROKEN]
@@ -95,8 +96,9 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
         _place_containers(found, points, plan)
     if "containers" in plan.settings:
         routers.check_labels(files.name(files.main))
-    for entry in (*found["tcp.routers"].values(), *found["udp.routers"].values()):
-        plan.omit(entry.place, "write a listener with `tcp` for it; UDP is not supported", Loss.BROKEN)
+    for entry in found["tcp.routers"].values():
+        plan.omit(entry.place, "write a listener with `tcp` for it", Loss.BROKEN)
+    add_udp(found, plan)
     service = found.service
     if any(label.startswith("traefik.http.") for label in service.labels.get(service.name, ())):
         plan.remark(f"The service {service.name} has labels itself. Move them to the service that runs the balancer.")

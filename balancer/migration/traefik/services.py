@@ -27,14 +27,15 @@ def _listed(settings: Settings, name: str) -> list[Settings]:
     return list(items.values())
 
 
-def join_services(services: dict[str, Entry]) -> None:
+def join_services(services: dict[str, Entry], key: str = "url") -> None:
     """If a service combines other services, copy all their servers into the combined service.
 
-    If one pool cannot replace these services, store the reason why the service must stay closed.
+    If one pool cannot replace these services, store the reason why the service must stay closed. `key` is the option
+    with the address of a server.
     """
     for entry in services.values():
         listed = _listed(entry.settings, "weighted.services[")
-        listed += [{"name": entry.settings[key]} for key in _SINGLE if key in entry.settings]
+        listed += [{"name": entry.settings[each]} for each in _SINGLE if each in entry.settings]
         members = {each.get("name", "").removesuffix("@file"): _weight(each) for each in listed}
         inner = {name: services[name].settings if name in services else {} for name in members}
         without = [name for name, settings in inner.items() if not _listed(settings, _SERVER)]
@@ -50,9 +51,9 @@ def join_services(services: dict[str, Entry]) -> None:
             sticky = {key: value for key, value in entry.settings.items() if key.startswith("weighted.sticky")}
             entry.fallback = entry.settings.get("failover.fallback", "").removesuffix("@file")
             entry.settings = shared[0] | {key.replace("weighted", "loadbalancer"): sticky[key] for key in sticky}
-            weights = _weights([(members[name], _listed(settings, _SERVER)) for name, settings in inner.items()])
+            weights = _weights([(members[name], _listed(settings, _SERVER)) for name, settings in inner.items()], key)
             for index, (url, weight) in enumerate(weights.items()):
-                entry.settings[f"{_SERVER}{index}].url"] = url
+                entry.settings[f"{_SERVER}{index}].{key}"] = url
                 if len(set(weights.values())) > 1:
                     entry.settings[f"{_SERVER}{index}].weight"] = str(weight)
 
@@ -62,16 +63,21 @@ def _weight(options: Settings) -> int:
     return int(text) if text.isdecimal() else 1
 
 
-def _weights(members: list[tuple[int, list[Settings]]]) -> dict[str, int]:
+def _weights(members: list[tuple[int, list[Settings]]], key: str) -> dict[str, int]:
     """Return the weight of each server by its URL. `members` has the weight and the servers of each service."""
     shares: dict[str, Fraction] = {}
     for weight, servers in members:
         whole = sum(map(_weight, servers)) or 1
         for server in servers:
-            url = server.get("url", "")
+            url = server.get(key, "")
             shares[url] = shares.get(url, Fraction(0)) + Fraction(weight * _weight(server), whole)
     scale = lcm(*(share.denominator for share in shares.values()))
     return {url: int(share * scale) for url, share in shares.items()}
+
+
+def servers_of(service: Entry) -> dict[str, int]:
+    """Return the weight of each server of a UDP service, by its address."""
+    return {each["address"]: _weight(each) for each in _listed(service.settings, _SERVER) if each.get("address")}
 
 
 def common_settings(settings: Settings) -> Settings:

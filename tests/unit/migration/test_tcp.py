@@ -50,7 +50,7 @@ def test_a_stream_block_of_nginx_is_imported(tmp_path: Path) -> None:
     assert made.listeners["ldap"]["tls"]["certificates"] == [{"cert": "/etc/nginx/a.pem", "key": "/etc/nginx/a.key"}]
     assert made.listeners["ldap"]["allow"] == ["10.0.0.0/8"]
     assert made.pools["ldap"]["proxy_protocol"] == "v1"
-    assert "only TCP is forwarded, and not UDP" in made.omissions
+    assert made.listeners["dns"]["udp"]["pool"] == "dns"
     assert "only the server name of a TLS client can choose the pool" in made.omissions
     assert [route["pool"] for route in made.routes] == ["web"]
 

@@ -506,7 +506,7 @@ def test_constants_are_replaced_and_template_variables_kept(whole) -> None:  # t
         ("server { listen 80;", 'nginx.conf:1: unexpected end of file, expecting "}"'),
         ("server { listen {{ port }}; }", "nginx.conf:1: {{ port }} belongs to a template"),
         ("events { } http { sendfile on; }", "there is no `server` in this file"),
-        ("stream { server { listen 1 udp; proxy_pass a:1; } }", "there is no `server` in this file"),
+        ("stream { server { listen 1 udp; proxy_pass $to; } }", "there is no `server` in this file"),
     ],
 )
 def test_an_unusable_file_is_refused_with_the_reason(whole, text: str, message: str) -> None:  # type: ignore[no-untyped-def]

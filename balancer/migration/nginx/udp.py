@@ -1,0 +1,51 @@
+"""Translates the directives that decide how nginx forwards UDP: the key `udp` of a listener, and its pool."""
+
+from typing import Any, Final
+
+from balancer.migration.nginx.blocks import Scope, whole_number
+from balancer.migration.nginx.failures import retry
+from balancer.migration.plan import Loss, Plan
+from balancer.migration.units import duration, present, seconds
+from balancer.migration.words import use
+
+_TIMEOUT: Final = 600  # the default of `proxy_timeout`, in seconds
+_ANSWERS_MAX: Final = 1000
+NOTES: Final = {
+    "query": "Each datagram gets its own backend and source port, and goes to another backend after 1s without an "
+    "answer (`retry_after`). Remove `mode` if datagrams of a client belong together, as with a VPN.",
+    "session": "A client keeps its backend until it is idle. For DNS, write `mode: query` and remove `idle`.",
+}
+"""Comments for a listener, by its mode."""
+_LEFT_OUT: Final = {
+    "health_check": "health checks send no datagrams; write a `health_check` over TCP or HTTP into the pool",
+    "limit_conn": "sessions of UDP are limited only in total; write `udp.max_sessions`, or a rate limit of connections",
+}
+
+
+def forwarding(pool: str, scope: Scope, plan: Plan) -> dict[str, Any]:
+    """Return the key `udp` for the server `scope`, and add the server's settings to its `pool`."""
+    settings = plan.pools[pool].settings
+    responses, requests = (scope.parsed(name, whole_number) for name in ("proxy_responses", "proxy_requests"))
+    mode = "query" if responses else "datagram" if responses == 0 or requests == 1 else ""
+    if mode == "datagram" and "sticky" in settings:
+        mode = ""  # all datagrams of a client go to the same backend
+    elif mode == "datagram" and settings.get("strategy") == "least_connections":
+        del settings["strategy"]
+        plan.skip("least_conn", "single datagrams leave no sessions that could be counted")
+    if requests and requests > 1:
+        advice = "a backend is chosen for each datagram or for a whole session, and not for a number of datagrams"
+        plan.omit(scope.all("proxy_requests")[0].place, advice)
+    for name, advice in _LEFT_OUT.items():
+        for each in scope.all(name):
+            use(*each.args)
+            plan.omit(each.place, advice)
+    settings |= present(retry=retry(scope, "proxy"))
+    if version := scope.choice("proxy_protocol", "on", "off", "v2").removesuffix("off"):
+        settings["proxy_protocol"] = "v2"
+        if version == "on":
+            advice = "version 1 cannot describe UDP, so backends get version 2, before each datagram"
+            plan.omit(scope.all("proxy_protocol")[0].place, advice, Loss.BROKEN)
+    # Without `proxy_timeout`, a lost query would keep its socket for 10 minutes.
+    idle = scope.parsed("proxy_timeout", seconds) or (0 if mode == "query" else _TIMEOUT)
+    answers = min(responses, _ANSWERS_MAX) if responses and responses > 1 else 0
+    return present(pool=pool, mode=mode, answers=answers, idle=idle and duration(idle, least=1))
