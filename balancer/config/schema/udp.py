@@ -36,7 +36,7 @@ class Udp(Base):
     max_sessions: Annotated[int, integer(1, 60_000)] = key(
         10_000,
         description="Sessions and waiting queries in all workers. At the limit, the oldest that never got an answer "
-        "ends; if there is none, datagrams of new clients are dropped. 10,000: each needs one of the about 28,000 "
+        "ends; if there is none, datagrams of new clients are dropped. 10000: each needs one of the about 28,000 "
         "local ports of the machine.",
     )
 

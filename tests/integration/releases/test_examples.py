@@ -7,7 +7,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from socketserver import ThreadingUnixStreamServer
@@ -17,6 +17,7 @@ import pytest
 from tests.support.containers.container_api import ContainerApi
 from tests.support.daemons.daemon import Daemon
 from tests.support.network.certificates import issued
+from tests.support.origins.udp import UdpClient, UdpOrigin
 from tests.support.real_parts import grpc_health
 from tests.support.real_parts.php_fpm import PhpFpm
 
@@ -80,6 +81,7 @@ REQUESTS = {
         ("secure", "site.example.com", "/", 200, "saw /"),
         ("secure", "api.example.com", "/", 200, "saw /"),
     ],
+    "udp.yaml": [("dns-tcp", "a.example", "/", 200, "saw /")],
     "unix.yaml": [("web", "a.example", "/", 200, "saw /")] * 3,
     "wordpress.yaml": [
         ("web", "a.example", "/2024/05/hello/?a=b", 200, "saw /2024/05/hello/?a=b"),
@@ -174,6 +176,14 @@ def wordpress(text: str, folder: Path) -> Iterator[str]:
         yield text.replace("/var/www/html", str(php.root)).replace("unix:/run/php/php-fpm.sock", php.address)
 
 
+def with_own_servers(text: str, tcp_port: int, stack: ExitStack) -> str:
+    """The example for UDP with free ports, and with servers of the test. TCP gets a pool of its own."""
+    text = re.sub(r"bind: 127\.0\.0\.1:\d+", "bind: 127.0.0.1:0", text)
+    origin = stack.enter_context(closing(UdpOrigin()))
+    text = re.sub(r"backends: \[.*\]", f"backends: [{origin.address}]", text).replace("    health_check: tcp\n", "")
+    return text.replace("tcp: dns", "tcp: web") + f"  web: {{backends: [127.0.0.1:{tcp_port}], health_check: tcp}}\n"
+
+
 def test_this_module_has_requests_for_every_example() -> None:
     assert sorted(REQUESTS) == EXAMPLES
 
@@ -208,6 +218,8 @@ def test_each_example_serves_its_requests(example: str, tmp_path: Path, monkeypa
             stack.callback(api.close)
             api.run("shop", port=servers[0].server_port)
             text = text.replace("/var/run/docker.sock", str(api.path))
+        if example == "udp.yaml":
+            text = with_own_servers(text, ports[0], stack)
         if "shutdown_delay" in text:
             text = text.replace("shutdown_delay: 5s", "shutdown_delay: 10ms")
         daemon = stack.enter_context(Daemon(text, tmp_path))
@@ -217,4 +229,6 @@ def test_each_example_serves_its_requests(example: str, tmp_path: Path, monkeypa
             assert (found, wanted in (location or body)) == (status, True), (target, found, location, body)
         if example == "grpc.yaml":
             assert grpc_health.ask(daemon.address("web")) == grpc_health.ANSWERS
+        for listener in ("dns", "syslog", "vpn") if example == "udp.yaml" else ():
+            assert stack.enter_context(closing(UdpClient(daemon.address(listener)))).way()
         assert daemon.stop() == 0
