@@ -37,9 +37,10 @@ export function showTables(overview, history, axis, changes, chosen) {
 function table(kind, { total, rows }, described) {
   const column = (style, title, isShown = true) =>
     element("th", { class: style, scope: "col", role: "columnheader" }, isShown ? title : spoken(title));
+  const first = rows.some((row) => row.udp) ? { gap: "Sessions" } : FIRST_COLUMNS[kind];
   const columns = [
     column("name", "Name", false),
-    Object.entries(FIRST_COLUMNS[kind]).map(([style, title]) => column(style, title || "Empty", Boolean(title))),
+    Object.entries(first).map(([style, title]) => column(style, title || "Empty", Boolean(title))),
     MEASURES.map((measure) => [
       column(`measure ${measure.name}`, measure.title),
       measure.name === "errors" && column("client-errors", "4xx"),
@@ -114,7 +115,7 @@ function figures({ requests, per_second, errors, latency }) {
 }
 
 function sessions({ mode, sessions: open, max_sessions, dropped }) {
-  const lost = Object.entries(dropped).map(([reason, count]) => `${number(count)} ${reason.replaceAll("_", " ")}`);
+  const lost = Object.entries(dropped).map(([reason, count]) => `${number(count)} (${reason.replaceAll("_", " ")})`);
   const text = `UDP: ${number(open)} of ${number(max_sessions)} ${mode === "query" ? "queries" : "sessions"} open`;
   return [element("p", {}, text), lost.length > 0 && small(`dropped: ${lost.join(", ")}`)];
 }
