@@ -117,7 +117,7 @@ class UdpAttempt(Reader):
     def send(self, datagram: bytes) -> bool:
         """Return False if the backend cannot be reached. The datagram was then neither sent nor counted as dropped."""
         try:
-            self._bytes_out[0] += self.sock.send(self.session.header + datagram)
+            self._bytes_in[0] += self.sock.send(self.session.header + datagram)
         except BlockingIOError:
             self._plan.count_drop(Drop.SEND_FAILED)
         except OSError as error:
@@ -144,7 +144,7 @@ class UdpAttempt(Reader):
                 return
             count += 1
             self._datagrams_in[0] += 1
-            self._bytes_in[0] += len(datagram)
+            self._bytes_out[0] += len(datagram)
             self.kept = None
             if not session.answered(self, datagram, now):
                 return
