@@ -84,7 +84,7 @@ class ProxyServer(ConnectionServer):
         )
         self.listeners = WorkerListeners(self)
         self.udp = UdpPorts(self)
-        self.retired = RetiredGenerations(self, self.listeners.listening)
+        self.retired = RetiredGenerations(self, self.listeners.listening, self.udp.uses)
         self.live = LiveStates(retry_tokens or LoadTable([0] * len(loads.own)), self.deadlines, queue_tables)
         self.silence_watch = SilenceWatch(registry, self._attempts_at, self.live.limit_changed)
         self.challenges = Challenges()

@@ -2,7 +2,8 @@
 
 An exchange keeps its route and its backend until it ends, even if they were removed. A connection of a removed listener
 ends after its current response. A removed backend keeps its cells in shared memory as long as any exchange from before
-the removal is running. Idle connections continue with the new settings of their listener.
+the removal is running. A UDP query counts as an exchange. Idle connections continue with the new settings of their
+listener.
 """
 
 from collections.abc import Callable, Iterator
@@ -52,10 +53,18 @@ class _Draining:
 
 
 class RetiredGenerations:
-    def __init__(self, server: "ConnectionServer", listening: Callable[[], set[tuple[str, bool]]]) -> None:
-        """`listening` returns the listeners that have sockets in this worker, each with a flag for TLS."""
+    def __init__(
+        self,
+        server: "ConnectionServer",
+        listening: Callable[[], set[tuple[str, bool]]],
+        udp_uses: Callable[[int], bool],
+    ) -> None:
+        """`listening` returns the listeners that have sockets in this worker, each with a flag for TLS. `udp_uses` says
+        whether UDP still needs a generation.
+        """
         self._server = server
         self._listening = listening
+        self._udp_uses = udp_uses
         self._replaced: list[_Replaced] = []
         self._draining: dict[BackendKey, _Draining] = {}
         self._plans: dict[tuple[str, bool], tuple[ListenerPlan, float]] = {}
@@ -166,7 +175,7 @@ class RetiredGenerations:
             if record.looked_through:
                 record.busy = [(one, number) for one, number in record.busy if not self._ended(one, number)]
         count = len(self._replaced)
-        while self._replaced and self._replaced[0].looked_through and not self._replaced[0].busy:
+        while self._replaced and self._is_unused(self._replaced[0]):
             for plan in self._replaced.pop(0).pools:  # reference cycles would keep these pools in memory
                 plan.attach(None, None)
                 plan.state.replace((), plan.strategy)
@@ -185,6 +194,9 @@ class RetiredGenerations:
             if (name, tls) not in listening and now - since > STILL_COMING:
                 del self._plans[name, tls]
         return bool(gone) or len(self._replaced) < count
+
+    def _is_unused(self, record: _Replaced) -> bool:
+        return record.looked_through and not record.busy and not self._udp_uses(record.generation)
 
     def _ended(self, downstream: ClientConnection, number: int) -> bool:
         """Whether an exchange has ended. If so, try to move its connection to the newest plan of the listener."""

@@ -21,6 +21,7 @@ class UdpPlan:
         "clients",
         "destination",
         "gauge",
+        "generation",
         "has_queries",
         "idle",
         "listener",
@@ -32,6 +33,7 @@ class UdpPlan:
     )
 
     def __init__(self, listener: model.Listener, udp: model.Udp, snapshot: Snapshot, registry: Registry) -> None:
+        self.generation = snapshot.generation
         self.listener = snapshot.listeners[listener.name]
         self.route = snapshot.routes[listener.name, UNNAMED]
         assert self.route.destination is not None

@@ -127,6 +127,14 @@ class UdpPorts:
                 held.port.use(plan)
                 self._step(_in_turns(held.port, lambda each, now: each.follow(each.port.plan, now)))
 
+    def uses(self, generation: int) -> bool:
+        """Whether a port or a query still has a plan of this generation or an earlier one. O(sessions)."""
+        return any(
+            port.plan.generation <= generation
+            or any(session.plan.generation <= generation for session in port.sessions.values())
+            for port in self._tasks.values()
+        )
+
     def leave(self, reasons: dict[int, Outcome]) -> None:
         """End the attempts at the backends with these slots. The next datagram of a client gets another backend."""
         for held in self._held.values() if reasons else ():

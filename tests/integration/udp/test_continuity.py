@@ -112,3 +112,18 @@ def test_clients_get_new_sessions_after_their_workers_were_killed(open_site):
         assert eventually(lambda: site.daemon.workers().get(number, pid) != pid)  # noqa: B023
         assert all(client.way() for client in clients)
     assert eventually(lambda: site.sessions() == 20)
+
+
+def test_a_waiting_query_keeps_its_backend_although_a_reload_renames_it(open_site):
+    site = open_site(udp={"mode": "query", "retry_after": "1h", "idle": "1h"})
+    for origin in site.origins:
+        origin.fall_silent()
+    client = site.client().send()
+    assert eventually(site.seen)
+    named = [{"name": f"dns{number}", "address": each.address} for number, each in enumerate(site.origins)]
+    site.reload(lambda file: file["pools"]["app"].update(backends=named))
+    assert not eventually(lambda: site.sessions() == 0, 2.0)  # each second, the worker frees what is unused
+    asked = next(origin for origin in site.origins if origin.seen)
+    asked.sock.sendto(b"late", asked.seen[0].source)
+    assert client.receive() == b"late"
+    site.assert_at_rest()
