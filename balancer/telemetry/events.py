@@ -50,6 +50,11 @@ UDP_SESSIONS_LOST = _event(
     "A worker could not take over all UDP sessions from its predecessor. Their clients get new sessions.",
     *("listener", "error"),
 )
+UDP_LOOP = _event(
+    "listener.udp_loop",
+    "A backend has the address of its own UDP listener. It counts as refusing, because datagrams would circle.",
+    *("listener", "address"),
+)
 HANDSHAKE_FAILED = _event(
     "listener.handshake_failed",
     "A TLS handshake with a client failed. Each reason is logged at most once a minute; `unlogged` counts "

@@ -12,22 +12,28 @@ import socket
 from collections import OrderedDict
 from ipaddress import ip_address
 
+from balancer.balancing.backend import Address
 from balancer.clock import monotonic
 from balancer.errors import SESSION_EVICTED
 from balancer.proxy.downstream.connection_server import ConnectionServer
 from balancer.proxy.udp.attempt import UdpAttempt
 from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.udp.session import Query, Session
+from balancer.telemetry import events
 from balancer.telemetry.dropped_datagrams import Drop
+from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets import datagrams
 from balancer.transport.sockets.datagrams import BATCH, DATAGRAM_MAX, PACKET_INFO_BYTES, Ancillary, Peer, Poller
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
+
+log = get_logger()
 
 
 class UdpPort:
     """`drops` is the kernel's count of dropped datagrams when it was last added to the metrics."""
 
     __slots__ = (
+        "_has_warned",
         "_is_wildcard",
         "_poller",
         "_queries",
@@ -49,6 +55,7 @@ class UdpPort:
         self.sessions: dict[object, Session] = {}  # by client and own address; a query has a number
         self.drops = datagrams.kernel_drops(sock)
         self._poller = poller
+        self._has_warned = False
         self._unanswered: OrderedDict[Session, None] = OrderedDict()  # oldest first
         self._sockets = self._queries = 0
         self._is_wildcard = self.address[0] in datagrams.WILDCARDS
@@ -83,6 +90,8 @@ class UdpPort:
             session = self.sessions.get(key_of(client, own)) or self._admit(client, own, now)
             if session is not None:
                 session.send(datagram, now)
+            if monotonic() > now + datagrams.TURN_SECONDS:
+                break
         return True
 
     def reply(self, datagram: bytes, client: object, source: Ancillary) -> None:
@@ -101,6 +110,19 @@ class UdpPort:
             return b""
         asked = str(ip_address(own)) if own else self.address[0]
         return header_for("v2", ConnectionEnds(client[0], client[1], asked, self.address[1]), udp=True)
+
+    def would_get(self, connected: socket.socket, backend: Address) -> bool:
+        """Whether a backend is this port, so that a datagram would circle forever. A name can resolve to it."""
+        if backend.port != self.address[1] or connected.family != self.sock.family:
+            return False
+        host = connected.getpeername()[0]
+        is_local = host == connected.getsockname()[0] or ip_address(host).is_loopback
+        if not (is_local if self._is_wildcard else host == self.address[0]):
+            return False
+        if not self._has_warned:
+            self._has_warned = True
+            log.error(events.UDP_LOOP, listener=self.plan.listener.name, address=str(backend))
+        return True
 
     def count_kernel_drops(self) -> None:
         before, self.drops = self.drops, datagrams.kernel_drops(self.sock)

@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from balancer.proxy.udp.port import UdpPort
 
 SETTLES: Final = 1.0  # seconds without a refusal after which a backend that owes no answer counts as working
+# Backends that may refuse at once while one datagram or error is handled. Each can return an earlier datagram, which
+# needs another backend too. So without this limit, a large pool that is down would block the worker.
+REFUSALS_AT_ONCE: Final = 16
 _LOCAL_ERRORS: Final = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC)
 
 
@@ -38,6 +41,7 @@ class Session(Watched):
     __slots__ = (
         "_failure",
         "_pinned",
+        "_refusals",
         "_source",
         "active_at",
         "answered_after",
@@ -68,7 +72,7 @@ class Session(Watched):
         self.backend: BackendState | None = None
         self.started = self.active_at = now
         self.answered_after = -1.0
-        self.opened = self.bytes_in = self.bytes_out = 0
+        self.opened = self.bytes_in = self.bytes_out = self._refusals = 0
         self.is_counted = False
         self._pinned: UdpAttempt | None = None  # gets all datagrams
         self._source: Ancillary = sent_from(own)
@@ -79,6 +83,7 @@ class Session(Watched):
     def send(self, datagram: bytes, now: float) -> None:
         self.active_at = now
         self.bytes_in += len(datagram)
+        self._refusals = 0
         while self._pinned is not None:
             if self._pinned.send(datagram):
                 return
@@ -108,8 +113,12 @@ class Session(Watched):
                     self.backend = backend
                     return
                 self._move_on(attempt, now)
-            backend = choice.after(CONNECT_FAILED, now, now)
+            backend = self._after_refusal(choice, now, now)
         self.plan.count_drop(Drop.BACKEND_REFUSED)
+
+    def _after_refusal(self, choice: Choice, asked: float, now: float) -> BackendState | None:
+        self._refusals += 1
+        return choice.after(CONNECT_FAILED, asked, now) if self._refusals <= REFUSALS_AT_ONCE else None
 
     def _connect(self, backend: BackendState, choice: Choice, now: float) -> UdpAttempt | None:
         """Return None if this machine has no socket for the attempt, or no way to the backend."""
@@ -128,14 +137,24 @@ class Session(Watched):
             if error.errno in _LOCAL_ERRORS:
                 self.plan.count_drop(Drop.NO_SOCKET)
                 self.close(attempt, NOT_CONNECTED, now)
-            else:
-                self._move_on(attempt, now)
-            return None
-        return attempt
+                return None
+        else:
+            if not self.port.would_get(attempt.sock, backend.address):
+                return attempt
+        attempt.fail(CONNECT_FAILED, now)
+        self.close(attempt, CONNECT_FAILED, now)
+        return None
 
     def attach(self, backend: BackendState, sock: socket.socket, now: float) -> UdpAttempt:
-        attempt = self.attempts[backend] = UdpAttempt(self, backend, sock, now)
-        self.port.watch(attempt)
+        """Raises OSError if the kernel cannot watch the socket, which is then closed."""
+        attempt = UdpAttempt(self, backend, sock, now)
+        try:
+            self.port.watch(attempt)
+        except OSError:
+            attempt.leave(now)
+            sock.close()
+            raise
+        self.attempts[backend] = attempt
         self.backend = backend
         self.opened += 1
         if not (self.plan.spreads or self.plan.has_queries):
@@ -162,6 +181,7 @@ class Session(Watched):
         return True
 
     def refused(self, attempt: UdpAttempt, now: float) -> None:
+        self._refusals = 0
         self._move_on(attempt, now)
         self._end_if_empty(now)
 
@@ -169,11 +189,11 @@ class Session(Watched):
         """Close an attempt whose backend cannot be reached, and offer its last datagram to another one."""
         attempt.fail(CONNECT_FAILED, now)
         self.close(attempt, CONNECT_FAILED, now)
-        if attempt.kept is not None:
-            choice = attempt.choice or Choice(
-                self.plan.pool, self.client[0], self.port.server.upstream, attempt.backend
-            )
-            self._deliver(attempt.kept, choice, choice.after(CONNECT_FAILED, attempt.started, now), now)
+        if attempt.kept is None:
+            self.plan.count_drop(Drop.BACKEND_REFUSED)
+            return
+        choice = attempt.choice or Choice(self.plan.pool, self.client[0], self.port.server.upstream, attempt.backend)
+        self._deliver(attempt.kept, choice, self._after_refusal(choice, attempt.started, now), now)
 
     # Changes.
 

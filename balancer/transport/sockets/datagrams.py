@@ -16,6 +16,7 @@ BUFFER_BYTES: Final = 4 * 1024 * 1024
 BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so that other clients are still served
 SOCKETS_PER_TURN: Final = 128
 DATAGRAMS_PER_TURN: Final = 256  # of all sockets in a `Poller`
+TURN_SECONDS: Final = 0.01  # a turn ends early after this time, because backends that refuse make datagrams costly
 
 # From linux/in.h, asm-generic/socket.h and linux/sock_diag.h; the socket module has no names for them.
 _IP_PKTINFO: Final = 8
@@ -112,3 +113,5 @@ class Poller:
             reader = self._readers.get(descriptor)
             if reader is not None:  # otherwise an earlier reader has closed it
                 reader.read(most, now)
+            if monotonic() > now + TURN_SECONDS:
+                return
