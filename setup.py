@@ -40,7 +40,7 @@ balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections connection_server downstream http2_connection http2_ending
        http2_stream listeners protocol_choice request_turns tcp_connection tcp_exchange unread_responses
-proxy/udp: attempt choice plan port report session
+proxy/udp: choice plan port session session_report udp_attempt
 proxy/files: file_stream
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results
 proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel

@@ -76,7 +76,7 @@ UDP_SESSIONS = _family(
 UDP_DATAGRAMS = _family(
     "balancer_udp_datagrams_total",
     Kind.COUNTER,
-    "Datagrams by direction: out = sent to the backend, in = received from it.",
+    "Datagrams by direction: in = from clients to the backend, out = from the backend to clients.",
     "pool",
     "backend",
     "direction",

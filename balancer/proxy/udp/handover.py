@@ -111,8 +111,9 @@ async def take(port: UdpPort, pipe: socket.socket) -> str:
     ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     def received(message: Received[Passed]) -> None:
-        port.drops = message.message.drops
-        descriptors, message.descriptors = message.descriptors, []
+        port.inherit_drops(message.message.drops)
+        descriptors = message.descriptors.copy()
+        message.descriptors.clear()
         _adopt(port, message.message.sockets, descriptors)
 
     channel: Channel[Passed] = Channel(pipe, Passed, received=received, lost=ended.set_result)
@@ -144,8 +145,6 @@ def _adopt(port: UdpPort, sockets: Sequence[PassedSocket], descriptors: Sequence
 
 def _restored(port: UdpPort, passed: PassedSocket) -> Session:
     session = port.add(Session(port, key_of(passed.client, passed.own), passed.client, passed.own, passed.started))
-    session.active_at, session.answered_after = passed.active_at, passed.answered_after
-    session.bytes_in, session.bytes_out, session.is_counted = passed.bytes_in, passed.bytes_out, passed.is_counted
-    if passed.answered_after >= 0.0:
-        port.protect(session)
+    sizes = passed.bytes_in, passed.bytes_out
+    session.resume(passed.active_at, passed.answered_after, sizes, is_counted=passed.is_counted)
     return session

@@ -16,9 +16,9 @@ from balancer.balancing.backend import Address
 from balancer.clock import monotonic
 from balancer.errors import SESSION_EVICTED
 from balancer.proxy.downstream.connection_server import ConnectionServer
-from balancer.proxy.udp.attempt import UdpAttempt
 from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.udp.session import Query, Session
+from balancer.proxy.udp.udp_attempt import UdpAttempt
 from balancer.telemetry import events
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.telemetry.logs import get_logger
@@ -123,6 +123,10 @@ class UdpPort:
             self._has_warned = True
             log.error(events.UDP_LOOP, listener=self.plan.listener.name, address=str(backend))
         return True
+
+    def inherit_drops(self, drops: int) -> None:
+        """Go on where the previous reader has stopped counting."""
+        self.drops = drops
 
     def count_kernel_drops(self) -> None:
         before, self.drops = self.drops, datagrams.kernel_drops(self.sock)

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState
 from balancer.errors import COMPLETED, CONNECT_FAILED, FIRST_BYTE_TIMEOUT, NOT_CONNECTED, SESSION_OUTDATED, Outcome
-from balancer.proxy.udp import report
-from balancer.proxy.udp.attempt import UdpAttempt
+from balancer.proxy.udp import session_report
 from balancer.proxy.udp.choice import Choice
 from balancer.proxy.udp.plan import UdpPlan
+from balancer.proxy.udp.udp_attempt import UdpAttempt
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.datagrams import Ancillary, Peer, new_socket, sent_from
@@ -109,7 +109,7 @@ class Session(Watched):
                 if choice.is_trial:
                     self._expect_result(attempt, choice, now)
                 if attempt.send(datagram):
-                    attempt.choice = choice
+                    attempt.chosen_by(choice)
                     self.backend = backend
                     return
                 self._move_on(attempt, now)
@@ -177,8 +177,14 @@ class Session(Watched):
             self.port.protect(self)
         if attempt.is_open:
             attempt.succeed(now, has_answer=True)
-            report.count(self, self.answered_after)
+            self._count(self.answered_after)
         return True
+
+    def _count(self, seconds: float) -> None:
+        """Count the session as soon as a backend has taken it, because it may last for days."""
+        if not self.is_counted:
+            self.is_counted = True
+            session_report.count(self.plan, seconds)
 
     def refused(self, attempt: UdpAttempt, now: float) -> None:
         self._refusals = 0
@@ -196,6 +202,13 @@ class Session(Watched):
         self._deliver(attempt.kept, choice, self._after_refusal(choice, attempt.started, now), now)
 
     # Changes.
+
+    def resume(self, active_at: float, answered_after: float, sizes: tuple[int, int], *, is_counted: bool) -> None:
+        """Continue what another worker has begun. `sizes` are the bytes from and to the client."""
+        self.active_at, self.answered_after, self.is_counted = active_at, answered_after, is_counted
+        self.bytes_in, self.bytes_out = sizes
+        if answered_after >= 0.0:
+            self.port.protect(self)
 
     def follow(self, plan: UdpPlan, now: float) -> None:
         """Use the settings of a reload. An attempt stays if its server is still in the pool."""
@@ -232,7 +245,7 @@ class Session(Watched):
         for attempt in self.attempts.values():
             if attempt.is_open and now >= attempt.started + SETTLES:
                 attempt.succeed(now, has_answer=False)
-                report.count(self, 0.0)
+                self._count(0.0)
             elif attempt.is_open:
                 due = min(due, attempt.started + SETTLES)
         if now >= self.active_at + self.plan.idle:
@@ -256,7 +269,7 @@ class Session(Watched):
 
     def end(self, outcome: Outcome, now: float) -> None:
         self.discard(now)
-        report.ended(self, outcome, now)
+        session_report.ended(self, outcome, now)
 
     def discard(self, now: float) -> None:
         """End without a report, because another worker has the sockets and goes on."""

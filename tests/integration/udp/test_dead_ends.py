@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.proxy.udp.attempt import KEPT_MAX
+from balancer.proxy.udp.udp_attempt import KEPT_MAX
 from balancer.proxy.udp.session import REFUSALS_AT_ONCE
 from tests.support.daemons.scripted import eventually
 

@@ -41,7 +41,7 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._unread = bytearray()
         self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
+        self._waiting_bytes = self._sent = 0
         self._has_hello = self._is_writing = self._is_paused = self._has_ended = self._is_closed = False
         self._writable = asyncio.Event()
         self._writable.set()
@@ -128,11 +128,14 @@ class Connection(asyncio.Protocol):
     def send(self, data: bytes) -> None:
         if not self._is_closed:
             self._transport.write(data)
+            self._sent = len(data)
             self._account()
 
     def _account(self) -> None:
         if not self._is_closed:
-            held = len(self._unread) + self._waiting_bytes + self._transport.get_write_buffer_size()
+            unsent = self._transport.get_write_buffer_size()
+            # The transport keeps a whole reply until its last byte is sent.
+            held = len(self._unread) + self._waiting_bytes + (unsent and max(unsent, self._sent))
             self._port.hold(self, held)
 
     def close(self, reason: str = "") -> None:

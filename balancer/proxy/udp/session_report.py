@@ -9,6 +9,7 @@ from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.report import append_chosen, count_failure, count_termination
 from balancer.proxy.udp.choice import METHOD, TARGET
+from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.upstream.attempt import TUNNEL
 from balancer.routing.values import RequestValues
 from balancer.telemetry.access_line import ENDINGS, format_line
@@ -28,18 +29,16 @@ class _NoCertificate:
         return b""
 
 
-def count(session: "Session", seconds: float, status: int = TUNNEL) -> None:
-    """Count a session once, as soon as a backend has taken it, because it may last for days."""
-    if not session.is_counted:
-        session.is_counted = True
-        observe(session.plan.route.duration, seconds)
-        count_status(session.plan.destination.requests, status)
+def count(plan: UdpPlan, seconds: float, status: int = TUNNEL) -> None:
+    observe(plan.route.duration, seconds)
+    count_status(plan.destination.requests, status)
 
 
 def ended(session: "Session", outcome: Outcome, now: float) -> None:
     plan, server, seconds = session.plan, session.port.server, now - session.started
     status = TUNNEL if session.is_counted or outcome is COMPLETED else outcome.status
-    count(session, seconds if status != TUNNEL else 0.0, status)
+    if not session.is_counted:
+        count(plan, seconds if status != TUNNEL else 0.0, status)
     if outcome is not COMPLETED:
         count_termination(server.registry, plan.listener.name, outcome)
         if request_failed(outcome, status):

@@ -125,9 +125,12 @@ class UdpAttempt(Reader):
                 return False
             self._plan.count_drop(Drop.TOO_LARGE)
         else:
-            self._datagrams_out[0] += 1
+            self._datagrams_in[0] += 1
             self.kept = datagram if len(datagram) <= KEPT_MAX else None
         return True
+
+    def chosen_by(self, choice: Choice) -> None:
+        self.choice = choice
 
     def read(self, most: int, now: float) -> None:
         session, count = self.session, 0
@@ -143,7 +146,7 @@ class UdpAttempt(Reader):
                     session.refused(self, now)
                 return
             count += 1
-            self._datagrams_in[0] += 1
+            self._datagrams_out[0] += 1
             self._bytes_out[0] += len(datagram)
             self.kept = None
             if not session.answered(self, datagram, now):
