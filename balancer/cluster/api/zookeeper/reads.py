@@ -93,8 +93,7 @@ class Reads(Generic[W]):
     def _descendants(self, op: int, reader: Reader) -> bytes:
         path = reader.text()
         acls.require(self._tree.node(path).acl, self._identities, acls.READ)
-        prefix = path.rstrip("/") + "/"
-        return wire.integer(sum(each.startswith(prefix) for each in self._tree.nodes) - (path == "/"))
+        return wire.integer(self._tree.count_descendants(path))
 
     def _who_am_i(self, op: int, reader: Reader) -> bytes:
         names = (

@@ -1,6 +1,7 @@
 """Who may use a node. Each node has its own list, which its children do not inherit."""
 
 from collections.abc import Sequence
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -24,9 +25,13 @@ def require(acl: Sequence[Acl], identities: Sequence[Identity], permissions: int
 
 def _fits(entry: Acl, identities: Sequence[Identity]) -> bool:
     if entry.scheme == "ip":
-        network = ip_network(entry.name, strict=False)
-        return any(each.scheme == "ip" and ip_address(each.name) in network for each in identities)
+        return any(each.scheme == "ip" and _is_in_network(each.name, entry.name) for each in identities)
     return entry.scheme == "world" or Identity(entry.scheme, entry.name) in identities
+
+
+@lru_cache(maxsize=1024)  # parsing costs ten times as much as the rest of a check
+def _is_in_network(address: str, network: str) -> bool:
+    return ip_address(address) in ip_network(network, strict=False)
 
 
 def to_store(acl: Sequence[Acl], identities: Sequence[Identity]) -> tuple[Acl, ...]:
@@ -48,7 +53,7 @@ def _is_valid(entry: Acl) -> bool:
             ip_network(entry.name, strict=False)
         except ValueError:
             return False
-        return True
+        return "%" not in entry.name  # a zone of IPv6 means something else on each machine
     if entry.scheme == "digest":
         return entry.name.rstrip(":").count(":") == 1
     return (entry.scheme, entry.name) == ("world", "anyone")

@@ -17,7 +17,7 @@ from balancer.cluster.store.tree import acls
 from balancer.cluster.store.tree.commands import Acl, Error, Stat, TreeError
 
 NODE_COST: Final = 512  # bytes of the quota for the objects of a node or a session
-_NODE: Final = Struct("<13q").pack
+_COUNTERS: Final = Struct("<10q").pack
 _NUMBERS: Final = Struct("<3q").pack
 
 
@@ -116,6 +116,12 @@ class Tree:
     def children(self, path: str) -> Collection[str]:
         return self._children.get(path, ())
 
+    def count_descendants(self, path: str) -> int:
+        prefix = path.rstrip("/") + "/"
+        return sum(
+            len(names) for parent, names in self._children.items() if parent == path or parent.startswith(prefix)
+        )
+
     def ephemerals(self, session: int) -> Collection[str]:
         return self._ephemerals.get(session, ())
 
@@ -144,11 +150,13 @@ class Tree:
     def put(self, path: str, node: Node | None) -> Node | None:
         """Set or remove a node, and return the earlier one. A node keeps its `owner` and `is_container`."""
         before = self.nodes.get(path)
+        # A node's data may have 1 MB. It must not be hashed again for each child that comes or goes.
+        same = before is not None and node is not None and before.data is node.data and before.acl is node.acl
         if before is not None:
-            self._count(path, before, -1)
+            self._count(path, before, -1, with_content=not same)
         if node is not None:
             self.nodes[path] = node
-            self._count(path, node, 1)
+            self._count(path, node, 1, with_content=not same)
             if before is None:
                 self._index(path, node)
         elif before is not None:
@@ -176,9 +184,12 @@ class Tree:
                 del self._ephemerals[node.owner]
         self.containers.discard(path)
 
-    def _count(self, path: str, node: Node, sign: int) -> None:
-        self.size += sign * cost(path, node.data, node.acl)
-        self.digest = (self.digest + sign * _digest_of(path, node)) % digests.MODULUS
+    def _count(self, path: str, node: Node, sign: int, *, with_content: bool) -> None:
+        digest = _digest_of_counters(path, node)
+        if with_content:
+            self.size += sign * cost(path, node.data, node.acl)
+            digest += _digest_of_content(path, node)
+        self.digest = (self.digest + sign * digest) % digests.MODULUS
 
     def put_session(self, number: int, session: Session | None) -> None:
         for sign, each in ((-1, self.sessions.pop(number, None)), (1, session)):
@@ -194,15 +205,19 @@ def cost(path: str, data: bytes | None, acl: tuple[Acl, ...]) -> int:
     return NODE_COST + 2 * len(path) + len(data or b"") + acls.size_of(acl)
 
 
-def _digest_of(path: str, node: Node) -> int:
-    name, data = path.encode(), node.data
+def _digest_of_counters(path: str, node: Node) -> int:
     times = node.czxid, node.mzxid, node.pzxid, node.ctime, node.mtime
     counts = node.version, node.aversion, node.created, node.owner, node.is_container
-    parts = [_NODE(*times, *counts, len(name), -1 if data is None else len(data), len(node.acl)), name, data or b""]
+    return _number(_COUNTERS(*times, *counts) + path.encode(), b"tree counters")
+
+
+def _digest_of_content(path: str, node: Node) -> int:
+    name, data = path.encode(), node.data
+    parts = [_NUMBERS(len(name), -1 if data is None else len(data), len(node.acl)), name, data or b""]
     for each in node.acl:
         scheme, name = each.scheme.encode(), each.name.encode()
         parts += _NUMBERS(each.permissions, len(scheme), len(name)), scheme, name
-    return _number(b"".join(parts), b"tree node")
+    return _number(b"".join(parts), b"tree content")
 
 
 def _number(data: bytes, kind: bytes) -> int:
