@@ -229,7 +229,6 @@ class Connection(asyncio.Protocol):
         if op == Op.AUTH:
             await self._log_in(session, xid, reader)
         elif op == Op.CLOSE:
-            self._port.stopped(self)  # it gets no events about its own nodes
             await session.end()
             self._reply(xid)
             self.close()

@@ -117,7 +117,8 @@ class ZooKeeperPort:
                     connection.close("its user may no longer read the key /zookeeper")
         for number in machine.tree.left_sessions:
             left = self._by_session.get(number)
-            if left is not None and left.session is not None and not left.session.is_current:
+            # A client that has ended its session itself still gets the events and the reply.
+            if left is not None and left.session and left.session.has_entered and not left.session.is_current:
                 left.close()
         if self.watches.count:
             self._send_events()
@@ -125,14 +126,12 @@ class ZooKeeperPort:
     def _send_events(self) -> None:
         messages: dict[Connection, list[bytes]] = {}
         for event in self.service.machine.tree.events:
-            once, lasting = self.watches.fire(event)
-            # A persistent watch needs no right when it is set, and would reveal the names of protected nodes.
-            once.update(
-                each for each in lasting if each.session and acls.allows(event.acl, each.session.identities, acls.READ)
-            )
-            message = wire.event(event.type, event.path) if once else b""
-            for connection in once:
-                messages.setdefault(connection, []).append(message)
+            watchers = self.watches.fire(event)
+            message = wire.event(event.type, event.path) if watchers else b""
+            for connection in watchers:
+                # Setting a watch needs no right, so events would reveal the names and changes of protected nodes.
+                if connection.session and acls.allows(event.acl, connection.session.identities, acls.READ):
+                    messages.setdefault(connection, []).append(message)
         for connection, parts in messages.items():
             connection.send(b"".join(parts))
 

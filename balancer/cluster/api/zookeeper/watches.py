@@ -65,19 +65,18 @@ class Watches(Generic[W]):
     def largest(self) -> W:
         return max(self._of_watcher, key=lambda each: sum(WATCH_COST + len(path) for _, path in self._of_watcher[each]))
 
-    def fire(self, event: Event) -> tuple[set[W], set[W]]:
-        """Return the watchers with a one-time watch, which ends, and the others with a persistent one."""
-        once: set[W] = set()
+    def fire(self, event: Event) -> set[W]:
+        """Return the watchers of an event, and end their one-time watches."""
+        found = set(self._watchers[Kind.PERSISTENT].get(event.path, ()))
         for kind in _ONCE[event.type]:
             for watcher in list(self._watchers[kind].get(event.path, ())):
                 self.remove(watcher, kind, event.path)
-                once.add(watcher)
-        lasting = set(self._watchers[Kind.PERSISTENT].get(event.path, ()))
+                found.add(watcher)
         recursive = self._watchers[Kind.RECURSIVE]
         if recursive and event.type is not EventType.CHILDREN:
             for path in _upwards(event.path):
-                lasting.update(recursive.get(path, ()))
-        return once, lasting - once
+                found.update(recursive.get(path, ()))
+        return found
 
 
 def _upwards(path: str) -> Iterator[str]:
