@@ -14,7 +14,9 @@ from typing import Self
 
 import uvloop
 
+from balancer.cluster.api.zookeeper import port as zookeeper_port
 from balancer.cluster.member.member import MemberSettings, RunningMember
+from balancer.config.model import Bind, ZooKeeper
 from balancer.daemon.processes.process_setup import collect_in_short_steps, settle_memory
 from tests.support.cluster.engines import chosen_engine
 from tests.support.daemons.pausing import pause, resume
@@ -33,20 +35,27 @@ class Own:
     """So many members that serve when the block is entered; their data lies in `folder`.
 
     `election` is their election timeout in seconds. The default is longer than most delays on a busy machine.
+    With a `zookeeper_superuser` they serve ZooKeeper's clients too, and delete empty containers soon.
     """
 
-    def __init__(self, folder: Path, members: int = 1, *, election: float = 0.5) -> None:
+    def __init__(
+        self, folder: Path, members: int = 1, *, election: float = 0.5, zookeeper_superuser: str | None = None
+    ) -> None:
+        self._superuser = zookeeper_superuser
         self._election = election
         self._folder = folder
         self._size = members
         self._peers: list[str] = []
         self._processes: list[subprocess.Popen[bytes]] = []
         self.urls: list[str] = []
+        self.zookeeper_addresses: list[str] = []
 
     def __enter__(self) -> Self:
         ports = free_ports(2 * self._size)
         self.urls = [f"http://127.0.0.1:{port}" for port in ports[: self._size]]
         self._peers = [f"127.0.0.1:{port}" for port in ports[self._size :]]
+        if self._superuser is not None:
+            self.zookeeper_addresses = [f"127.0.0.1:{port}" for port in free_ports(self._size)]
         try:
             self._processes = [self._run(number) for number in range(self._size)]
             for number in range(self._size):
@@ -87,6 +96,8 @@ class Own:
 
     def _run(self, number: int) -> "subprocess.Popen[bytes]":
         own = {"MEMBER_DATA": str(self._folder / f"n{number}"), "MEMBER_ELECTION": str(self._election)}
+        if self._superuser is not None:
+            own |= {"MEMBER_ZOOKEEPER": self.zookeeper_addresses[number], "MEMBER_SUPERUSER": self._superuser}
         with (self._folder / f"n{number}.log").open("ab") as log:
             return subprocess.Popen(
                 [
@@ -131,6 +142,12 @@ async def _member(number: int, url: str, peers: list[str]) -> int:
         host, _, port = address.rpartition(":")
         return socket.create_server((host, int(port)))
 
+    zookeeper, sock = None, None
+    if "MEMBER_ZOOKEEPER" in os.environ:
+        sock = listening(os.environ["MEMBER_ZOOKEEPER"])
+        bind = Bind(host=sock.getsockname()[0], port=sock.getsockname()[1])
+        zookeeper = ZooKeeper(bind=bind, superuser=os.environ["MEMBER_SUPERUSER"])
+        zookeeper_port.CONTAINERS_EVERY = _POLL  # type: ignore[misc]
     settings = MemberSettings(
         name=f"n{number}",
         members={f"n{other}": peer for other, peer in enumerate(peers)},
@@ -138,8 +155,9 @@ async def _member(number: int, url: str, peers: list[str]) -> int:
         engine=chosen_engine(),
         heartbeat=0.1,
         election=float(os.environ["MEMBER_ELECTION"]),
+        zookeeper=zookeeper,
     )
-    running = RunningMember(settings, listening(peers[number]), listening(url.removeprefix("http://")))
+    running = RunningMember(settings, listening(peers[number]), listening(url.removeprefix("http://")), sock)
     settle_memory()
     collect_in_short_steps()
     return await running.run(asyncio.Event())
