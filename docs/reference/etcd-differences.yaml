@@ -79,13 +79,13 @@
 - id: version
   etcd: ["3.4", "3.5"]
   they: GET /version returns `etcdserver` and `etcdcluster`.
-  we: The same fields with the value 3.5.1, and two more fields with the version of balancer and its consensus engine.
+  we: The same fields with the value 3.5.13, and two more fields with the version of balancer and its consensus engine.
   why: Clients choose their paths by `etcdserver`.
 
 - id: not-served
   etcd: ["3.4", "3.5"]
   they: There are alarms, defragmentation, hashes, snapshots, and new addresses for members.
-  we: 'HTTP status 501, code 12.'
+  we: 'HTTP status 501, code 12. gRPC serves alarms and defragmentation.'
   why: A member with a new address is removed and added again. Backups have another format, and so a path of their own. The rest is automatic or not needed.
 
 - id: health-reason

@@ -43,7 +43,17 @@ def test_an_import_that_breaks_a_contract_is_reported(project: Path, tmp_path: P
 CHECKING = ("pydantic", "yaml", "balancer.config.schema.file", "balancer.config.load")
 SUPERVISING = ("asyncio", "uvloop", "structlog", "balancer.daemon.supervisor", "balancer.proxy.exchange")
 UNUSED_AT_FIRST = ("click", "prometheus_client", "balancer.cluster.peers", "balancer.cluster.member", "ctypes")
-FOR_SOME_USERS = ("acme", "bcrypt", "brotli", "crossplane", "josepy", "passlib", "requests", "zstandard")
+FOR_SOME_USERS = (
+    "acme",
+    "bcrypt",
+    "brotli",
+    "crossplane",
+    "google.protobuf",
+    "josepy",
+    "passlib",
+    "requests",
+    "zstandard",
+)
 
 
 @pytest.mark.parametrize(
@@ -54,8 +64,9 @@ FOR_SOME_USERS = ("acme", "bcrypt", "brotli", "crossplane", "josepy", "passlib",
         ("balancer.daemon.starting.startup", (*UNUSED_AT_FIRST, "balancer.proxy.exchange")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
         ("balancer.cli.status", CHECKING),
+        ("balancer.daemon.cluster.member_main", CHECKING),
     ],
-    ids=["worker", "loader", "supervisor", "keeper", "status"],
+    ids=["worker", "loader", "supervisor", "keeper", "status", "member"],
 )
 def test_a_process_loads_no_module_that_it_does_not_need(module: str, unwanted: tuple[str, ...]) -> None:
     """A process needs nearly all of its start for imports."""

@@ -75,6 +75,7 @@ class CoordinationService(abc.ABC):
         self._machine = machine
         self._rng = rng
         self._least_ttl = least_ttl
+        self.progress_interval: float | None = None  # if set, it replaces PROGRESS_EVERY and UNCHANGED_EVERY
         self.hub = WatchHub(machine.space)
         self.wakers: dict[WatchStream, asyncio.Event] = {}
         self.reading_back = asyncio.Lock()
@@ -542,7 +543,7 @@ class Watches:
 
     def _progress_due(self) -> None:
         now = asyncio.get_running_loop().time()
-        repeat = now >= self._repeated_at + UNCHANGED_EVERY
+        repeat = self._service.progress_interval is not None or now >= self._repeated_at + UNCHANGED_EVERY
         if repeat:
             self._repeated_at = now
         self._stream.progress_due(repeat=repeat)
@@ -550,7 +551,7 @@ class Watches:
         self._progress = self._progress_later()
 
     def _progress_later(self) -> asyncio.TimerHandle:
-        delay = max(PROGRESS_EVERY, self._service.hub.watchers / REPORTS_PER_SECOND)
+        delay = max(self._service.progress_interval or PROGRESS_EVERY, self._service.hub.watchers / REPORTS_PER_SECOND)
         return asyncio.get_running_loop().call_later(delay, self._progress_due)
 
 

@@ -75,6 +75,7 @@ class MemberSettings:
     engine: EngineName = "raft"
     heartbeat: float = 0.05
     election: float = 0.3
+    progress_interval: float | None = None
     secret: bytes = b""
     tls: ClusterTls | None = None
     insecure: bool = False
@@ -247,6 +248,7 @@ class RunningMember:
         )
         gate = self._release_gate(origin, machine)
         service.guard_by(gate)
+        service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(
             links=peers,

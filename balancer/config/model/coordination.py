@@ -43,6 +43,8 @@ class EmbeddedCluster(Struct, frozen=True, kw_only=True):
     join: bool = False
     heartbeat: float = 0.05
     election: float = 0.3
+    auto_compaction: bool = True
+    progress_interval: float | None = None
     engine: Literal["raft", "paxos"] = "raft"
     zookeeper: ZooKeeper | None = None
 

@@ -121,9 +121,9 @@ class Embedded(Base):
     )
     client: BindAddress = key(
         "127.0.0.1:2379",
-        description="Address of etcd's v3 JSON API. 127.0.0.1:2379: the default of etcd clients. It is a loopback "
-        "address because every program that reaches the API can read and change everything, unless `tls` or users of "
-        "the cluster prevent this.",
+        description="Address of etcd's v3 API: gRPC and JSON. 127.0.0.1:2379: the default of etcd clients. It is a "
+        "loopback address because every program that reaches the API can read and change everything, unless `tls` or "
+        "users of the cluster prevent this.",
     )
     bind: BindAddress | None = key(
         None, description="Address to listen on for other members. Unset: the address of `name` in `members`."
@@ -173,6 +173,16 @@ class Embedded(Base):
         description="Shortest election timeout. Each timeout is a random value between this and its double. 300ms: "
         "ten times the duration of a write to a good disk and a round trip in a local network. On "
         "slower machines the timeout grows by itself.",
+    )
+    auto_compaction: Boolean = key(
+        True,
+        description="Let this balancer remove old versions of keys. If a program such as Kubernetes does that itself, "
+        "set false at all members. true: without any compaction, the store becomes full and refuses writes.",
+    )
+    progress_interval: Annotated[float, duration("100ms", "1h")] | None = key(
+        None,
+        description="Time between two progress reports to a quiet watch that asked for them. Unset: 5s while other "
+        "keys change, and 10m if none does.",
     )
 
 

@@ -83,12 +83,14 @@ class ClusterLink:
 
     `client` sends the requests, and `name` is the name of this balancer in the cluster. `embedded` is False for an
     etcd. `member` opens connections to the embedded member of this balancer, and `engine` is its consensus engine.
+    `compacts` is whether this balancer may compact the history.
     `failures` has the last error of each part of the balancer that cannot reach the cluster.
     """
 
     def __init__(self, settings: Settings, member: MemberConnections | None) -> None:
         self.embedded = settings.embedded is not None
         self.engine = None if settings.embedded is None else settings.embedded.engine
+        self.compacts = settings.embedded is not None and settings.embedded.auto_compaction
         self.member = member if self.embedded else None
         self.failures: dict[str, str] = {}
         if settings.embedded is not None:

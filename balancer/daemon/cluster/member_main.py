@@ -63,6 +63,7 @@ class MemberProgram:
             engine=cluster.engine,
             heartbeat=cluster.heartbeat,
             election=cluster.election,
+            progress_interval=cluster.progress_interval,
             secret=secret,
             tls=cluster.tls,
             insecure=cluster.insecure,

@@ -45,7 +45,7 @@ class ClusterParts:
         self.limits = SharedLimits(link, self.nodes)
         self.purges = ClusterPurges(link, self.nodes)
         self.session_secret = SharedSessionSecret(link)
-        if link.embedded:
+        if link.compacts:
             compaction = Compaction(link.client)
             self.duties.add("compaction", compaction.work, in_full_store=compaction.make_room)
 

@@ -96,6 +96,8 @@ class Call:
         if not self.complete:
             content, self.complete = self._session.take(self.number)
             self._input += content
+            if content and self._session.pending:  # the client may wait for new credit
+                self._queued(self)
         self._hold(len(self._input))
         message = self._cut_message(size_max)
         if message is None and self.complete and self._input:

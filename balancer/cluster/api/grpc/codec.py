@@ -28,7 +28,7 @@ class Codec:
         from google.protobuf.message import DecodeError
 
         self._decode_error: type[Exception] = DecodeError
-        self._classes = message_classes(kinds)
+        self._classes = message_classes([*kinds, WatchResponse])
         self._classes[WatchPart] = self._classes[WatchResponse]
         # For each struct, the fields whose values need a conversion.
         self._read = {

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from balancer.cluster.api.grpc.call import Call
+from balancer.cluster.api.tokens import TOKEN_MAX
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.refusals import TOO_MANY_REQUESTS
 from balancer.protocols import grpc
@@ -25,14 +26,15 @@ STREAMS_MAX: Final = 4096
 """The most calls on one connection, so that one client cannot use up CALLS_MAX. Further calls wait in the client."""
 
 _FIELDS_MAX: Final = 100  # in a request's head
-_CONNECTION_CREDIT: Final = 256 * 1024  # bytes; it applies only while clients send much more than their calls take
 _PIECE: Final = 128 * 1024  # bytes that one turn of the event loop sends, and perhaps encrypts
 _STOPPED: Final = "etcdserver: server stopped"
 _NOT_GRPC: Final = (
     b"HTTP/1.1 415 Unsupported Media Type\r\ncontent-type: text/plain; charset=utf-8\r\n\r\n"
     b"HTTP/2 serves only gRPC here; use HTTP/1.1 for the JSON API\n"
 )
-_METADATA: Final = frozenset(["content-type", "authorization", "token", "hasleader"])
+# The fields that a call keeps, and at most how many characters of each. Longer values are invalid, also when cut.
+_METADATA: Final = {"content-type": 64, "authorization": TOKEN_MAX + 64, "token": TOKEN_MAX + 64, "hasleader": 8}
+_PATH_MAX: Final = 200
 
 
 class Calls:
@@ -60,7 +62,7 @@ class GrpcConnection:
         self._client = client
         self._all_tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._session = http2.Session(STREAMS_MAX, SMALL, _CONNECTION_CREDIT, HEAD_MAX, _FIELDS_MAX)
+        self._session = http2.Session(STREAMS_MAX, SMALL, SMALL, HEAD_MAX, _FIELDS_MAX)
         self._calls: dict[int, Call] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._sending: dict[int, Call] = {}  # the calls that have queued something
@@ -82,7 +84,7 @@ class GrpcConnection:
             self._flush()  # the session takes many unsent heads for a flood
         if self._over:
             return
-        if self._blocked:
+        if self._blocked or self._postponed:
             self._postponed += data
             self._transport.pause_reading()
         else:
@@ -124,7 +126,7 @@ class GrpcConnection:
                 self._close(http2.ENHANCE_YOUR_CALM)
                 return
         self._handle(events)
-        if session.pending:
+        if session.pending or self._sending:  # the reset of a call that has ended is no event
             self._flush_soon()
         if session.behind:
             self._transport.pause_reading()
@@ -288,7 +290,8 @@ def _request_of(head: bytes, client: Client) -> Request:
     """
     first, *lines = head.decode("latin-1").split("\r\n")
     method, _, target = first.removesuffix(" HTTP/1.1").partition(" ")
-    fields = {name: value for name, _, value in (line.partition(": ") for line in lines) if name in _METADATA}
+    split = (line.partition(": ") for line in lines)
+    fields = {name: value[: _METADATA[name]] for name, _, value in split if name in _METADATA}
     if "token" in fields:
         fields["authorization"] = fields.pop("token")
-    return Request(method, target, "2", fields, client=client)
+    return Request(method[:8], target[:_PATH_MAX], "2", fields, client=client)

@@ -21,11 +21,9 @@ NUMBERS: Final[dict[Kind, dict[str, int]]] = {
     requests.Compare: {"version": 4, "create_revision": 5, "mod_revision": 6, "value": 7, "lease": 8, "range_end": 64},
     responses.WatchResponse: {"events": 11},
 }
+# Requests have only signed numbers, as in JSON. The bytes are the same, and a negative id belongs to no member.
 _UNSIGNED: Final[dict[Kind, tuple[str, ...]]] = {
     messages.AlarmMember: ("memberID",),
-    messages.AlarmRequest: ("memberID",),
-    requests.MemberChangeRequest: ("ID",),
-    requests.MoveLeaderRequest: ("targetID",),
     responses.Member: ("ID",),
     responses.ResponseHeader: ("cluster_id", "member_id", "raft_term"),
     responses.StatusResponse: ("leader", "raftIndex", "raftTerm", "raftAppliedIndex"),

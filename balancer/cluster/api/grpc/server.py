@@ -33,7 +33,6 @@ PACKAGES: Final = {
 _HINTS: Final = {
     "/etcdserverpb.Maintenance/Snapshot": "; its backups have another format, use `balancer cluster snapshot save`",
 }
-_SHOWN: Final = 200  # characters of an unknown path
 
 Handler = Callable[[Call], Awaitable[None]]
 
@@ -61,7 +60,7 @@ class GrpcApi:
         path = call.request.target
         handler = self._handlers.get(path)
         if handler is None:
-            problem = f"{path[:_SHOWN]} is not served by this balancer{_HINTS.get(path, '')}"
+            problem = f"{path} is not served by this balancer{_HINTS.get(path, '')}"
             raise CoordinationError(Code.UNIMPLEMENTED, problem)
         if _requires_leader(call):
             self._dispatcher.leader.check()
@@ -70,7 +69,11 @@ class GrpcApi:
     async def _load(self) -> None:
         methods = {name: each for name, each in self._dispatcher.methods.items() if name.split("/")[0] in PACKAGES}
         kinds = [kind for method in methods.values() for kind in (method.kind, method.answer_kind)]
-        codec = await asyncio.to_thread(Codec, [*kinds, *streams.KINDS])
+        try:
+            codec = await asyncio.to_thread(Codec, [*kinds, *streams.KINDS])
+        except ImportError as error:
+            problem = f"this member needs the Python package protobuf for gRPC ({error}); install the balancer again"
+            raise CoordinationError(Code.UNIMPLEMENTED, problem) from None
         streaming = streams.GrpcStreams(self._dispatcher, codec)
         handlers: dict[str, Handler] = {
             **{name: partial(self._unary, codec, method) for name, method in methods.items()},

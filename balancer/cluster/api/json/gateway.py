@@ -1,7 +1,7 @@
 """etcd's v3 JSON API over HTTP, as the gateway of etcd 3.5 serves it.
 
 Each method is a POST of one JSON object to its own path. Watch, keepalive and observe answer with a stream of objects.
-This module has the access checks. Routes, encoding, streams and errors have modules of their own.
+This module checks Host and Origin. Routes, encoding, streams and errors have modules of their own.
 """
 
 from typing import Final

@@ -234,6 +234,21 @@ def test_a_watch_gets_a_large_deletion_in_parts(fragment: bool, monkeypatch: pyt
     assert told(events) == [*(("delete", key, 22) for key in KEYS), ("put", b"a", 23)]
 
 
+def test_nothing_comes_between_the_fragments_of_a_large_deletion(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches, "PART_MAX", 8)
+    monkeypatch.setattr(watches, "FRAGMENT_SIZE", 300)
+    machine = Watched()
+    filled(machine)
+    numbers = [machine.watch(fragment=True) for _ in range(2)]
+    machine.delete(b"k", b"l")
+    taken = machine.taken()
+    assert [(answer.watch_id, answer.fragment) for answer in taken] in [
+        [(number, more) for number in order for more in (True, True, True, True, False)]
+        for order in (numbers, numbers[::-1])
+    ]
+    assert [event.kv.key for answer in taken for event in answer.events] == KEYS * 2
+
+
 def test_large_changes_return_the_same_slices_as_a_list() -> None:
     runs = [KeyRun([[b"b", b"d"], [b"f"]], 3), KeyRun([[b"a", b"c", b"e"]], 3)]
     changes = LargeChanges(7, (KeyValue(key=b"a", version=1), runs[0], KeyValue(key=b"c", version=1), runs[1]))

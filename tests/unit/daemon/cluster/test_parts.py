@@ -3,9 +3,11 @@
 import asyncio
 from pathlib import Path
 
+import pytest
 from structlog.testing import capture_logs
 
 from balancer.admin.changes import ReloadResult
+from balancer.cluster.store.requests import RangeRequest
 from balancer.daemon.cluster.live_change_keys import Change, key_of
 from balancer.daemon.cluster.parts import ClusterParts
 from balancer.telemetry import events
@@ -33,6 +35,22 @@ def test_an_internal_error_ends_only_the_cluster_features_of_the_daemon(tmp_path
             await asyncio.wait([running])
         assert running.exception() is None
         assert [line["event"] for line in logged if line["log_level"] == "error"] == [events.CLUSTER_LEFT]
+        await parts.close()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("wanted", [True, False])
+def test_automatic_compaction_can_be_switched_off(tmp_path: Path, wanted: bool) -> None:
+    async def scenario(store: Store) -> None:
+        parts = ClusterParts(store.link("n1", auto_compaction=wanted), Aggregate(), tmp_path)
+        parts.discovery.on_change(_reapply)
+        running = asyncio.create_task(parts.run())
+        client = store.client()[0]
+        await asyncio.sleep(10)
+        assert bool((await client.range(RangeRequest(b"/balancer/duties/", b"/balancer/duties0"))).kvs) == wanted
+        running.cancel()
+        await asyncio.wait([running])
         await parts.close()
 
     run(scenario)

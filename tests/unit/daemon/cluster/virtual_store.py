@@ -142,10 +142,17 @@ class Store:
         client._endpoints.servers = [cast("Server", wire)]
         return client, wire
 
-    def link(self, name: str, *, embedded: bool = True) -> VirtualLink:
+    def link(self, name: str, *, embedded: bool = True, auto_compaction: bool = True) -> VirtualLink:
         """Return the link of a balancer to this cluster."""
         bind = Bind(host="127.0.0.1", port=1)
-        member = EmbeddedCluster(name=name, members={name: "127.0.0.1:1"}, client=bind, peer=bind, data_dir="/nowhere")
+        member = EmbeddedCluster(
+            name=name,
+            members={name: "127.0.0.1:1"},
+            client=bind,
+            peer=bind,
+            data_dir="/nowhere",
+            auto_compaction=auto_compaction,
+        )
         settings = Coordination(embedded=member) if embedded else Coordination(etcd=Etcd(endpoints=(URL,), name=name))
         connections = MemberConnections()
         connections.ended()  # no call waits for a member, because the client uses a store instead
