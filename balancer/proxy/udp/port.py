@@ -37,6 +37,7 @@ class UdpPort:
         "_is_wildcard",
         "_poller",
         "_queries",
+        "_queue",
         "_sockets",
         "_unanswered",
         "address",
@@ -55,6 +56,7 @@ class UdpPort:
         self.sessions: dict[object, Session] = {}  # by client and own address; a query has a number
         self.drops = datagrams.kernel_drops(sock)
         self._poller = poller
+        self._queue = datagrams.ReceiveQueue(sock)
         self._has_warned = False
         self._unanswered: OrderedDict[Session, None] = OrderedDict()  # oldest first
         self._sockets = self._queries = 0
@@ -90,6 +92,8 @@ class UdpPort:
             session = self.sessions.get(key_of(client, own)) or self._admit(client, own, now)
             if session is not None:
                 session.send(datagram, now)
+            if self._queue.is_empty():
+                return False
             if monotonic() > now + datagrams.TURN_SECONDS:
                 break
         return True

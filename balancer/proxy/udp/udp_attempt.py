@@ -19,7 +19,7 @@ from balancer.proxy.upstream.stopwatch import Stopwatch
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import Cells, count_status, observe
 from balancer.telemetry.dropped_datagrams import Drop
-from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, kernel_drops
+from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, ReceiveQueue, kernel_drops
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.session import Session
@@ -44,6 +44,7 @@ class UdpAttempt(Reader):
         "_drops",
         "_is_trial",
         "_plan",
+        "_queue",
         "_stopwatch",
         "backend",
         "choice",
@@ -69,6 +70,7 @@ class UdpAttempt(Reader):
         self.choice: Choice | None = None
         self.is_open = self._is_trial = False
         self._drops = 0
+        self._queue: ReceiveQueue | None = None  # most queries never need it
         self._context = session.port.server.upstream
         self._stopwatch: Stopwatch | None = None
         self._enter(backend, now)
@@ -151,6 +153,10 @@ class UdpAttempt(Reader):
             self.kept = None
             if not session.answered(self, datagram, now):
                 return
+            if self._queue is None:
+                self._queue = ReceiveQueue(self.sock)
+            if self._queue.is_empty():
+                break
         if count >= min(OVERFLOWS, most):
             before, self._drops = self._drops, kernel_drops(self.sock)
             if self._drops != before:

@@ -71,9 +71,22 @@ def kernel_drops(sock: socket.socket) -> int:
 
 
 def new_socket(host: str) -> socket.socket:
-    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
-    sock.setblocking(False)
-    return sock
+    return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+
+
+class ReceiveQueue:
+    """Tells whether to read a socket again. Most datagrams come alone, and `BlockingIOError` costs more than a poll."""
+
+    __slots__ = ("_poll",)
+
+    def __init__(self, sock: socket.socket) -> None:
+        poll = select.poll()
+        poll.register(sock, select.POLLIN)
+        self._poll = poll.poll
+
+    def is_empty(self) -> bool:
+        """Whether neither a datagram nor an error waits."""
+        return not self._poll(0)
 
 
 class Reader:
