@@ -151,6 +151,8 @@ class TimerWheel:
             return
         slot = self._slots[round(entry.slot_at * SLOTS_PER_SECOND) % SLOTS]
         del slot[entry]
+        if not slot:
+            slot.clear()  # `del` never shrinks a dict, so after a flood each slot would keep its largest size
         self._filed -= 1
         entry.slot_at = math.inf
 

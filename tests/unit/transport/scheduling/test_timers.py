@@ -5,6 +5,7 @@ import gc
 import heapq
 import math
 import time
+import tracemalloc
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -14,7 +15,7 @@ import uvloop
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from balancer.transport.scheduling.timers import SLOT, SLOTS, Deadlines, TimerWheel
+from balancer.transport.scheduling.timers import SLOT, SLOTS, Deadlines, TimerWheel, Watched
 
 
 class Planned:
@@ -618,3 +619,19 @@ def test_neither_kind_of_timer_fires_early_on_a_real_event_loop(
         loop.run_until_complete(scene())
     finally:
         loop.close()
+
+
+def test_forgotten_entries_leave_no_memory_in_their_slots() -> None:
+    wheel, entries = TimerWheel(), [Watched() for _ in range(200)]
+    tracemalloc.start()
+    try:
+        for second in range(1, 21):
+            for entry in entries:
+                entry.deadline = second
+                wheel.watch(entry)
+            for entry in entries:
+                wheel.forget(entry)
+        kept = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/timers.py")])
+    finally:
+        tracemalloc.stop()
+    assert sum(trace.size for trace in kept.traces) < 20_000  # 20 slots with room for 200 entries need 180,000
