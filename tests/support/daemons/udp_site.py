@@ -24,7 +24,8 @@ class UdpSite:
         udp = {"pool": "app", **sections.get("udp", {})}
         listener = {"bind": f"[{host}]:0" if ":" in host else f"{host}:0", "udp": udp, **sections.get("listener", {})}
         file = {"listeners": {"udp": listener}, "pools": {"app": pool | sections.get("pool", {})}}
-        self.scene = Scene(file | sections.get("top", {}), folder)
+        top = sections.get("top", {})
+        self.scene = Scene(top | {key: named | top.get(key, {}) for key, named in file.items()}, folder)
         stack.callback(self.scene.close)
         self.daemon = self.scene.daemon
         self.address = self.daemon.address("udp")
