@@ -30,7 +30,7 @@ from loadtest.harness.sites import build_at, running_site
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
 _FIRST_LEAST_TIME = (1, 31)  # the free nginx has this strategy since then
-_WITH_NEWER_PEERS = ("cpu", "uneven", "overload")
+_WITH_NEWER_PEERS = ("cpu", "udp", "uneven", "overload")
 _TOOLS = ("wrk", "h2load", "gcc", "openssl", "nginx")
 
 
@@ -159,8 +159,12 @@ def _measure_parts(
 @click.option("--stored", is_flag=True, help="Measure nothing, and write the page from the stored results.")
 @click.option("--quick", is_flag=True, help="Show that all works: one round of few rows, into a temporary folder.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
-@click.option("--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="For cpu, uneven, overload.")
-@click.option("--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="For the same parts.")
+@click.option(
+    "--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="For cpu, udp, uneven and overload."
+)
+@click.option(
+    "--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="For cpu, uneven and overload."
+)
 @click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="For uneven and overload.")
 def main(
     *, names: Sequence[str], rounds: int | None, stored: bool, quick: bool, balancer: str | None, **newer: str

@@ -65,6 +65,7 @@ def page(records: Records) -> str:
         "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
         "idle": _idle(cpu),
         "burst": _burst(cpu),
+        "udp": _table("µs per datagram", compared(records["udp"], rows.UDP), (OURS, "nginx"), ratios=True),
         "latency": _table("µs", compared(records["latency"], rows.LATENCY), NAMES),
         "workers": _workers(records["workers"]),
         "faults": _table("% of requests that fail", compared(records["faults"], rows.FAULTS), NAMES),

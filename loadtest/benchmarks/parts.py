@@ -34,7 +34,7 @@ from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
 from loadtest.harness.sites import running_site
 from loadtest.harness.statistics import in_turn
 from loadtest.micro import scrape
-from loadtest.proxy import cache, files, latency, workers
+from loadtest.proxy import cache, files, latency, udp, workers
 from loadtest.proxy.cpu.rounds import Plan, Row, measure_waits, valid_rows
 from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS, Workload
 from loadtest.resilience.capacity import side_by_side
@@ -98,6 +98,15 @@ def _cpu(order: Order) -> Samples:
 def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
     click.echo(f"  {workload.name}")
     return valid_rows(workload, Plan(NAMES, rounds, _CPU_SECONDS), site, click.echo)
+
+
+def _udp(order: Order) -> Samples:
+    come_first()  # a proxy that waits for its core finds several datagrams at once, which costs less
+    samples = Samples(facts={"rate": udp.RATE, "seconds": udp.SECONDS})
+    for mode, costs in udp.measure(order.balancer, order.programs["nginx"], order.rounds, click.echo).items():
+        for proxy, values in costs.items():
+            samples.add(mode, proxy, *values)
+    return samples
 
 
 _LATENCY_RATE, _LATENCY_SECONDS = 5000, 1.5
@@ -301,6 +310,7 @@ class Part:
 
 PARTS = {
     "cpu": Part(_cpu, PEERS, 6, 150, 67),
+    "udp": Part(_udp, ("nginx",), 10, 10, 9),
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),
     "faults": Part(_faults, PEERS, 3, 10, 60),

@@ -7,6 +7,7 @@ from loadtest.benchmarks.comparisons import Comparison, Measure
 from loadtest.benchmarks.records import Record
 from loadtest.harness.bursts import BUSY_CLIENTS, NEW_CLIENTS
 from loadtest.harness.proxies import OURS
+from loadtest.harness.udp_load import CLIENTS, DATAGRAM, QUERY, SESSION
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.verdicts import TOLERANCE
 
@@ -42,6 +43,11 @@ IDLE = {
     "grpc_idle": Measure("Stream of gRPC", "B"),
 }
 BURST = {"burst": Measure(f"The last of {NEW_CLIENTS} new clients, beside {BUSY_CLIENTS} busy ones", "ms")}
+UDP = {
+    SESSION: Measure(f"{CLIENTS} sessions, echo", "µs"),
+    QUERY: Measure("Queries, each from a new port", "µs"),
+    DATAGRAM: Measure("Single datagrams, no answers", "µs"),
+}
 LATENCY = {figure: Measure(f"Added to {figure}", "µs", margin=10) for figure in ("p50", "p99")}
 
 FAULTS = {

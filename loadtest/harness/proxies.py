@@ -142,7 +142,7 @@ def announced_ports(process: subprocess.Popen[bytes], folder: Path, listeners: i
         line = process.stdout.readline().decode("utf-8") if ready else ""
         if not line:
             raise RunError(f"`balancer run` was not ready within {_READY_SECONDS:.0f} s: {said(folder)}")
-        listening = re.match(r"listening (\S+) https?://.*:(\d+)/?\s*$", line)
+        listening = re.match(r"listening (\S+) (?:https?|udp)://.*:(\d+)/?\s*$", line)
         if listening:
             ports[listening[1]] = int(listening[2])
     return ports
