@@ -2,8 +2,8 @@
 
 import pytest
 
-from balancer.proxy.udp.udp_attempt import KEPT_MAX
 from balancer.proxy.udp.session import REFUSALS_AT_ONCE
+from balancer.proxy.udp.udp_attempt import KEPT_MAX
 from tests.support.daemons.scripted import eventually
 
 pytestmark = pytest.mark.ci
