@@ -7,8 +7,9 @@ import pytest
 from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.overload.board import AWAY, PAUSE_MIN
 from balancer.balancing.overload.controller import LINGERS
-from balancer.balancing.overload.limiter import PLACE_KEPT, Overload
-from balancer.balancing.overload.long_pages import KEPT, PAGES_MAX, LongPages
+from balancer.balancing.overload.limiter import PLACE_KEPT, UPLOAD_KEPT, Overload
+from balancer.balancing.overload.long_pages import KEPT, PAGES_MAX, SAMPLED, SHORT_MAX, LongPages
+from balancer.balancing.overload.places import Places
 from balancer.balancing.pool import PoolState
 from balancer.balancing.queue_tables import QueueTables, size_of
 from balancer.balancing.round_robin import RoundRobin
@@ -210,3 +211,76 @@ def test_the_number_of_long_pages_is_limited():
 @pytest.mark.parametrize(("served", "missing"), [(1340.0, 16), (4020.0, 0), (5000.0, 0), (0.0, None)])
 def test_the_missing_backends_follow_from_the_rates(served, missing):
     assert Overload(16, served, 4020.0, 8, one_client=False).missing_backends == missing
+
+
+def test_a_slow_upload_has_no_place_until_it_is_complete(workers):
+    worker = workers[0]
+    worker.overload(1.0)
+    places, upload = worker.limiter.places, worker.start(1.0)
+    places.upload_began(upload, 1.0)
+    assert worker.start(1.0)
+    worker.look(1.0 + UPLOAD_KEPT / 2)
+    assert not worker.start(1.0 + UPLOAD_KEPT / 2)
+    now = 1.01 + UPLOAD_KEPT
+    worker.look(now)
+    other = worker.start(now)
+    assert other
+    places.upload_ended(upload, now)
+    assert sum(places.table.own) == 3
+    worker.limiter.ended(other)
+    assert not worker.start(now)
+    worker.limiter.ended(upload)
+    assert worker.start(now)
+
+
+def test_only_uploads_that_are_old_and_unfinished_lose_their_places():
+    places = Places(LoadTable([0, 0, 0]))
+    for slot, (holder, began) in enumerate({"finished": 1.0, "old": 1.0, "young": 3.0}.items()):
+        places.take(holder, slot, began)
+        places.upload_began(holder, began)
+    places.upload_ended("finished", 1.5)
+    places.suspend_uploads(2.0)
+    assert list(places.table.own) == [1, 0, 1]
+
+
+def test_an_upload_that_was_given_up_or_passed_the_limit_takes_no_place():
+    places = Places(LoadTable([0]))
+    places.take("given up", 0, 1.0)
+    for holder in ("given up", "passed"):
+        places.upload_began(holder, 1.0)
+    places.suspend_uploads(2.0)
+    assert not places.give_back("given up")
+    for holder in ("given up", "passed"):
+        places.upload_ended(holder, 3.0)
+    assert list(places.table.own) == [0]
+
+
+def answer_at_once(limiter, target, count):
+    for _ in range(count):
+        limiter.answered(None, b"GET", target, 0.01, 30.0)
+
+
+def test_a_page_that_was_slow_once_is_forgotten_after_many_short_responses(workers):
+    limiter = workers[0].limiter
+    limiter.answered(None, b"GET", b"/report", 25.0, 30.0)
+    answer_at_once(limiter, b"/other", SAMPLED * SHORT_MAX)
+    answer_at_once(limiter, b"/report", SAMPLED * SHORT_MAX - 1)
+    assert limiter.passes(b"GET", b"/report", 31.0)
+    answer_at_once(limiter, b"/report", 1)
+    assert not limiter.passes(b"GET", b"/report", 31.0)
+
+
+def test_a_long_poll_that_often_has_news_is_not_forgotten(workers):
+    limiter = workers[0].limiter
+    for _ in range(3):
+        limiter.answered(None, b"GET", b"/poll", 25.0, 30.0)
+        answer_at_once(limiter, b"/poll", SAMPLED * (SHORT_MAX - 1))
+        assert limiter.passes(b"GET", b"/poll", 31.0)
+
+
+def test_a_stream_is_not_forgotten_although_its_responses_begin_at_once(workers):
+    limiter = workers[0].limiter
+    limiter.answered(None, b"GET", b"/poll", 25.0, 30.0)  # otherwise no response is examined
+    limiter.streams(b"GET", b"/lines", 30.0)
+    answer_at_once(limiter, b"/lines", 2 * SAMPLED * SHORT_MAX)
+    assert limiter.passes(b"GET", b"/lines", 31.0)
