@@ -24,6 +24,7 @@ RAISED_RATIO: Final = 1.5  # of the response time at the floor
 ROUND: Final = 0.1  # the least seconds of a round
 ROUND_ATTEMPTS: Final = 20  # the least attempts of a round, unless the pool has very few places
 SEARCH_MAX: Final = 4.0  # the largest growth in a round of the search
+SEARCH_REACH: Final = 2 / 3  # of the patience; the most work that the search gives to a backend, at its present rate
 STEP_MIN: Final = 1.1  # the smallest change, so that a limit without an effect reaches the floor or its end
 STEP_MAX: Final = 2.0
 FALLING: Final = 0.8  # response times that fall by this factor in a round show a backlog that shrinks
@@ -50,6 +51,7 @@ class Controller:
     """One overload. `limit` is for a backend of average weight. `served` and `offered` are requests per second."""
 
     __slots__ = (
+        "_backlog_until",
         "_before",
         "_latency",
         "_round_at",
@@ -70,6 +72,7 @@ class Controller:
         self._usual_target = min(TARGET_RATIO * usual + TARGET_GAP, patience / 3)
         self._waited_at = now
         self._latency = 0.0  # of the last round
+        self._backlog_until = now  # after a cut, the attempts of the higher limit still end, and are slow
         self._cut()
         self.begin_round(counts, now)
 
@@ -113,6 +116,7 @@ class Controller:
             self.limit = max(min(max(rate * self._target, self.limit / STEP_MAX), self.limit / STEP_MIN), FLOOR)
         elif self._target < self.patience:
             self._cut()
+            self._backlog_until = now + self.patience
         else:
             end = End.USELESS
         self._latency = latency
@@ -121,7 +125,10 @@ class Controller:
     def _grow(self, rate: float, latency: float) -> None:
         if self._searches:
             # Even if the backends are saturated already, they stay within a third of the patience.
-            self.limit *= min(max(self.patience / 3 / max(latency, 1e-6), STEP_MAX), SEARCH_MAX)
+            wanted = self.limit * min(max(self.patience / 3 / max(latency, 1e-6), STEP_MAX), SEARCH_MAX)
+            # But `latency` may still be that of the previous limit. Then `rate` is too low, which is the safe side.
+            most = rate * self.patience * SEARCH_REACH if self._target == self._usual_target else math.inf
+            self.limit = min(wanted, max(most, self.limit * STEP_MIN))
         else:
             self.limit = min(max(rate * self._target, self.limit * STEP_MIN), self.limit * STEP_MAX)
 
@@ -131,7 +138,7 @@ class Controller:
                 self._slow_since = now
         elif fails:
             return End.USELESS if now >= self._slow_since + BACKLOG * self.patience else None
-        elif latency >= FALLING * self._latency:
+        elif latency >= FALLING * self._latency and now >= self._backlog_until:
             self._target, self._searches = RAISED_RATIO * latency, True
         return None
 
