@@ -70,6 +70,7 @@ OVERLOADS = {
     "mixed crowd": Workload(8, "2s", crowd=4020, slow=("10%", 30)),
     "wide crowd": Workload(32, "1s", work=100, rate=1000, crowd=4020),
     "outage": Workload(2, "200ms", rate=1200, change="state: paused", lasts=6),
+    "patient": Workload(2, "10s", work=250, rate=30, crowd=120, lasts=200),
 }
 HARMLESS = {
     "crowd fits": Workload(64, "200ms", crowd=4020),
@@ -88,6 +89,7 @@ PARTS: dict[str, tuple[object, str, float]] = {
     "pauses": (waste, "SLOW", -1.0),
     "outages": (waste, "OUTAGE", math.inf),
     "search": (controller, "SEARCH_MAX", 1.1),
+    "reach of the search": (controller, "SEARCH_REACH", math.inf),
     "raised target": (controller, "FALLING", math.inf),
     "giving up": (controller, "BACKLOG", math.inf),
 }

@@ -34,3 +34,9 @@ def test_the_limit_does_not_drift_in_ten_minutes():
     result, end = LONG.run(), START + LONG.lasts
     assert in_time(result, end - 60, end) >= in_time(result, START, START + 60) > 30
     assert result.limited_s < LONG.lasts + 4
+
+
+@pytest.mark.full
+def test_the_limit_holds_for_clients_that_wait_as_long_as_a_long_poll():
+    workload = OVERLOADS["patient"]
+    assert in_time(workload.run(), 100, workload.lasts) > 40  # about 45 is possible

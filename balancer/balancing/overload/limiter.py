@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from balancer.balancing.backend import BackendState
 from balancer.balancing.overload.board import AWAY, Decision, LimitBoard
 from balancer.balancing.overload.controller import Controller, End
-from balancer.balancing.overload.long_pages import LONG_POLL, LongPages, is_long_poll
+from balancer.balancing.overload.long_pages import LONG_POLL, OVERTAKEN, LongPages, is_long_poll
 from balancer.balancing.overload.places import Places
 from balancer.balancing.overload.waste import EVERYONE, Waste
 from balancer.balancing.queue_tables import QueueTables
@@ -66,6 +66,8 @@ class Limiter:
         "_controller",
         "_decision",
         "_pages",
+        "_peak",
+        "_peak_until",
         "_slot",
         "_tables",
         "_waste",
@@ -80,6 +82,7 @@ class Limiter:
         self.overload: Overload | None = None
         self._waste = Waste()
         self._pages = LongPages()
+        self._peak = self._peak_until = 0.0  # the highest of the recent response times
         self._tables: QueueTables | None = None  # None if the pool may have no limit
         self._slot = 0
         self._backends: Sequence[BackendState] = ()  # also those that are not in use
@@ -160,7 +163,7 @@ class Limiter:
             self._board.ended(seconds, is_wasted=True)
 
     def _is_long_poll(self, method: bytes, target: bytes, seconds: float, now: float) -> bool:
-        if is_long_poll(seconds, self._waste.latest):
+        if is_long_poll(seconds, max(self._waste.latest, self._peak if now < self._peak_until else 0.0)):
             self._pages.add(method, target, now)
         return self._pages.has(method, target, now)
 
@@ -194,7 +197,14 @@ class Limiter:
         if self._controller is not None:
             self._lead(self._controller, board, now, len(backends), waits)
         self._follow(board, now, backends)
+        self._note_peak(now)
         return self.limit != before
+
+    def _note_peak(self, now: float) -> None:
+        """When a backlog ends, quick responses overtake its last requests. That must not make them long polls."""
+        latest = self._waste.latest
+        if latest > self._peak or now >= self._peak_until:
+            self._peak, self._peak_until = latest, now + OVERTAKEN * latest
 
     def _lead(self, controller: Controller, board: LimitBoard, now: float, backends: int, waits: bool) -> None:
         end = controller.look(board.counts(), now, backends=max(backends, 1), waits=waits)

@@ -284,3 +284,17 @@ def test_a_stream_is_not_forgotten_although_its_responses_begin_at_once(workers)
     limiter.streams(b"GET", b"/lines", 30.0)
     answer_at_once(limiter, b"/lines", 2 * SAMPLED * SHORT_MAX)
     assert limiter.passes(b"GET", b"/lines", 31.0)
+
+
+def test_the_last_requests_of_a_backlog_are_no_long_polls(workers):
+    worker = workers[0]
+    worker.overload(29.0)
+    for _ in range(50):
+        worker.limiter.answered(None, b"GET", b"/", 4.0, 30.0)
+    worker.look(30.0)
+    answer_at_once(worker.limiter, b"/other", 50)
+    worker.look(30.1)
+    worker.limiter.wasted(None, (b"GET", b"/", 1), 10.0, 31.0)
+    assert not worker.limiter.passes(b"GET", b"/", 31.0)
+    worker.limiter.answered(None, b"GET", b"/poll", 10.0, 50.0)
+    assert worker.limiter.passes(b"GET", b"/poll", 50.0)
