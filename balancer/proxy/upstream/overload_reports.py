@@ -35,6 +35,29 @@ class _Episode:
     served: float = 0.0
     offered: float = 0.0
 
+    def note_on(self, now: float, *, leads: bool) -> float:
+        """Return the seconds for which the limit has been on since the last look."""
+        elapsed = now - self.seen_at if self.is_on else 0.0
+        self.seen_at, self.leads, self.is_on = now, leads, True
+        return elapsed
+
+    def note_off(self) -> None:
+        self.is_on = False
+
+    def measure(self, overload: Overload, elapsed: float, now: float) -> Overload | None:
+        """Add a reading. Return it with the mean rates if a measurement is due in the log."""
+        # A limit outlasts its load. The readings of that time would hide how large the load was.
+        if overload.missing_backends or (overload.one_client and overload.served):
+            self.seconds += elapsed
+            self.served += overload.served * elapsed
+            self.offered += overload.offered * elapsed
+        if self.seconds < MEASURE_FOR or now < self.logged_at + LOG_EVERY:
+            return None
+        mean = overload._replace(served=self.served / self.seconds, offered=self.offered / self.seconds)
+        self.logged_at = now
+        self.seconds = self.served = self.offered = 0.0
+        return mean
+
 
 class OverloadReports:
     def __init__(self, registry: Registry) -> None:
@@ -47,7 +70,7 @@ class OverloadReports:
         if overload is not None:
             self._follow(plan.name, overload, now, leads=limiter.leads)
         elif self._episodes and (episode := self._episodes.get(plan.name)) is not None:
-            episode.is_on = False
+            episode.note_off()
             self._set_gauges(plan.name, None)
             if now >= episode.seen_at + QUIET:
                 self._end(plan.name)
@@ -64,24 +87,13 @@ class OverloadReports:
             episode = self._episodes[pool] = _Episode(now, now, now - LOG_EVERY)
             if leads:
                 log.warning(events.OVERLOAD_BEGAN, pool=pool, one_client=overload.one_client)
-        elapsed = now - episode.seen_at if episode.is_on else 0.0
-        episode.seen_at, episode.leads, episode.is_on = now, leads, True
+        elapsed = episode.note_on(now, leads=leads)
         self._set_gauges(pool, overload if leads else None)
         if leads:
             self._registry.cells(metrics.LIMITED_SECONDS, pool)[0] += elapsed
-        # A limit outlasts its load. The readings of that time would hide how large the load was.
-        if overload.missing_backends or (overload.one_client and overload.served):
-            episode.seconds += elapsed
-            episode.served += overload.served * elapsed
-            episode.offered += overload.offered * elapsed
-        if episode.seconds >= MEASURE_FOR and now >= episode.logged_at + LOG_EVERY:
-            if leads:
-                seconds = episode.seconds
-                _log_measured(
-                    pool, overload._replace(served=episode.served / seconds, offered=episode.offered / seconds)
-                )
-            episode.logged_at = now
-            episode.seconds = episode.served = episode.offered = 0.0
+        mean = episode.measure(overload, elapsed, now)
+        if mean is not None and leads:
+            _log_measured(pool, mean)
 
     def _end(self, pool: str) -> None:
         episode = self._episodes.pop(pool)
