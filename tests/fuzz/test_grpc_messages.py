@@ -1,8 +1,12 @@
 """Damaged gRPC requests, from seeds. The decoder raises only its own error, and each call ends with a status."""
 
+import asyncio
+import socket
+import struct
 from random import Random
 from typing import Any
 
+import hpack
 import msgspec
 import pytest
 
@@ -13,6 +17,7 @@ from balancer.cluster.api.messages import WatchRequest
 from balancer.cluster.api.methods import methods_of
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.requests import RequestOp
+from balancer.protocols.http2.session import PREFACE
 from tests.support.etcd.etcd_grpc import GrpcMember, RawClient, framed, run
 from tests.support.etcd.etcd_memory_service import MemoryService
 
@@ -81,5 +86,40 @@ def test_each_damaged_call_ends_with_a_status(rounds: int) -> None:
             codes.add((await call.end())[0])
         assert {0, 3, 12} <= codes <= {0, *Code}
         assert client.goaway is None
+
+    run(scenario)
+
+
+def frames_of(rng: Random) -> bytes:
+    """Return heads with missing, repeated and invalid fields, with content, trailers and resets in any order."""
+    usual = [(b":method", b"POST"), (b":path", b"/etcdserverpb.KV/Put"), (b"content-type", b"application/grpc")]
+    names = [b"", b":", b":path", b":method", b":authority", b":scheme", b"content-length", b"priority", b"token", b"A"]
+    encoder, frames, stream = hpack.Encoder(), [], 1
+    for step in range(30):
+        fields = [field for field in usual if rng.random() < 0.9]
+        fields += [(rng.choice(names), damaged(rng, b"1\r\nhost: 2")) for _ in range(rng.randrange(3))]
+        opens = step == 0 or rng.random() < 0.4
+        stream += 2 * opens
+        kind = 1 if opens else rng.choice([0, 0, 0, 1, 3])  # HEADERS, DATA or RST_STREAM
+        content = encoder.encode(fields) if kind == 1 else damaged(rng, framed(b"\x0a\x01k")) if kind == 0 else bytes(4)
+        flags = 4 * (kind == 1) + (rng.random() < 0.1)  # END_HEADERS and END_STREAM
+        frames.append(struct.pack(">IBI", len(content) << 8 | kind, flags, stream) + content)
+    return b"".join(frames)
+
+
+@pytest.mark.parametrize("rounds", [pytest.param(50, marks=pytest.mark.ci), pytest.param(3000, marks=pytest.mark.full)])
+def test_invalid_heads_harm_no_other_connection(rounds: int) -> None:
+    rng = Random(3)
+
+    async def scenario(member: GrpcMember, client: RawClient) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(rounds):
+            ours, theirs = socket.socketpair()
+            with ours:
+                ours.setblocking(False)
+                await member.server.attach(theirs)
+                await loop.sock_sendall(ours, PREFACE + struct.pack(">IBI", 4, 0, 0) + frames_of(rng))
+                await loop.sock_recv(ours, 1)
+                assert (await client.call("KV/Put", b"\x0a\x01k")).status == (0, "")
 
     run(scenario)

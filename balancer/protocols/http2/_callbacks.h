@@ -180,7 +180,8 @@ static int on_headers(Session *self, Stream *stream, int complete) {
     } else if (stream->reported && stream->ended) {
         result = 0; /* the response is complete, so nothing needs the trailer fields */
     } else if (stream->reported) {
-        stream->trailers = PyBytes_FromStringAndSize(head->lines.text, (Py_ssize_t)head->lines.size);
+        /* A lenient session accepts trailer fields more than once. */
+        Py_XSETREF(stream->trailers, PyBytes_FromStringAndSize(head->lines.text, (Py_ssize_t)head->lines.size));
         result = stream->trailers == NULL ? ERR_CALLBACK_FAILURE : note(self, stream);
     } else {
         stream->reported = stream->noted = 1;

@@ -88,6 +88,7 @@ typedef struct {
     F(void, option_del, (nghttp2_option *))                                                                             \
     F(void, option_set_no_auto_window_update, (nghttp2_option *, int))                                                  \
     F(void, option_set_no_closed_streams, (nghttp2_option *, int))                                                      \
+    F(void, option_set_no_http_messaging, (nghttp2_option *, int))                                                      \
     F(void, option_set_max_outbound_ack, (nghttp2_option *, size_t))                                                    \
     F(void, option_set_max_send_header_block_length, (nghttp2_option *, size_t))                                        \
     F(void, option_set_user_recv_extension_type, (nghttp2_option *, uint8_t))                                           \

@@ -83,12 +83,13 @@ static int failed(int result) {
     return 1;
 }
 
-static nghttp2_option *new_options(void) {
+static nghttp2_option *new_options(int lenient) {
     nghttp2_option *options;
     if (nghttp2.option_new(&options))
         return NULL;
     nghttp2.option_set_no_auto_window_update(options, 1);
     nghttp2.option_set_no_closed_streams(options, 1);
+    nghttp2.option_set_no_http_messaging(options, lenient);
     nghttp2.option_set_max_outbound_ack(options, ACKS);
     nghttp2.option_set_max_send_header_block_length(options, SENT_HEAD);
     if (nghttp2.option_set_stream_reset_rate_limit != NULL) /* misuse.py judges resets */
@@ -101,9 +102,10 @@ static nghttp2_option *new_options(void) {
 }
 
 /* Creates the session of libnghttp2, and queues its first frames. */
-static int start(Session *self, const nghttp2_settings_entry *settings, size_t count, int32_t connection_credit) {
+static int start(Session *self, const nghttp2_settings_entry *settings, size_t count, int32_t connection_credit,
+                 int lenient) {
     nghttp2_session_callbacks *callbacks = new_callbacks();
-    nghttp2_option *options = callbacks == NULL ? NULL : new_options();
+    nghttp2_option *options = callbacks == NULL ? NULL : new_options(lenient);
     nghttp2_mem allocator = open_arena(&self->arena); /* libnghttp2 copies it */
     int result = options == NULL
                      ? ERR_NOMEM
@@ -124,8 +126,9 @@ static int start(Session *self, const nghttp2_settings_entry *settings, size_t c
 
 static PyObject *Session_new(PyTypeObject *type, PyObject *args, PyObject *Py_UNUSED(names)) {
     unsigned int streams, stream_credit, connection_credit, head_bytes;
-    int header_count;
-    if (!PyArg_ParseTuple(args, "IIIIi", &streams, &stream_credit, &connection_credit, &head_bytes, &header_count))
+    int header_count, lenient = 0;
+    if (!PyArg_ParseTuple(args, "IIIIi|p", &streams, &stream_credit, &connection_credit, &head_bytes, &header_count,
+                          &lenient))
         return NULL;
     if (nghttp2.version == NULL)
         return PyErr_Format(PyExc_RuntimeError, "libnghttp2 is not loaded");
@@ -144,7 +147,7 @@ static PyObject *Session_new(PyTypeObject *type, PyObject *args, PyObject *Py_UN
         {SETTING_NO_RFC7540_PRIORITIES, 1},
     };
     size_t count = nghttp2.session_change_extpri_stream_priority == NULL ? 3 : 4;
-    int result = start(self, settings, count, (int32_t)connection_credit);
+    int result = start(self, settings, count, (int32_t)connection_credit, lenient);
     if (result == 0)
         return (PyObject *)self;
     if (!failed(result))

@@ -28,7 +28,14 @@ class Session:
     @property
     def pending(self) -> bool: ...
     def __init__(
-        self, streams: int, stream_credit: int, connection_credit: int, head_bytes: int, header_count: int, /
+        self,
+        streams: int,
+        stream_credit: int,
+        connection_credit: int,
+        head_bytes: int,
+        header_count: int,
+        lenient: bool = False,
+        /,
     ) -> None: ...
     @staticmethod
     def compact_idle(age: int, most: int, /) -> bool: ...

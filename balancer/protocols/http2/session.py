@@ -4,7 +4,9 @@
 has heads only in the form of HTTP/1.1. So parsing, routing, header changes and limits are the same code for both
 protocols.
 
-    session = Session(streams, stream_credit, connection_credit, head_bytes, header_count)
+    session = Session(streams, stream_credit, connection_credit, head_bytes, header_count, lenient=False)
+                                If `lenient`, heads and lengths are not checked, and fields can contain any bytes. Such
+                                requests must never be forwarded.
     session.limit_heads(head_bytes, header_count)
                                 changes the limits for heads
     session.feed(data)          returns events, or raises ConnectionError with the code of the error

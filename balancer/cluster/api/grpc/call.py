@@ -163,16 +163,20 @@ class Call:
 
     def end(self, code: int = 0, message: str = "") -> None:
         """Queue the status, unless there is one already."""
+        status = status_lines(code, message) if code else _SUCCESS
+        self.end_with(status if self._answered else b"%b%b\r\n" % (_HEAD, status))
+
+    def end_with(self, last: bytes) -> None:
+        """Queue the trailer fields, or a whole response in the form of HTTP/1.1 if no message was sent."""
         if self.ended:
             return
         self.ended = True
-        status = status_lines(code, message) if code else _SUCCESS
         if not self.complete:
             _, self.complete = self._session.take(self.number)
         if self._answered:
-            self._session.send(self.number, b"", True, status)
+            self._session.send(self.number, b"", True, last)
         else:
-            self._session.respond(self.number, b"%b%b\r\n" % (_HEAD, status), b"", True, b"")
+            self._session.respond(self.number, last, b"", True, b"")
         self._queued(self)
 
     # ---- called by the connection

@@ -62,7 +62,8 @@ class GrpcConnection:
         self._client = client
         self._all_tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._session = http2.Session(STREAMS_MAX, SMALL, SMALL, HEAD_MAX, _FIELDS_MAX)
+        # The session is lenient, because etcd 3.4's client sends a whole URL as `:authority` in some calls.
+        self._session = http2.Session(STREAMS_MAX, SMALL, SMALL, HEAD_MAX, _FIELDS_MAX, True)
         self._calls: dict[int, Call] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._sending: dict[int, Call] = {}  # the calls that have queued something
@@ -166,10 +167,7 @@ class GrpcConnection:
         call = self._admit(number, head)
         kind = call.request.headers.get("content-type", "").partition(";")[0]
         if call.request.method != "POST" or kind not in ("application/grpc", "application/grpc+proto"):
-            self._session.respond(number, _NOT_GRPC, b"", True, b"")
-            call.ended = True
-            call.complete = b"\r\ntransfer-encoding:" not in head
-            self._queued(call)
+            call.end_with(_NOT_GRPC)
         elif self._shared.count > CALLS_MAX:
             call.end(*TOO_MANY_REQUESTS)
         else:

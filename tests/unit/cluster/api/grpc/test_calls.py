@@ -71,6 +71,13 @@ def test_an_invalid_call_ends_only_itself(method: str, data: bytes, end: bool, c
     run(scenario)
 
 
+def test_the_authority_may_be_a_url() -> None:
+    async def scenario(member: GrpcMember, client: RawClient) -> None:
+        assert (await client.call("KV/Put", PUT, {":authority": "http://127.0.0.1:2379"})).status == OK
+
+    run(scenario)
+
+
 def test_other_requests_and_large_metadata_are_refused() -> None:
     async def scenario(member: GrpcMember, client: RawClient) -> None:
         assert (await client.call("KV/Put", PUT, {"content-type": "application/json"})).status == (415, "")
