@@ -220,7 +220,7 @@ def test_the_port_has_the_tls_of_the_cluster(tmp_path, monkeypatch):
 def test_nodes_survive_a_crash_and_are_part_of_a_backup(tmp_path):
     old, new, backup = Single(tmp_path / "old"), Single(tmp_path / "new"), str(tmp_path / "backup")
 
-    def cluster(*words):
+    def command(*words):
         result = CliRunner().invoke(main, ["cluster", *words])
         assert result.exit_code == 0, result.output
 
@@ -232,10 +232,10 @@ def test_nodes_survive_a_crash_and_are_part_of_a_backup(tmp_path):
         os.kill(members_of(daemon)[0], signal.SIGKILL)
         with connected(old.address, session=client.session) as client:
             assert client.call(zk.get_data("/a")).body == node
-        cluster("snapshot", "save", backup, "--endpoints", f"http://127.0.0.1:{old.api}")
+        command("snapshot", "save", backup, "--endpoints", f"http://127.0.0.1:{old.api}")
     config = new.folder / "restored.yaml"
     config.write_text(with_engine(yaml.safe_dump(new.file)))
-    cluster("snapshot", "restore", backup, str(config))
+    command("snapshot", "restore", backup, str(config))
     with new.running():
         with Client(new.address, session=client.session, zxid=client.zxid + 1000) as resumed:
             assert resumed.session.id == 0

@@ -64,10 +64,13 @@ class RealZooKeeper:
             self.address = f"127.0.0.1:{free_ports(1)[0]}"
             try:
                 self.restart()
-            except BaseException as error:
+            except ZooKeeperFailedError:
                 self.kill()
-                if not left or not isinstance(error, ZooKeeperFailedError):
+                if not left:
                     raise
+            except BaseException:
+                self.kill()
+                raise
             else:
                 break
         return self
