@@ -1,6 +1,6 @@
 """The tree as a part of the replicated state: its snapshot, its hash and its limits.
 
-What clients are answered is compared with ZooKeeper in tests/integration/coordination/test_zookeeper_answers.py.
+What clients are answered is compared with ZooKeeper in tests/integration/zookeeper/test_answers.py.
 """
 
 import pytest

@@ -11,14 +11,14 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
-from tests.integration.coordination.zookeeper_transcript import SUPERUSER, Step, Transcript, step
+from tests.integration.zookeeper.transcript import SUPERUSER, Step, Transcript, step
 from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.zookeeper import Op, Reply
 
 STEPS = 80
 _NAMES = ("a", "b", "ab", "é")
 _LOGINS = ("ann:one", "bob:two", "ann:wrong")
-_BAD_ENDS = ("/", "//a", "/.", "/..", "/./a", "/a\0", "/a\x01", "/a\x7f", "/\uf000", "/\U0001f600")
+_BAD_ENDS = ("/", "//a", "/.", "/..", "/./a", "/a\0", "/a\x01", "/a\x7f", "/\uf000", "/\ufff0")
 _BAD_ACLS: Sequence[zk.Acl] = (
     [],
     [(zk.ALL, "world", "someone")],

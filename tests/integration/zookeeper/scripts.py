@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Callable, Sequence
 
-from tests.integration.coordination.zookeeper_transcript import SUPERUSER, Step, Transcript, step
+from tests.integration.zookeeper.transcript import SUPERUSER, Step, Transcript, step
 from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.zookeeper import Op, Request
 

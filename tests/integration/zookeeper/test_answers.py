@@ -1,23 +1,24 @@
 """Our members answer like ZooKeeper, apart from ids and times.
 
-`python -m tests.integration.coordination.test_zookeeper_answers` records ZooKeeper's answers to the scripts again.
+`python -m tests.integration.zookeeper.test_answers` records ZooKeeper's answers to the scripts again.
 """
 
 import difflib
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from tests.integration.coordination.zookeeper_random import random_transcript
-from tests.integration.coordination.zookeeper_scripts import scripted_transcript
-from tests.integration.coordination.zookeeper_transcript import SUPERUSER
+from tests.integration.zookeeper.random_steps import random_transcript
+from tests.integration.zookeeper.scripts import scripted_transcript
+from tests.integration.zookeeper.transcript import SUPERUSER
 from tests.support.cluster.coordination_own import Own
 from tests.support.cluster.zookeeper import RealZooKeeper, digest
 
-RECORDED = Path(__file__).with_name("zookeeper_answers.txt")
-SEQUENCES = 500
-AT_ONCE = 50  # sequences of one test
+RECORDED = Path(__file__).with_name("recorded_answers.txt")
+SEEDS = range(500)
+AT_ONCE = 10  # sequences, each below its own node
 
 
 def real(folder: Path) -> RealZooKeeper:
@@ -49,13 +50,17 @@ def test_zookeeper_gives_the_recorded_answers(tmp_path: Path) -> None:
 
 @pytest.mark.full
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("first", range(0, SEQUENCES, AT_ONCE))
-def test_three_members_answer_random_sequences_like_zookeeper(tmp_path: Path, first: int) -> None:
-    with real(tmp_path / "zookeeper") as server, ours(tmp_path, 3) as own:
-        for seed in range(first, first + AT_ONCE):
+@pytest.mark.parametrize("seeds", [SEEDS[first : first + 100] for first in SEEDS[::100]], ids=str)
+def test_three_members_answer_random_sequences_like_zookeeper(tmp_path: Path, seeds: range) -> None:
+    with real(tmp_path / "zookeeper") as server, ours(tmp_path, 3) as own, ThreadPoolExecutor(AT_ONCE) as threads:
+
+        def compare(seed: int) -> str:
             expected = random_transcript([server.address], seed)
-            found = random_transcript(own.zookeeper_addresses, seed)
-            assert not (shown := difference(expected, found)), f"seed {seed}:\n{shown}"
+            return difference(expected, random_transcript(own.zookeeper_addresses, seed))
+
+        futures = {seed: threads.submit(compare, seed) for seed in seeds}
+        faults = {seed: repr(each.exception()) if each.exception() else each.result() for seed, each in futures.items()}
+    assert not (shown := "\n".join(f"seed {seed}:\n{fault}" for seed, fault in faults.items() if fault)), shown
 
 
 if __name__ == "__main__":
