@@ -102,9 +102,9 @@ class Transcript:
             reply = client.call(zk.CLOSE)
             client.wait_closed()
         self._lines.append(f"{name} closes -> {self._answer(reply)}")
-        self._await_empty_containers()
         # ZooKeeper deletes a session's nodes in the order of a hash table.
-        self._note_events(name, sorted(client.events))
+        if not self._await_empty_containers():  # their events race with the end of the connection
+            self._note_events(name, sorted(client.events))
         for other, events in self._events():
             self._note_events(other, sorted(events))
 
