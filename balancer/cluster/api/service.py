@@ -122,6 +122,11 @@ class CoordinationService(abc.ABC):
         """Whether this member knows a leader."""
         return True
 
+    @property
+    def active_followers(self) -> int:
+        """The other voters that answer this member, if it leads."""
+        return 0
+
     async def write_failure(self) -> str:
         """Try a write that changes nothing. Return why it failed, or ""."""
         return ""

@@ -157,6 +157,10 @@ class MemberService(CoordinationService):
     def has_leader(self) -> bool:
         return bool(self._running.replica.leader)
 
+    @property
+    def active_followers(self) -> int:
+        return sum(peer.voter and peer.active for peer in self._running.replica.node.status().peers)
+
     async def status(self) -> responses.StatusResponse:
         status, machine = self._running.replica.node.status(), self.machine
         hang = hang_of(self._running.disk_wait)

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from balancer.clock import monotonic
 from balancer.cluster.api.zookeeper import wire, words
 from balancer.cluster.api.zookeeper.reads import Reads
 from balancer.cluster.api.zookeeper.session import ClientSession, ExpiredError, RefusedError
@@ -51,6 +52,11 @@ class Connection(asyncio.Protocol):
         self.session: ClientSession | None = None
         self.address = ""
         self.held = 0
+
+    @property
+    def outstanding(self) -> int:
+        """The requests without an answer."""
+        return len(self._waiting) + (self._serving is not None)
 
     # The transport.
 
@@ -102,6 +108,7 @@ class Connection(asyncio.Protocol):
 
     def _queue(self, message: bytes) -> None:
         self._has_hello = True
+        self._port.traffic.received += 1
         if self._is_writing and self._pinging is None and message[4:] == wire.integer(Op.PING):
             self._pinging = self._start(self._ping(Reader(message).integer()))
         else:
@@ -128,6 +135,7 @@ class Connection(asyncio.Protocol):
     def send(self, data: bytes) -> None:
         if not self._is_closed:
             self._transport.write(data)
+            self._port.traffic.sent += 1
             self._sent = len(data)
             self._account()
 
@@ -193,8 +201,9 @@ class Connection(asyncio.Protocol):
         count = 0
         while self._waiting:
             await self._writable.wait()
-            message = self._waiting.popleft()
+            message, began = self._waiting.popleft(), monotonic()
             await (self._greet(message) if self.session is None else self._answer(self.session, Reader(message)))
+            self._port.traffic.count_answer(monotonic() - began)
             self._waiting_bytes -= REQUEST_COST + len(message)
             if self._is_paused and self._waiting_bytes <= WAITING_BYTES // 2 and not self._is_closed:
                 self._is_paused = False

@@ -15,6 +15,7 @@ from balancer.cluster.api.zookeeper import wire
 from balancer.cluster.api.zookeeper.connection import Connection
 from balancer.cluster.api.zookeeper.session import ClientSession
 from balancer.cluster.api.zookeeper.watches import SIZE_MAX, Watches
+from balancer.cluster.api.zookeeper.words import Traffic
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.tree import acls
 from balancer.cluster.store.tree.commands import DeleteContainers
@@ -36,6 +37,7 @@ class ZooKeeperPort:
         self.settings = settings
         self.refused = refused
         self.watches: Watches[Connection] = Watches()
+        self.traffic = Traffic()
         self.number = 0
         self._connections: dict[Connection, None] = {}
         self._strangers: dict[Connection, None] = {}  # without a session, oldest first
@@ -47,6 +49,10 @@ class ZooKeeperPort:
 
     def __len__(self) -> int:
         return len(self._connections)
+
+    @property
+    def outstanding(self) -> int:
+        return sum(each.outstanding for each in self._by_session.values())
 
     async def start(self, sock: socket.socket, tls: ServerTls | None) -> None:
         self.number = sock.getsockname()[1]

@@ -1,5 +1,6 @@
 """The four-letter words with which monitoring programs ask a ZooKeeper. They show counts, and no names or clients."""
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from balancer import __version__
@@ -9,6 +10,25 @@ if TYPE_CHECKING:
 
 VERSION: Final = f"3.8.0-balancer-{__version__}"  # clients choose features by the number
 _NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
+
+
+@dataclass(slots=True)
+class Traffic:
+    """Messages since the member's start. The latency of a request does not include its wait for earlier ones."""
+
+    received: int = 0
+    sent: int = 0
+    answered: int = 0
+    total_ms: float = 0.0
+    min_ms: float = 0.0
+    max_ms: float = 0.0
+
+    def count_answer(self, seconds: float) -> None:
+        ms = 1000 * seconds
+        self.min_ms = min(self.min_ms, ms) if self.answered else ms
+        self.max_ms = max(self.max_ms, ms)
+        self.total_ms += ms
+        self.answered += 1
 
 
 async def answer(word: str, port: "ZooKeeperPort") -> bytes:
@@ -37,21 +57,35 @@ async def _lines(word: str, port: "ZooKeeperPort") -> list[str]:
             f"minSessionTimeout={round(settings.min_session_timeout * 1000)}",
             f"maxSessionTimeout={round(settings.max_session_timeout * 1000)}",
         ]
+    traffic = port.traffic
+    least, mean, most = int(traffic.min_ms), round(traffic.total_ms / (traffic.answered or 1), 4), int(traffic.max_ms)
     if word == "mntr":
         values = {
             "version": VERSION,
             "server_state": mode,
+            "min_latency": least,
+            "avg_latency": mean,
+            "max_latency": most,
+            "packets_received": traffic.received,
+            "packets_sent": traffic.sent,
+            "outstanding_requests": port.outstanding,
             "num_alive_connections": len(port),
             "global_sessions": len(tree.sessions),
             "znode_count": len(tree.nodes),
             "ephemerals_count": sum(len(tree.ephemerals(session)) for session in tree.sessions),
             "watch_count": port.watches.count,
             "approximate_data_size": tree.size,
+            **({"synced_followers": port.service.active_followers} if mode == "leader" else {}),
         }
         return [f"zk_{name}\t{value}" for name, value in values.items()]
-    return [
+    return [  # programs read these lines by their position
         f"Zookeeper version: {VERSION}",
+        *(("Clients:", "") if word == "stat" else ()),
+        f"Latency min/avg/max: {least}/{mean}/{most}",
+        f"Received: {traffic.received}",
+        f"Sent: {traffic.sent}",
         f"Connections: {len(port)}",
+        f"Outstanding: {port.outstanding}",
         f"Zxid: {tree.zxid:#x}",
         f"Mode: {mode}",
         f"Node count: {len(tree.nodes)}",
