@@ -19,6 +19,7 @@ PACKAGES = {
     "h2load": "nghttp2-client",
     "haproxy": "haproxy",
     "htpasswd": "apache2-utils",
+    "javac": "default-jdk-headless",
     "mariadbd": "mariadb-server",
     "nginx": "nginx",
     "node": "nodejs",

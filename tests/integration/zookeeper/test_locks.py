@@ -1,0 +1,138 @@
+"""The locks of kazoo and Curator have one holder, and their sessions live on, while leaders are killed.
+
+After SUSPENDED, a client does not know whether it still has its lock. But if it later writes to its ephemeral node, it
+has had the lock all the time. So a holder writes twice, begins again after a lost connection, and then prints
+
+    held BEGAN ASKED CZXID SESSION
+
+BEGAN is the end of `acquire`, and ASKED the start of the last write, in nanoseconds of the machine's monotonic clock. A
+delay of the client cannot make this claim wrong. A client fails if its node is gone, and prints `state NAME` for each
+change of its connection.
+"""
+
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.integration.zookeeper.java_programs import java_program
+from tests.integration.zookeeper.three_members import ThreeMembers
+from tests.support.cluster import zookeeper as zk
+from tests.support.cluster.three_balancers import NAMES, PATIENCE
+from tests.support.daemons.daemon import wait_until
+
+pytestmark = pytest.mark.full
+
+KILL_EVERY = 6.0  # seconds; a daemon delays the start of a member that dies often
+SESSIONS = 3  # of each program
+
+
+class Hold(NamedTuple):
+    began: int
+    proven: int
+    czxid: int
+    session: int
+
+
+class Lockers:
+    """A program whose sessions take turns at one lock."""
+
+    def __init__(self, process: subprocess.Popen[bytes], output: Path) -> None:
+        self._process = process
+        self._output = output
+
+    def _lines(self, kind: str) -> list[list[str]]:
+        whole = self._output.read_text().rpartition("\n")[0]
+        return [line.split()[1:] for line in whole.splitlines() if line.startswith(kind)]
+
+    def _errors(self) -> str:
+        return self._output.with_suffix(".err").read_text()[-3000:]
+
+    def holds(self) -> list[Hold]:
+        return sorted(Hold(*map(int, fields)) for fields in self._lines("held"))
+
+    def await_each_session(self) -> None:
+        """Wait until each session has had the lock once more."""
+        now = time.monotonic_ns()
+
+        def all_had_it() -> bool:
+            assert self._process.poll() is None, self._errors()
+            return len({hold.session for hold in self.holds() if hold.began > now}) == SESSIONS
+
+        assert wait_until(all_had_it, 2 * PATIENCE), self._errors()
+
+    def check(self) -> str:
+        """End the program, and return a summary."""
+        states = [state for (state,) in self._lines("state")]
+        self._process.communicate(timeout=PATIENCE)
+        assert self._process.returncode == 0, self._errors()
+        holds = self.holds()
+        assert [pair for pair in pairwise(holds) if pair[0].proven > pair[1].began] == [], "two holders"
+        assert [pair for pair in pairwise(holds) if pair[0].czxid >= pair[1].czxid] == [], "not in the queue's order"
+        assert "LOST" not in states
+        assert len({hold.session for hold in holds}) == SESSIONS
+        return f"{self._output.stem}: {len(holds)} holds, {states.count('SUSPENDED')} times suspended"
+
+
+@contextmanager
+def running(command: Sequence[str], output: Path) -> Iterator[Lockers]:
+    with (
+        output.open("wb") as out,
+        output.with_suffix(".err").open("wb") as err,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, stderr=err) as process,
+    ):
+        try:
+            yield Lockers(process, output)
+        finally:
+            process.kill()
+
+
+@pytest.mark.timeout(1_800)
+@pytest.mark.parametrize("seconds", [pytest.param(60, id="short"), pytest.param(600, id="long")])
+def test_locks_have_one_holder_while_leaders_are_killed(tmp_path: Path, seconds: int) -> None:
+    kazoo_program = [sys.executable, str(Path(__file__).with_name("kazoo_lockers.py"))]
+    with (
+        ThreeMembers(tmp_path) as three,
+        running([*kazoo_program, three.hosts], tmp_path / "kazoo.out") as kazoo,
+        running(java_program("CuratorLockers.java", three.hosts), tmp_path / "curator.out") as curator,
+    ):
+        kazoo.await_each_session()
+        curator.await_each_session()
+        kills, until = 0, time.monotonic() + seconds
+        while (began := time.monotonic()) < until:
+            three.kill_member(three.await_leader())
+            kills += 1
+            time.sleep(max(0.0, began + KILL_EVERY - time.monotonic()))
+            (kazoo if kills % 2 else curator).await_each_session()
+        kazoo.await_each_session()
+        curator.await_each_session()
+        print(f"{kills} leaders killed", kazoo.check(), curator.check(), sep="; ")
+
+
+def test_a_session_and_its_watch_survive_the_death_of_the_leader(tmp_path: Path) -> None:
+    """The session's member does not come back. A second session is not resumed, so the next leader ends it."""
+    with ThreeMembers(tmp_path) as three:
+        assert three.serving(), three.said()
+        dead = three.await_leader()
+        writer, reader = (three.addresses[name] for name in NAMES if name != dead)
+        with zk.Client(three.addresses[dead]) as first, zk.Client(three.addresses[dead], timeout_ms=15_000) as left:
+            created = first.call(zk.create("/resumed", flags=zk.EPHEMERAL, op=zk.Op.CREATE2)).body[1]
+            assert left.call(zk.create("/left", flags=zk.EPHEMERAL)).error == zk.Error.OK
+            assert first.call(zk.exists("/left", watch=True)).error == zk.Error.OK
+            three.daemons[dead].kill()
+            first.wait_closed()
+        assert wait_until(lambda: three.leader() not in (None, dead), PATIENCE), three.said()
+        with zk.Client(writer, session=first.session, zxid=first.zxid) as resumed:
+            assert resumed.session == first.session
+            resumed.call(zk.set_watches(first.zxid, ["/left"], [], []))
+            assert wait_until(lambda: resumed.call(zk.PING) and resumed.events, PATIENCE)
+            assert resumed.events == [zk.Event(zk.DELETED, "/left")]
+            assert resumed.call(zk.exists("/resumed")).body == created
+            with zk.Client(reader, session=left.session) as expired:
+                assert expired.session.id == 0
