@@ -43,6 +43,7 @@ _SECTIONS = {
     "Cluster": {
         "coordination": ("cluster.coordination", "The cluster beside etcd, and under full load."),
         "engines": ("cluster.engines", "Paxos beside Raft."),
+        "zookeeper": ("cluster.zookeeper", "Handovers of a kazoo lock, beside ZooKeeper."),
         "registration": ("cluster.registration", "How soon a backend that registers gets requests."),
         "deletions": ("cluster.deletions", "How long a large deletion delays other requests."),
         "encrypted-puts": ("cluster.encrypted_puts", "Writes per second with and without TLS."),

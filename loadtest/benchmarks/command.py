@@ -22,6 +22,7 @@ import msgspec
 from loadtest.benchmarks.page import PROJECT, RESULTS, published_files
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, write_record
+from loadtest.cluster import zookeeper
 from loadtest.harness import report
 from loadtest.harness.builds import command_words
 from loadtest.harness.processes import RunError, core_busy_seconds, environment
@@ -31,18 +32,19 @@ _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
 _FIRST_LEAST_TIME = (1, 31)  # the free nginx has this strategy since then
 _WITH_NEWER_PEERS = ("cpu", "udp", "uneven", "overload")
+_VERSION_OPTIONS = {"nginx": "-v", "haproxy": "-v", "zookeeper": "version"}
 _TOOLS = ("wrk", "h2load", "gcc", "openssl", "nginx")
 
 
 def _path_of(program: str) -> str:
-    found = shutil.which(program, path=environment()["PATH"])
+    found = shutil.which(zookeeper.PROGRAM if program == "zookeeper" else program, path=environment()["PATH"])
     if found is None:
         raise RunError(f"{program} is not installed; loadtest/README.md lists what the benchmarks need")
     return os.path.abspath(found)
 
 
 def _version_of(peer: str, path: str) -> str:
-    line = report.first_line(path, "-v" if peer in ("nginx", "haproxy") else "--version")
+    line = report.first_line(path, _VERSION_OPTIONS.get(peer, "--version"))
     found = re.search(r"\d+\.\d+\.\d+", line.lower().partition("version")[2])
     if found is None:
         raise RunError(f"{path} does not print the version of {peer}, but {line!r}")

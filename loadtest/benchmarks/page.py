@@ -75,6 +75,7 @@ def page(records: Records) -> str:
         "overload": _overload(records["overload"]),
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
+        "zookeeper": _zookeeper(records["cluster"]),
         "scrape_total": number(median(scrape["total"][OURS])),
         "scrape_longest": number(max(scrape["longest turn"][OURS])),
     }
@@ -211,3 +212,10 @@ def _cluster(record: Record) -> str:
         paxos = Comparison(one.measure, one.row, "paxos", ["raft"])
         lines.append([f"{one.measure.title} ({one.measure.unit})", *medians, _verdict(one), _verdict(paxos)])
     return _markdown(["Figure", "Raft", "Paxos", "etcd", "Raft to etcd", "Paxos to Raft"], lines)
+
+
+def _zookeeper(record: Record) -> str:
+    """The table with its explanation, or nothing if the record lacks the row."""
+    found = compared(record, rows.ZOOKEEPER)
+    method = "ZooKeeper also has three servers that sync every write. Both get a warm-up, and twice as many rounds."
+    return f"\n\n{_table('Per second', found, (OURS, 'zookeeper'), ratios=True)}\n\n{method}" if found else ""

@@ -27,7 +27,7 @@ from loadtest.balancing.uneven.program import compile_load_program
 from loadtest.balancing.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
 from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
-from loadtest.cluster import coordination, engines
+from loadtest.cluster import coordination, engines, zookeeper
 from loadtest.cluster.trio import GET, PUT, etcd, load
 from loadtest.harness.processes import come_first
 from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
@@ -276,6 +276,9 @@ def _cluster(order: Order) -> Samples:
                 samples.add("locks", trio.name, rate)
         for name, times in engines.measure_fail_overs(trios, order.rounds).items():
             samples.add("fail-over", name, *(1000 * seconds for seconds in times))
+    warm_up = 1 if order.quick else zookeeper.WARM_UP_SECONDS
+    for name, rates in zookeeper.measure(order.balancer, 2 * order.rounds, _CLUSTER_SECONDS, warm_up).items():
+        samples.add("kazoo locks", name, *rates)
     return samples
 
 
@@ -317,6 +320,6 @@ PARTS = {
     "capacity": Part(_capacity, PEERS, 3, 25, 50),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
-    "cluster": Part(_cluster, ("etcd",), 5, 15, 32),
+    "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 70, 42),
     "scrape": Part(_scrape, (), 5, 6, 1),
 }

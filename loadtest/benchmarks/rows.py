@@ -11,7 +11,14 @@ from loadtest.harness.udp_load import CLIENTS, DATAGRAM, QUERY, SESSION
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.verdicts import TOLERANCE
 
-PRODUCTS = {OURS: "balancer", "nginx": "nginx", "haproxy": "HAProxy", "envoy": "Envoy", "etcd": "etcd"}
+PRODUCTS = {
+    OURS: "balancer",
+    "nginx": "nginx",
+    "haproxy": "HAProxy",
+    "envoy": "Envoy",
+    "etcd": "etcd",
+    "zookeeper": "ZooKeeper",
+}
 _ENGINES = ("raft", "paxos")
 
 CPU = {
@@ -117,6 +124,7 @@ CLUSTER = {
     "locks": Measure("Handovers of a lock among 8 clients", "per s", more_is_better=True),
     "fail-over": Measure("From the kill of the leader to the next write", "ms"),
 }
+ZOOKEEPER = {"kazoo locks": Measure("Handovers of a kazoo lock among 8 sessions", "per s", more_is_better=True)}
 
 
 def product_of(contestant: str) -> str:

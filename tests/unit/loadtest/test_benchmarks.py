@@ -102,6 +102,12 @@ def test_each_row_of_the_part_cpu_is_shown_as_it_was_measured(ours: int, factor:
         assert f"300 new clients are served in {ours} ms, and by the better peer in 100 ms." in each
 
 
+def test_the_locks_beside_zookeeper_have_a_table_of_their_own() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["cluster"].samples.rows["kazoo locks"] = {"balancer": [50] * 3, "zookeeper": [100] * 3}
+    assert "among 8 sessions | 50 | 100 | 0.50 [0.50 - 0.50] | **worse** |" in page(records)
+
+
 def test_the_page_marks_unreliable_parts() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["cpu"] = replace(records["cpu"], rounds=2, other_load=0.9)
