@@ -157,6 +157,9 @@ static int on_invalid_frame(nghttp2_session *Py_UNUSED(session), const nghttp2_f
     Session *self = data;
     Head *head = self->head;
     Stream *stream = stream_of(self, frame->hd.stream_id);
+    /* grpc-go closes its connections with a GOAWAY that names a stream of its own. libnghttp2 takes that for an error. */
+    if (frame->hd.type == FRAME_GOAWAY && frame->hd.stream_id == 0 && frame->goaway_code == CODE_NO_ERROR)
+        self->leaving = 1;
     if (frame->hd.type != FRAME_HEADERS || head == NULL || stream == NULL || stream->reported)
         return 0;
     head->too_large = 1; /* so the text has only the request line and the host */
@@ -353,7 +356,7 @@ static int on_send_data(nghttp2_session *Py_UNUSED(session), nghttp2_frame *Py_U
  * LEFTOVER more bytes, which `on_data` drops. If the length is unknown, the reset follows after these bytes. */
 static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, void *data) {
     Session *self = data;
-    if (frame->hd.type == FRAME_GOAWAY && frame->goaway_code)
+    if (frame->hd.type == FRAME_GOAWAY && frame->goaway_code && !self->leaving)
         self->fault = (int)frame->goaway_code;
     if (frame->hd.type == FRAME_RST_STREAM) {
         Stream *stream = stream_of(self, frame->hd.stream_id);

@@ -85,6 +85,7 @@ typedef struct {
     size_t out_size;
     size_t most;   /* `pull` stops when `out` has so many bytes */
     char holding;    /* responses do not end for now */
+    char leaving;    /* the client has ended the connection without an error */
     char announcing; /* the next `pull` adds the first GOAWAY */
 } Session;
 

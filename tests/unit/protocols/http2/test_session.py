@@ -52,6 +52,16 @@ def test_a_goaway_frame_names_the_last_stream_and_the_error() -> None:
     assert goaway(2**31 - 1, PROTOCOL_ERROR) == expected
 
 
+@pytest.mark.parametrize(("stream", "fault"), [(0, 0), (1, PROTOCOL_ERROR)])
+def test_the_goaway_with_which_grpc_go_closes_is_no_fault(stream: int, fault: int) -> None:
+    client = Client()
+    client.talk()
+    frame = goaway(2**31 - 1, 0)
+    client.session.feed(frame[:5] + stream.to_bytes(4) + frame[9:])
+    client.receive()
+    assert (client.session.over, client.session.fault) == (True, fault)
+
+
 def test_after_an_error_a_session_does_nothing() -> None:
     client = Client()
     number = client.request(POST, end=False)
