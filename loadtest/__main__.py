@@ -42,6 +42,7 @@ _SECTIONS = {
     },
     "Cluster": {
         "coordination": ("cluster.coordination", "The cluster beside etcd, and under full load."),
+        "grpc-puts": ("cluster.grpc_puts", "Writes over gRPC and their CPU time, beside etcd."),
         "engines": ("cluster.engines", "Paxos beside Raft."),
         "zookeeper": ("cluster.zookeeper", "Handovers of a kazoo lock, beside ZooKeeper."),
         "registration": ("cluster.registration", "How soon a backend that registers gets requests."),

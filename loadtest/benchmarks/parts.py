@@ -27,7 +27,7 @@ from loadtest.balancing.uneven.program import compile_load_program
 from loadtest.balancing.uneven.workloads import WORKLOADS as UNEVEN_WORKLOADS
 from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
-from loadtest.cluster import coordination, engines, zookeeper
+from loadtest.cluster import coordination, engines, grpc_puts, zookeeper
 from loadtest.cluster.trio import GET, PUT, etcd, load
 from loadtest.harness.processes import come_first
 from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
@@ -266,11 +266,18 @@ def _cluster(order: Order) -> Samples:
         stack.callback(trios[-1].stop)
         trios[-1].start()
         load(trios[-1].leader().port, "/v3/kv/put", PUT, 16, 1)  # the others had theirs
+        for trio in trios:
+            grpc_puts.grpc_puts(trio, 1, _CLUSTER_SECONDS)  # the first connection loads protobuf
         for number in range(order.rounds):
             for name in order.some(list(_CLUSTER_LOADS)):
                 for trio in in_turn(trios, number):
                     rate, _, _ = load(trio.leader().port, *_CLUSTER_LOADS[name], _CLUSTER_SECONDS)
                     samples.add(name, trio.name, rate)
+            for connections in order.some(grpc_puts.CONNECTIONS):
+                for trio in in_turn(trios, number):
+                    puts = grpc_puts.grpc_puts(trio, connections, _CLUSTER_SECONDS)
+                    samples.add(f"grpc puts {connections}", trio.name, puts.per_second)
+                    samples.add(f"grpc cpu {connections}", trio.name, puts.cpu_microseconds)
             for trio in in_turn(trios, number):
                 rate = asyncio.run(coordination.hand_overs(trio.leader().port, _CLUSTER_SECONDS))
                 samples.add("locks", trio.name, rate)
@@ -320,6 +327,6 @@ PARTS = {
     "capacity": Part(_capacity, PEERS, 3, 25, 50),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
-    "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 70, 42),
+    "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 76, 55),
     "scrape": Part(_scrape, (), 5, 6, 1),
 }

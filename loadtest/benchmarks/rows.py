@@ -120,6 +120,9 @@ UNEVEN = {
 CLUSTER = {
     "puts 1": Measure("Writes, 1 connection", "per s", more_is_better=True),
     "puts 64": Measure("Writes, 64 connections", "per s", more_is_better=True),
+    "grpc puts 1": Measure("Writes over gRPC, 1 connection", "per s", more_is_better=True),
+    "grpc puts 64": Measure("Writes over gRPC, 64 connections", "per s", more_is_better=True),
+    "grpc cpu 64": Measure("CPU time of all members for a write over gRPC, 64 connections", "µs"),
     "reads 64": Measure("Linearizable reads, 64 connections", "per s", more_is_better=True),
     "locks": Measure("Handovers of a lock among 8 clients", "per s", more_is_better=True),
     "fail-over": Measure("From the kill of the leader to the next write", "ms"),
