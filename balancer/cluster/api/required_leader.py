@@ -1,7 +1,7 @@
 """The metadata `hasleader: true`, with which a client asks for an error if the member has no leader.
 
 A member without a leader learns of no changes, so its streams would stay silent. As in etcd, such a member refuses new
-calls at once. It ends open streams only after a few seconds, so that they survive a normal election.
+calls. It ends open streams only after a few seconds, so that they survive a normal election.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from balancer.cluster.store.refusals import NO_LEADER
 
 LOOK_EVERY: Final = 1.0
 LOOKS_MAX: Final = 3  # streams end if this many checks in a row find no leader; etcd's defaults give the same time
+_RETRY_EVERY: Final = 0.05  # seconds; an election after the death of a process takes about as long
 
 T = TypeVar("T")
 
@@ -30,6 +31,19 @@ class RequiredLeader:
         """Raise CoordinationError if a new call must be refused."""
         if not self._service.has_leader:
             raise NO_LEADER.error()
+
+    async def elected(self) -> None:
+        """Return when there is a leader. Raises CoordinationError if open streams would end meanwhile.
+
+        etcd's Go client moves its watches as soon as the leader dies, and gives them up if they are refused. Followers
+        of etcd accept them, because they notice the death only seconds later.
+        """
+        if not self._service.has_leader:
+            await self.wait(self._poll())
+
+    async def _poll(self) -> None:
+        while not self._service.has_leader:
+            await asyncio.sleep(_RETRY_EVERY)
 
     async def wait(self, work: Awaitable[T]) -> T:
         """Return the result of `work`. Cancel it and raise CoordinationError if the member stays without a leader."""

@@ -63,7 +63,7 @@ class GrpcApi:
             problem = f"{path} is not served by this balancer{_HINTS.get(path, '')}"
             raise CoordinationError(Code.UNIMPLEMENTED, problem)
         if _requires_leader(call):
-            self._dispatcher.leader.check()
+            await self._dispatcher.leader.elected()
         await handler(call)
 
     async def _load(self) -> None:

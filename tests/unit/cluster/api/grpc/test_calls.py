@@ -8,6 +8,7 @@ import sys
 import pytest
 from aetcd.rpc import rpc_pb2 as pb
 
+from balancer.cluster.api import required_leader
 from balancer.cluster.api.grpc import call as calls
 from balancer.cluster.api.grpc import connection
 from balancer.cluster.api.messages import TOO_LARGE
@@ -203,11 +204,29 @@ def test_a_cancelled_call_leaves_the_queue_of_its_lock() -> None:
     run(scenario)
 
 
-def test_a_call_can_require_a_leader() -> None:
+def test_a_call_can_require_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(required_leader, "LOOK_EVERY", 0.01)
+
     async def scenario(member: GrpcMember, client: RawClient) -> None:
         member.leader_known = False
         assert (await client.call("KV/Range", GET, {"hasleader": "true"})).status == NO_LEADER
         assert (await client.call("KV/Range", GET)).status == OK
+
+    run(scenario)
+
+
+def test_a_call_that_requires_a_leader_waits_for_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(required_leader, "LOOK_EVERY", 1000.0)
+
+    async def scenario(member: GrpcMember, client: RawClient) -> None:
+        await client.call("KV/Range", GET)  # loads protobuf
+        member.leader_known = False
+        waiting = client.begin("KV/Range", {"hasleader": "true"})
+        await waiting.send(GET, end=True)
+        await client.call("KV/Range", GET)
+        assert waiting.status is None
+        member.leader_known = True
+        assert await waiting.end() == OK
 
     run(scenario)
 
