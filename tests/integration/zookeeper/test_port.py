@@ -197,7 +197,7 @@ def test_with_users_no_stranger_gets_in(tmp_path):
     assert not any(zk.digest("app:of app").encode() in each for each in stored)
 
 
-def test_the_port_has_the_tls_of_the_cluster(tmp_path, monkeypatch):
+def test_the_port_has_the_tls_of_its_member(tmp_path, monkeypatch):
     single = Single(tmp_path, {"tls": tls_files(issued("127.0.0.1"))})
     context = ssl.create_default_context(cafile=authority().cert_path)
     plain = zk.connect
