@@ -22,6 +22,7 @@ _EVENTS = {zk.CREATED: "created", zk.DELETED: "deleted", zk.DATA_CHANGED: "data"
 _ZXID = re.compile(r"<zxid (-?\d+)>")
 _CONNECTED = 3
 _POLL = 0.005
+_RENEW_EVERY = 5.0
 
 
 class Step(NamedTuple):
@@ -55,6 +56,7 @@ class Transcript:
         self._names = {0: "-"}
         self._lines: list[str] = []
         self._zxids = {0}
+        self._renewed = time.monotonic()
         self._started = time.time()
         self._observer = Client(addresses[0])
         self._observer.call(zk.auth(SUPERUSER))
@@ -113,6 +115,7 @@ class Transcript:
 
     def play(self, name: str, *steps: Step) -> list[Reply]:
         """Send the steps at once. Events that precede the reply to a single step stand before its line."""
+        self._renew_dropped()
         client = self.connected[name]
         client.send(*(each.request for each in steps))
         replies = [client.reply() for _ in steps]
@@ -141,6 +144,13 @@ class Transcript:
             except ClosedError:
                 answer = "no reply"
         self._lines.append(f"{name} {last.text} -> {answer}, closed")
+
+    def _renew_dropped(self) -> None:
+        """On a busy machine, the steps until a session is resumed can take longer than its timeout."""
+        if time.monotonic() > self._renewed + _RENEW_EVERY:
+            self._renewed = time.monotonic()
+            for client in self.dropped.values():
+                Client(next(self._addresses), session=client.session).drop()
 
     def _await_empty_containers(self, steps: Sequence[Step] = ()) -> bool:
         """True if a container that existed, or that one of `steps` names, is absent then."""
