@@ -11,7 +11,7 @@ Bounded Loads).
 """
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, ClassVar
@@ -109,12 +109,16 @@ class ConsistentHash:
             return left[0] if left else None
         return next((backend for backend in left if not self._is_busy(backend)), left[0])
 
-    def attracts(self, key: bytes, backend: BackendState) -> bool:
-        """Whether `backend`, which is not eligible now, would get the requests with this key."""
+    def attracting(self, key: bytes, backends: Iterable[BackendState]) -> list[BackendState]:
+        """Return those of the `backends`, which are not eligible now, that would get this key. O(n)."""
         number = int.from_bytes(blake2b(key, digest_size=4).digest(), "big") % KEYS
-        place = _place(backend.identity)
-        time = number * place % 1.0 if self._weights is None else _time(number, place, backend.weight * self._scale)
-        return time < min(self._times(number), default=math.inf)
+        best, found = min(self._times(number), default=math.inf), []
+        for backend in backends:
+            place = _place(backend.identity)
+            time = number * place % 1.0 if self._weights is None else _time(number, place, backend.weight * self._scale)
+            if time < best:
+                found.append(backend)
+        return found
 
     def _times(self, number: int) -> list[float]:
         """Return a pseudo-random "time" for each backend and this key. The backend with the lowest time is picked. The

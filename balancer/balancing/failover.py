@@ -351,9 +351,11 @@ class Failover:
         if not state.trials:
             return None
         strategy, is_safe = state.strategy, self._may_retry() and not self._attempts
-        for backend, any_from in state.trials.items():
-            if client and isinstance(strategy, ConsistentHash) and not strategy.attracts(client, backend):
-                continue
+        candidates: Collection[BackendState] = state.trials
+        if client and isinstance(strategy, ConsistentHash):
+            candidates = strategy.attracting(client, candidates)
+        for backend in candidates:
+            any_from = state.trials[backend]
             if any_from == math.inf and state.loads.total(backend.slot):  # the previous early trial may hang
                 continue
             is_fit = is_safe or now >= any_from or self._pool.retry is None

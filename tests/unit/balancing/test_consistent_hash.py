@@ -58,7 +58,7 @@ def test_each_key_of_an_excluded_backend_moves_to_its_own_second_choice() -> Non
     assert set(next_ones) == set(backends[1:])
     strategy.rebuild(backends[1:], [1] * 5)
     assert [pick(strategy, key) for key in of_first] == next_ones
-    assert all(strategy.attracts(key, backends[0]) for key in of_first)
+    assert all(strategy.attracting(key, backends[:1]) == backends[:1] for key in of_first)
     assert strategy.pick(now=0.0, key=b"x", exclude=backends, rng=Random(1)) is None
 
 
