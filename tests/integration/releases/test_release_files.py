@@ -20,7 +20,7 @@ from tests.support.daemons.queries import get
 from tests.support.real_parts import podman
 
 pytestmark = [
-    pytest.mark.ci,
+    pytest.mark.full,
     pytest.mark.timeout(1800),
     pytest.mark.real_part("debootstrap", "dh", "ip", "nsenter", "podman", "runc", "systemctl", "unshare"),
 ]
@@ -44,7 +44,7 @@ def folder() -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def files(folder: Path) -> Path:
-    """The folder with the release files. CI can provide it, and otherwise it is new."""
+    """The folder with the release files. `BALANCER_RELEASE` can name one with earlier builds."""
     path = Path(os.environ.get("BALANCER_RELEASE") or folder / "files")
     release(str(path), "sdist", "wheel", "deb")
     return path
@@ -72,7 +72,7 @@ def release(*arguments: str, **environ: str) -> None:
 
 
 def only(path: Path, pattern: str) -> Path:
-    """The newest file of this kind. A folder of CI can have files of earlier commits."""
+    """The newest file of this kind. The folder can have files of earlier commits."""
     return max(path.glob(pattern), key=lambda file: file.stat().st_mtime)
 
 
