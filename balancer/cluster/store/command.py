@@ -110,7 +110,7 @@ class _CommandWithoutUser(msgspec.Struct, frozen=True, array_like=True):
 class _TreeCommand(Command, frozen=True, array_like=True):
     """A command with one more element, so that its first byte shows its kind. The decoder ignores that element."""
 
-    kind: int = EntryKind.TREE_COMMAND.value
+    padding: int = 0
 
 
 class Ticket(NamedTuple):

@@ -343,17 +343,24 @@ def test_trials_end_a_long_ejection_early_and_no_client_notices_them(sites: dict
 def test_sessions_return_from_the_backup_after_a_short_outage(sites: dict[str, Site]) -> None:
     site = sites["spare"]
     *regular, backup = site.backends
-    first = site.scene.ask(site.name, "/")
-    cookie = "Cookie: " + first.field("set-cookie").partition(";")[0]
-    for backend in regular:
-        backend.stop()
-    # Many requests for each slow look at the metrics, because sessions wait for their backend only for seconds.
-    assert eventually(lambda: site.served_by(20) and not any(map(site.is_up, regular)))
-    during = site.scene.ask(site.name, "/", cookie)
-    for backend in regular:
-        backend.start()
+    until = time.monotonic() + 3 * PATIENCE
+    while True:
+        first = site.scene.ask(site.name, "/")
+        cookie = "Cookie: " + first.field("set-cookie").partition(";")[0]
+        began = time.monotonic()
+        for backend in regular:
+            backend.stop()
+        assert eventually(lambda: site.served_by(20) and not any(map(site.is_up, regular)))
+        during = site.scene.ask(site.name, "/", cookie)
+        for backend in regular:
+            backend.start()
+        after = site.scene.ask(site.name, "/", cookie)
+        if time.monotonic() < began + SESSION_GRACE or time.monotonic() > until:
+            break
+        # The machine was so busy that the outage was no short one.
+        assert eventually(lambda: site.served_by(20) and all(map(site.is_up, regular)))
     assert (during.body.decode(), during.field("set-cookie")) == (backup.name, "")
-    assert site.scene.ask(site.name, "/", cookie).body == first.body
+    assert after.body == first.body
 
 
 @pytest.mark.ci
