@@ -7,9 +7,11 @@ permission.
 import asyncio
 import socket
 from collections.abc import Callable
+from functools import cache, partial
+from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic
-from balancer.cluster.api.grpc.server import GrpcApi
+from balancer.cluster.api.dispatcher import Dispatcher
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.cluster.api.service import CoordinationService
 from balancer.cluster.engine.interface import EngineName
@@ -24,6 +26,9 @@ from balancer.transport.api.tls_server import ServerTls
 from balancer.transport.sockets.listening import url
 from balancer.transport.tls.member_tls import MemberTls
 
+if TYPE_CHECKING:
+    from balancer.cluster.api.grpc.server import GrpcApi
+
 log = get_logger()
 
 LINES_PER_MINUTE = 20
@@ -32,6 +37,10 @@ LINES_PER_MINUTE = 20
 If a client is refused again for the same reason, this is logged once per minute.
 """
 _RETRY = 1.0  # seconds
+GRPC_AFTER = 1.0
+"""Seconds until the modules for gRPC are imported, unless a client comes earlier. So they do not delay the first
+election, and are loaded before an upgrade can replace their files.
+"""
 
 
 class ClientApi:
@@ -51,6 +60,7 @@ class ClientApi:
         self._insecure = insecure
         self._server: HttpServer | None = None
         self._warning: asyncio.Task[None] | None = None
+        self._importing: asyncio.TimerHandle | None = None
         self._close_zookeeper: Callable[[], None] = lambda: None
         self.url = url_of((self._host, port), tls)
 
@@ -58,7 +68,9 @@ class ClientApi:
         """Serve clients from now on. `hosts` are the host names with which clients may address this member."""
         refused = log_refused()
         gateway = Gateway(service, hosts=hosts, engine=engine)
-        self._server = gateway.server(http2=GrpcApi(gateway.dispatcher, refused).open)
+        grpc = cache(partial(_grpc_api, gateway.dispatcher, refused))
+        self._importing = asyncio.get_running_loop().call_later(GRPC_AFTER, grpc)
+        self._server = gateway.server(http2=lambda transport, client, tasks: grpc().open(transport, client, tasks))
         contexts = self._contexts
         tls = None if contexts is None else ServerTls(contexts.for_clients, contexts.required, refused)
         await self._server.start(self._sock, tls)
@@ -76,10 +88,18 @@ class ClientApi:
 
     async def close(self) -> None:
         self._close_zookeeper()
+        if self._importing is not None:
+            self._importing.cancel()
         if self._warning is not None:
             self._warning.cancel()
         if self._server is not None:
             await self._server.close(grace=0)
+
+
+def _grpc_api(dispatcher: Dispatcher, refused: Callable[[str, str], None]) -> "GrpcApi":
+    from balancer.cluster.api.grpc.server import GrpcApi
+
+    return GrpcApi(dispatcher, refused)
 
 
 def url_of(address: tuple[str, int], tls: ClusterTls | None) -> str:
