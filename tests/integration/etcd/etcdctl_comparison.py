@@ -25,6 +25,9 @@ _VARYING = (
     (r"took = \S+", "took = N"),
     (r"127\.0\.0\.1:\d+", "ADDRESS"),
     (r"lock/[0-9a-f]+", "lock/N"),
+    # The key of a lock has the id of a lease that `etcdctl lock` has made. JSON has the key in base64.
+    (r'("Key" : "lock/N"\n(?:.*\n){4}"Lease" : )\d+', r"\1N"),
+    (r'"key":"bG9jay[^"]*"([^}]*"lease":)\d+', r'"key":"lock/N"\1N'),
 )
 """Ids, terms and times."""
 _SHOWN = 1500  # characters of an output in a fault
