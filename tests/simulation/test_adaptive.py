@@ -151,20 +151,20 @@ def test_a_small_backend_gets_only_as_many_requests_as_it_can_handle() -> None:
     assert late(run(load, 1), 0.25) < 0.2 * late(run(load, 1, "least_connections"), 0.25)
 
 
-@pytest.mark.ci
+@pytest.mark.full
 @WORKERS
 def test_slow_backends_get_less_than_a_thousandth_of_the_requests(workers: int) -> None:
     result = run(read_load(WORKLOADS / "w2.yaml"), workers)
     assert result.served["slow-1"] + result.served["slow-2"] < 0.0006 * result.requests
 
 
-@pytest.mark.ci
+@pytest.mark.full
 @WORKERS
 def test_almost_all_requests_are_in_time_while_a_backend_is_slow(workers: int) -> None:
     assert run(read_load(WORKLOADS / "w1.yaml"), workers).in_time >= 0.999
 
 
-@pytest.mark.ci
+@pytest.mark.full
 @WORKERS
 def test_wrong_weights_raise_p99_by_at_most_a_tenth(workers: int) -> None:
     right, wrong = (run(read_load(WORKLOADS / name), workers) for name in ("w9.yaml", "w9-wrong.yaml"))

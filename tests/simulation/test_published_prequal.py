@@ -57,7 +57,7 @@ def simulated(rule: str, size: Size, seed: int) -> dict[tuple[float, float], flo
 
 @pytest.mark.parametrize(
     "seed",
-    [pytest.param(1, marks=pytest.mark.ci), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 9))],
+    [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 9)],
 )
 def test_the_strategies_rank_as_in_the_paper_except_for_the_listed_pairs(seed: int) -> None:
     times = {rule: simulated(rule, SMALL, seed) for rule in PUBLISHED}

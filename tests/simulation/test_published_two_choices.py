@@ -61,7 +61,7 @@ def mean_time(load: float, seed: int) -> float:
 
 @pytest.mark.parametrize(
     "seed",
-    [pytest.param(1, marks=pytest.mark.ci), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 11))],
+    [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 11)],
 )
 def test_two_random_choices_give_the_published_times_within_two_percent(seed: int) -> None:
     assert SERVERS > EXACT_MAX

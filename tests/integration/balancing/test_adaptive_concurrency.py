@@ -20,8 +20,6 @@ from tests.support.daemons import reloads
 from tests.support.daemons.scripted import Scene, eventually, request
 from tests.support.origins.crowded_site import THREADS, Crowd, CrowdedSite
 
-pytestmark = pytest.mark.ci
-
 CALM, CROWDED = 60, 250  # requests per second; two backends serve 100
 PERIOD = 100  # requests
 UPGRADE = ("Connection: Upgrade", "Upgrade: websocket")
@@ -105,6 +103,7 @@ def open_shop(tmp_path: Path) -> Iterator[Open]:
 
 
 @pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.ci
 def test_the_limit_serves_clients_and_ends_after_the_overload(open_shop: Open, workers: int) -> None:
     shop = open_shop(workers)
     shop.overload().is_stopped = True
@@ -126,6 +125,7 @@ def pause(shop: Shop) -> bool:
     return not eventually(lambda: shop.queued() > queued, LINGERS + 0.3)
 
 
+@pytest.mark.ci
 def test_streams_and_long_polls_never_wait_and_hold_no_place(open_shop: Open) -> None:
     shop = open_shop(1)
     scene = shop.scene
@@ -154,6 +154,7 @@ def waits_of(shop: Shop, client: str) -> list[float]:
     return [line["queue_ms"] for line in shop.scene.log() if line["client"] == client]
 
 
+@pytest.mark.ci
 def test_one_client_that_abandons_its_requests_holds_back_nobody_else(open_shop: Open) -> None:
     shop = open_shop(2)
     shop.warm_up()
@@ -166,6 +167,7 @@ def test_one_client_that_abandons_its_requests_holds_back_nobody_else(open_shop:
     assert set(waits_of(shop, "127.0.0.3")) == {0}
 
 
+@pytest.mark.full
 def test_max_connections_stays_the_limit(open_shop: Open) -> None:
     """This limit is too high for the patience of the clients, so most work is wasted."""
     most = 10 * THREADS
@@ -185,6 +187,7 @@ def test_max_connections_stays_the_limit(open_shop: Open) -> None:
         assert eventually(lambda: shop.scene.metric("balancer_backend_in_flight", pool="app") == 2 * most)
 
 
+@pytest.mark.full
 def test_priorities_decide_who_is_served(open_shop: Open) -> None:
     shop = open_shop(2)
     shop.overload()
@@ -202,6 +205,7 @@ def test_priorities_decide_who_is_served(open_shop: Open) -> None:
     assert eventually(the_important_are_served)
 
 
+@pytest.mark.full
 def test_the_limit_follows_reloads(open_shop: Open) -> None:
     shop = open_shop(2)
     crowd = shop.overload()
@@ -213,6 +217,7 @@ def test_the_limit_follows_reloads(open_shop: Open) -> None:
     assert eventually(lambda: shop.scene.metric("balancer_queue_length", pool="app") == 0)
 
 
+@pytest.mark.full
 def test_the_limit_returns_after_its_workers_were_killed(open_shop: Open) -> None:
     shop = open_shop(2)
     crowd = shop.overload()

@@ -55,7 +55,7 @@ def test_a_cluster_with_paxos_keeps_its_promises_in_a_few_histories() -> None:
     check_seeds(0, CHUNK, "paxos")
 
 
-@pytest.mark.ci
+@pytest.mark.full
 def test_a_cluster_with_paxos_keeps_its_promises_in_histories_with_rare_events() -> None:
     check_seeds(CHUNK, CHUNK + PAXOS_SEEDS, "paxos")
 

@@ -45,7 +45,7 @@ def test_the_steps_of_the_manual_work_in_a_few_histories(engine: EngineName) -> 
     assert not missing(USUAL[:3], engine, range(FEW))
 
 
-@pytest.mark.ci
+@pytest.mark.full
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_steps_of_the_manual_work_in_more_histories(engine: EngineName) -> None:
     assert not missing(USUAL, engine, range(FEW, FEW + MORE))

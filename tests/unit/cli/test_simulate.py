@@ -73,7 +73,7 @@ def test_the_output_has_times_and_shares_and_a_plot_but_no_escape_sequences() ->
 @pytest.mark.ci
 def test_an_overload_is_shown_and_can_be_compared_with_the_limit_off() -> None:
     Path("crowd.yaml").write_text(
-        "duration: 10s\nrate: 50\nrates: [{from: 1s, rate: 400}]\ndeadline: 300ms\n"
+        "duration: 10s\nrate: 50\nrates: [{from: 1s, for: 9s, rate: 400}]\ndeadline: 300ms\n"
         "backends: [{name: app, count: 2, slots: 1, time: 20ms}]\n"
     )
     limited, unlimited = rows("crowd.yaml --strategy round_robin --adaptive-concurrency off").values()

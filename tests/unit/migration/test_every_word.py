@@ -12,7 +12,7 @@ def test_a_sample_of_changed_parameters_changes_the_import(tmp_path: Path, produ
     assert [each for seed in range(3) for each in ignored(product, seed, tmp_path, most=6)] == []
 
 
-@pytest.mark.ci
+@pytest.mark.full
 @pytest.mark.parametrize("product", ADAPTED)
 def test_each_changed_parameter_changes_the_import(tmp_path: Path, product: str) -> None:
     assert [each for seed in range(3) for each in ignored(product, seed, tmp_path)] == []
