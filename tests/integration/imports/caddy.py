@@ -45,7 +45,7 @@ _SNIPPETS = (
 
 def start(path: Path) -> subprocess.Popen[bytes]:
     """Start Caddy with this file."""
-    command = [require_program("caddy"), "run", "--config", str(path), "--adapter", "caddyfile"]
+    command = [str(require_program("caddy")), "run", "--config", str(path), "--adapter", "caddyfile"]
     environ = {**os.environ, "XDG_DATA_HOME": str(path.parent), "XDG_CONFIG_HOME": str(path.parent)}
     with (path.parent / "log").open("wb") as log:
         return subprocess.Popen(command, env=environ, stderr=log)
