@@ -24,7 +24,7 @@ from balancer.transport.sockets.datagrams import Poller
 
 log = get_logger()
 
-SESSIONS_PER_TURN: Final = 100  # ending a session takes about 30 us
+SESSIONS_PER_TURN: Final = 100  # so that ending thousands of sessions does not block the event loop
 LAST_BATCHES: Final = 200  # more than a full receive buffer; a closing port reads no more, even if clients go on
 LOOK_EVERY: Final = 0.02  # seconds between two looks whether the last queries have ended
 

@@ -11,7 +11,7 @@ from balancer.clock import monotonic
 
 WILDCARDS: Final = ("0.0.0.0", "::")
 DATAGRAM_MAX: Final = 65_535
-# Bytes for each direction of a listening socket. Linux's default of 208 KiB holds only 277 small datagrams.
+# Bytes for each direction of a listening socket. Linux's default of 208 KiB is too small for bursts.
 BUFFER_BYTES: Final = 4 * 1024 * 1024
 BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so that other clients are still served
 SOCKETS_PER_TURN: Final = 128

@@ -28,7 +28,7 @@ from balancer.cluster.store.tree.commands import (
 )
 from balancer.cluster.store.tree.tree import BUILT_IN, Event, EventType, Node, Session, Tree, cost, int32, split
 
-# These two limits keep one entry of the log below about 0.1 s, which is less than an election timeout.
+# These two limits bound the work for one entry of the log, during which a member sends no heartbeats.
 OPERATIONS_MAX: Final = 2_000  # of a `multi`; zkCli's `deleteall` sends 1,000
 EPHEMERALS_MAX: Final = 5_000  # of a session, which all end at once
 PATH_MAX: Final = 4_096  # characters; each event and each recursive watch reads the whole path
