@@ -19,13 +19,17 @@ class Clients:
         self.waiting = 0
         self.cookies: dict[bytes, int] = {}
         self.result = Result()
-        self._deadlines: Timeouts[Exchange] = Timeouts(timeline, scenario.deadline)
+        self._deadlines: dict[float, Timeouts[Exchange]] = {}  # by their length
+        self._timeline = timeline
         self._scenario = scenario
         self._sessions: dict[bytes, str] = {}  # by client: the backend that has answered its last request
 
     def begin(self, exchange: "Exchange") -> None:
         self.waiting += 1
-        self._deadlines.start(exchange)
+        seconds = exchange.request.patience or self._scenario.deadline
+        if seconds not in self._deadlines:
+            self._deadlines[seconds] = Timeouts(self._timeline, seconds)
+        self._deadlines[seconds].start(exchange)
 
     def end(self, exchange: "Exchange", seconds: float | None, backend: BackendState | None) -> None:
         """Count an exchange that has ended. `seconds` is as in `Result.add`."""

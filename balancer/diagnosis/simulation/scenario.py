@@ -23,6 +23,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
       settings, so chance does not decide which setting looks better.
     - `client`: the key for `consistent_hash` and for sessions.
     - `transfer`: the seconds that its body keeps the connection busy after the response head.
+    - `patience`: its client leaves after this time. None means the deadline of the scenario.
     """
 
     time: float
@@ -33,6 +34,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     method: bytes = b"GET"
     target: bytes = b"/"
     transfer: float = 0.0
+    patience: float | None = None
 
 
 CHECK: Final = Request(0.0, "health check", cost=0.01, target=b"/health")
