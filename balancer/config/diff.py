@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from balancer.config import model
+from balancer.config.model.pools import asks_for_limit
 from balancer.config.renames import NO_RENAMES, Renames, address_of
 from balancer.config.schema.scalars import shown
 
@@ -331,7 +332,17 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     yield from changed[:NAMES_MAX]
     if len(changed) > NAMES_MAX:
         yield f"and {len(changed) - NAMES_MAX:,} more changes of backends"
-    yield from _settings(old, new, ("name", "backends"))
+    yield from _settings(old, new, ("name", "backends", "adaptive_concurrency"))
+    yield from _adaptive_concurrency(old, new)
+
+
+def _adaptive_concurrency(old: model.Pool, new: model.Pool) -> Iterator[str]:
+    """Report the value in effect, which another strategy can change too."""
+    was, now = (_value(asks_for_limit(pool.strategy, pool.adaptive_concurrency)) for pool in (old, new))
+    if was != now:
+        yield f"adaptive_concurrency {was} becomes {now}"
+    elif old.adaptive_concurrency != new.adaptive_concurrency:
+        yield f"adaptive_concurrency stays {now}"
 
 
 def slow_start_of(pool: model.Pool, names: Collection[str], fresh: Collection[str]) -> str:

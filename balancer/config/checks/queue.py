@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from balancer.config.checks.foreign_variables import translated
 from balancer.config.checks.headers import values
+from balancer.config.model.pools import asks_for_limit
 from balancer.config.model.value_names import named
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.pools import Pool
@@ -56,7 +57,7 @@ def _why_no_queue(pool: Pool) -> str:
     """Return the reason why requests never wait in the pool's queue, or "" if they can wait."""
     if pool.queue_timeout is None:
         return "queue_timeout is off; remove one of the two"
-    if pool.adaptive_concurrency or _can_be_full(pool):
+    if asks_for_limit(pool.strategy, pool.adaptive_concurrency) or _can_be_full(pool):
         return ""
     return "the backends are never full; set their max_connections, or switch adaptive_concurrency on"
 

@@ -139,7 +139,7 @@ def _outliers(outliers: OutlierDetection, place: Path, source: Source) -> Iterat
             f"base_ejection ({written(outliers.base_ejection)}) is above max_ejection "
             f"({written(outliers.max_ejection)}); make base_ejection shorter, or max_ejection longer",
         )
-    if outliers.consecutive_failures is None and not outliers.failure_rate and not outliers.latency:
+    if not (outliers.consecutive_failures or outliers.failure_rate or outliers.latency or outliers.silent_after):
         yield source.problem(place, "everything in it is switched off; write outlier_detection: off", warning=True)
 
 

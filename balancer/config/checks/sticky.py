@@ -50,12 +50,12 @@ def _hash_by(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
     spot = (*place, "hash_by")
     by_address = pool.sticky is not None and pool.sticky.by == "address"
     if by_address and source.given((*place, "strategy")) and not source.damaged((*place, "strategy")):
-        yield source.problem(
-            (*place, "strategy"),
-            "has no effect with sticky: address, because the address of a client determines its backend; remove one of "
-            "the two",
-            warning=True,
-        )
+        why = "with sticky: address, because the address of a client determines its backend"
+        if pool.strategy == "adaptive" and pool.adaptive_concurrency is None:
+            message = f"only switches adaptive_concurrency on {why}; write adaptive_concurrency: true instead"
+        else:
+            message = f"has no effect {why}; remove one of the two"
+        yield source.problem((*place, "strategy"), message, warning=True)
     if not source.given(spot) or source.damaged(spot):
         return
     if pool.strategy != "consistent_hash" or by_address:

@@ -67,6 +67,11 @@ STRATEGY_NAMES: tuple[StrategyName, ...] = get_args(StrategyName)
 IGNORE_WEIGHTS: tuple[StrategyName, ...] = get_args(_IgnoresWeights)
 
 
+def asks_for_limit(strategy: str, adaptive_concurrency: bool | None) -> bool:
+    """Whether these two keys of a pool switch `adaptive_concurrency` on."""
+    return strategy == "adaptive" if adaptive_concurrency is None else adaptive_concurrency
+
+
 class BackendsFrom(Struct, frozen=True, kw_only=True):
     """Additional backends that register themselves in the cluster, one for each key below `prefix`."""
 
@@ -92,14 +97,14 @@ class Pool(Struct, frozen=True, kw_only=True):
     retry: Retry | None = Retry()  # None means off
     # Seconds after which a late request gets a copy. "on" means that the time is learned, and None means off.
     hedge: Literal["on"] | float | None = None
-    slow_start: float | None = 30.0  # seconds; None means off
+    slow_start: float | None = None  # seconds; None means off
     # If the share of usable backends is below this value, failed health checks no longer exclude a backend. 0 means
     # off.
     panic_threshold: float = 0.5
     # Seconds that a request waits while all backends are full. None means that the request does not wait.
     queue_timeout: float | None = 5.0
     queue_max: int = 1000  # waiting requests per worker
-    adaptive_concurrency: bool = True
+    adaptive_concurrency: bool | None = None  # None leaves it to the strategy; `finds_limit` has the result
     fair_by: str | None = None  # a template that identifies the client of a waiting request; None means off
     respect_retry_after: float | None = None  # the longest Retry-After that is obeyed, in seconds; None means off
     fastcgi: FastCgi | None = None  # None means HTTP
@@ -151,7 +156,8 @@ class Pool(Struct, frozen=True, kw_only=True):
     def finds_limit(self) -> bool:
         """Whether the pool limits its concurrency by itself when it is overloaded."""
         has_limits = any(backend.max_connections for backend in self.backends)
-        return self.adaptive_concurrency and self.queue_timeout is not None and not has_limits
+        asked = asks_for_limit(self.strategy, self.adaptive_concurrency)
+        return asked and self.queue_timeout is not None and not has_limits
 
 
 class ResolvedBackend(Struct, frozen=True, kw_only=True):

@@ -50,7 +50,7 @@ class OutlierDetection(Struct, frozen=True, kw_only=True):
     consecutive_failures: int | None = 5  # None means off
     # Whether to compare the failure rate of each backend with the failure rate of its pool, during `window`.
     failure_rate: bool = True
-    latency: bool = True  # gives slow backends a lower weight
+    latency: bool = False  # gives slow backends a lower weight
     # If several requests wait at a backend for this number of seconds without any response, the backend gets only
     # single requests. None means off.
     silent_after: float | None = 0.1

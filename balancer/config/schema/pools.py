@@ -211,7 +211,8 @@ class Pool(Base):
     strategy: Annotated[str, Kind(" or ".join(STRATEGY_NAMES), _strategy, {"enum": list(STRATEGY_NAMES)})] = key(
         "round_robin",
         description="How a backend is chosen. round_robin: each backend in turn, which is the simplest to predict. "
-        "adaptive uses the backend that will probably answer first, and needs no weights. "
+        "adaptive uses the backend that will probably answer first, and needs no weights; it also switches "
+        "`adaptive_concurrency` on. "
         "least_connections uses the backend with the fewest requests per weight; with more than 64 "
         "backends, the less loaded of two random ones. consistent_hash sends requests with the same `hash_by` to the "
         "same backend.",
@@ -292,9 +293,10 @@ class Pool(Base):
         "counts in `retry.budget`. off: copies are additional work for the backends.",
     )
     slow_start: Annotated[float | None, duration_or_off("1ms", "24h")] = key(
-        "30s",
+        "off",
         description="Time in which the traffic of a new or recovered backend grows to its full share, or off. It "
-        "does not apply when the balancer starts. 30s: usually enough to fill caches and warm up code.",
+        "does not apply when the balancer starts. 30s is usually enough to fill caches and warm up code. off: the "
+        "other backends carry the rest meanwhile, and may have no room for it.",
     )
     panic_threshold: Annotated[float, share_or_off("1%", "100%", off=0.0)] = key(
         "50%",
@@ -312,11 +314,12 @@ class Pool(Base):
         description="Number of waiting requests per worker. Further ones get 503, unless `priority` or `fair_by` lets "
         "them replace other requests. 1000: this limits the memory, and a longer queue could not be served in time.",
     )
-    adaptive_concurrency: Boolean = key(
-        True,
+    adaptive_concurrency: Boolean | None = key(
+        None,
         description="If the backends work mostly on requests whose clients have left, limit the requests that they "
         "get at once, and let the others wait in the queue. Has no effect if a backend has `max_connections`, or if "
-        "`queue_timeout` is off. true: the limit begins only when most requests fail anyway.",
+        "`queue_timeout` is off. Unset: true with `strategy: adaptive`, and otherwise false, because backends that "
+        "wait for a slow dependency look like overloaded ones.",
     )
     fair_by: Text | None = key(
         None,

@@ -255,9 +255,9 @@ class OutlierDetection(Base):
         "backends seldom fail five times in a row.",
     )
     latency: Boolean = key(
-        True,
-        description="Lower the weight of a backend that is much slower than the rest of the pool. true: the backend "
-        "is not ejected, so a wrong decision does little harm.",
+        False,
+        description="Lower the weight of a backend that is much slower than the rest of the pool. false: a backend "
+        "can be slow because of the requests that it gets, and the others may have no room for them.",
     )
     silent_after: Annotated[float | None, duration_or_off("10ms", "1h")] = key(
         "100ms",

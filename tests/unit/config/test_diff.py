@@ -26,7 +26,10 @@ def route(name: str, pool: str = "api", **more: Any) -> model.Route:
 BASE = model.Config(
     listeners=(model.Listener(name="web", bind=(bind(80),), routes=("orders", "everything")),),
     routes=(route("orders"), route("everything")),
-    pools=(model.Pool(name="api", backends=backends("a", "b")), model.Pool(name="web", backends=backends("c"))),
+    pools=(
+        model.Pool(name="api", backends=backends("a", "b"), slow_start=30.0),
+        model.Pool(name="web", backends=backends("c")),
+    ),
 )
 
 
@@ -175,6 +178,18 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         with_listener(tls=TLS),
         with_listener(tls=msgspec.structs.replace(TLS, min_version="1.3")),
         ["listener web: tls.min_version `1.2` becomes `1.3`"],
+    ),
+    (
+        "a strategy switches the limit on",
+        BASE,
+        with_pool(strategy="adaptive"),
+        ["pool api: strategy round_robin becomes adaptive, adaptive_concurrency false becomes true"],
+    ),
+    (
+        "a key says what the strategy said",
+        with_pool(strategy="adaptive"),
+        with_pool(strategy="adaptive", adaptive_concurrency=True),
+        ["pool api: adaptive_concurrency stays true"],
     ),
     (
         "settings of the process",

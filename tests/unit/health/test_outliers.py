@@ -10,7 +10,7 @@ from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import PROBATION, PROOF, OutlierDetector
 from tests.support.running.rows import failing
 
-SETTINGS = OutlierDetection()
+SETTINGS = OutlierDetection(latency=True)
 Brief = list[tuple[int, Verdict, str]]
 
 
@@ -284,7 +284,7 @@ def test_latency_detection_can_be_switched_off() -> None:
     assert slow_seconds(detector(3, OutlierDetection(latency=False)), 30, [0.3, 0.01, 0.01]) == []
 
 
-@pytest.mark.parametrize("settings", [OutlierDetection(latency=False), OutlierDetection(mode="observe")])
+@pytest.mark.parametrize("settings", [OutlierDetection(latency=False), OutlierDetection(mode="observe", latency=True)])
 def test_a_reload_that_forbids_lowered_shares_restores_them(settings: OutlierDetection) -> None:
     made = detector(3)
     slow_seconds(made, 5, [0.3, 0.01, 0.01])
@@ -301,7 +301,7 @@ def test_an_ejection_restores_the_full_share() -> None:
     assert made.share(0) == 1.0
 
 
-OBSERVE = OutlierDetection(mode="observe")
+OBSERVE = OutlierDetection(mode="observe", latency=True)
 
 
 def test_the_mode_observe_reports_everything_and_ejects_no_backend() -> None:

@@ -402,7 +402,7 @@ def test_an_ejected_regular_backend_takes_overflow_if_it_is_reachable(name: str,
 
 
 def test_a_slow_backend_gets_less_traffic() -> None:
-    settings = OutlierDetection(consecutive_failures=None, failure_rate=False, window=10.0)
+    settings = OutlierDetection(consecutive_failures=None, failure_rate=False, latency=True, window=10.0)
     standings = standings_of(pool_of(outlier_detection=settings))
     happened = []
     for second in range(1, 20):
@@ -1061,7 +1061,7 @@ def test_in_a_sticky_pool_only_added_backends_start_slowly() -> None:
 
 @pytest.mark.parametrize(("by", "slowed"), [("cookie", True), ("address", False)])
 def test_a_slow_backend_keeps_its_share_if_sessions_depend_on_the_shares(by: str, slowed: bool) -> None:
-    standings = sticky_pool(by, outlier_detection=OutlierDetection())
+    standings = sticky_pool(by, outlier_detection=OutlierDetection(latency=True))
     for second in range(1, 20):
         for name in "abc":
             standings.succeeded(ord(name), 20, AnswerTimes.alike(20, 20.0 if name == "a" else 0.2), float(second))

@@ -5,7 +5,7 @@ from balancer.errors import ConfigError, Problem
 from tests.support.running.rows import failing
 
 LIMITED = 'backends: [{address: "a:1", max_connections: 1}]'
-UNLIMITED = 'backends: ["a:1"], adaptive_concurrency: false'
+UNLIMITED = 'backends: ["a:1"]'
 
 
 def problems(route: str, pool: str, listener: str = "") -> list[Problem]:
@@ -20,7 +20,8 @@ def problems(route: str, pool: str, listener: str = "") -> list[Problem]:
 def test_keys_that_work_have_no_problems() -> None:
     rows = [
         ("priority: -9", LIMITED),
-        ("priority: 1", 'backends: ["a:1"], fair_by: "{client}"'),
+        ("priority: 1", 'backends: ["a:1"], fair_by: "{client}", adaptive_concurrency: true'),
+        ("priority: 1", 'backends: ["a:1"], fair_by: "{client}", strategy: adaptive'),
         ("priority: +9", f'{LIMITED}, fair_by: "{{client}} {{user}}"'),
         ('priority: "{header.X-Priority}"', f"{UNLIMITED}, respect_retry_after: 1m"),
         ('priority: "{1}", match: {path_regex: "/([0-9])/.*"}', LIMITED),
@@ -39,13 +40,18 @@ def test_each_mistake_is_one_problem_with_advice() -> None:
         (("priority: high", LIMITED), False, "from -9 (last) to 9 (first)"),
         (('priority: "{cleint}"', LIMITED), False, "did you mean {client}?"),
         (("priority: 1", UNLIMITED), True, "set their max_connections"),
+        (("priority: 1", f"{UNLIMITED}, strategy: adaptive, adaptive_concurrency: false"), True, "never full"),
         (("priority: 1", f"{LIMITED}, queue_timeout: off"), True, "queue_timeout is off"),
         (("", f"{LIMITED}, fair_by: client"), False, 'such as "{client}"'),
         (("", f"{LIMITED}, fair_by: $remote_addr"), False, "write {client}"),
         (("", f'{UNLIMITED}, fair_by: "{{client}}"'), True, "set their max_connections"),
         (("", f"{LIMITED}, respect_retry_after: 2h"), False, "1s to 1h"),
         (("", f'{LIMITED}, fair_by: "{{user}}"', "tcp: app"), False, "only has the values {client} and {host}"),
-        (("", 'backends: ["a:1"], fair_by: "{client}"', "tcp: app"), True, "set their max_connections"),
+        (
+            ("", 'backends: ["a:1"], fair_by: "{client}", strategy: adaptive', "tcp: app"),
+            True,
+            "set their max_connections",
+        ),
         (("", f"{LIMITED}, respect_retry_after: 1m", "tcp: app"), True, "only gets TCP connections"),
     ]
     assert failing(check, rows) == []
