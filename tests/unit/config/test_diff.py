@@ -183,7 +183,7 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         "a strategy switches the limit on",
         BASE,
         with_pool(strategy="adaptive"),
-        ["pool api: strategy round_robin becomes adaptive, adaptive_concurrency false becomes true"],
+        ["pool api: strategy `round_robin` becomes `adaptive`, adaptive_concurrency false becomes true"],
     ),
     (
         "a key says what the strategy said",
