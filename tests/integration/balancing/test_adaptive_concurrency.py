@@ -31,6 +31,7 @@ class Shop:
     def __init__(self, site: CrowdedSite, folder: Path, workers: int, settings: dict[str, Any]) -> None:
         self.site = site
         pool = {"backends": self.addresses(0, 1), "queue_timeout": "1s", "retry": {}, "outlier_detection": {}}
+        pool["adaptive_concurrency"] = True
         log = {"fields": ["all", "queue_ms"]}
         route = {"name": "app", "pool": "app", "priority": "{header.X-Priority}", "access_log": log}
         listeners = {"web": {"bind": "127.0.0.1:0"}}

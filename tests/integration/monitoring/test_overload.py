@@ -66,7 +66,7 @@ def impatient_clients(address: tuple[str, int], path: str, sources: Sequence[str
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ExitStack() as stack:
-        queue = {"queue_timeout": "5s", "queue_max": 4}
+        queue = {"queue_timeout": "5s", "queue_max": 4, "adaptive_concurrency": True}
         pools = {
             name: {"backends": [f"127.0.0.1:{stack.enter_context(OneSlot()).port}" for _ in range(2)], **queue}
             for name in POOLS
