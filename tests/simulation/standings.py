@@ -223,6 +223,7 @@ class Simulation:
         detection = OutlierDetection(
             mode=rng.choice(("enforce", "enforce", "enforce", "observe")),
             consecutive_failures=rng.choice((None, 3, 4)),
+            latency=True,
             window=rng.choice((1.0, WINDOW_MAX)),
             base_ejection=rng.uniform(0.3, 1.0),
             max_ejection=MAX_EJECTION,

@@ -5,6 +5,7 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
+from balancer.config.model import OutlierDetection, Pool
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
@@ -42,18 +43,26 @@ def test_the_defaults_help_if_one_backend_is_in_trouble(trouble: str, seed: int)
 
 def test_lower_shares_relieve_backends_that_are_too_small_for_their_weights() -> None:
     load = read_load(WORKLOADS / "w9-wrong.yaml")
-    assert simulate(scenario_of(load), replace(pool_of(load), strategy="weighted")).in_time > 0.84
+    pool = replace(pool_of(load), strategy="weighted", outlier_detection=OutlierDetection(latency=True))
+    assert simulate(scenario_of(load), pool).in_time > 0.84
+
+
+def guessing_pool(pool: Pool) -> Pool:
+    return replace(pool, slow_start=30.0, outlier_detection=OutlierDetection(latency=True), adaptive_concurrency=True)
 
 
 def test_the_campaign_finds_harm_if_protections_ignore_room_and_evidence() -> None:
     with ExitStack() as stack:
         for rule in ("headroom", "early trials", "others do better", "ramp lift"):
             stack.enter_context(RULES[rule].patch())
-        assert compare(100085).is_harm
+        site = draw(100085)
+        plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)
+        guessing, without = (100 * site.run(pool, 100085).in_time for pool in (guessing_pool(site.pool), plain))
+        assert guessing - without < -HARM
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_each_rule_can_be_switched_off(rule: str) -> None:
-    site, switch = draw(1), RULES[rule]
+    pool, switch = guessing_pool(draw(1).pool), RULES[rule]
     with switch.patch() as patched:
-        assert patched is not None or switch.settings(site.pool) != site.pool
+        assert patched is not None or switch.settings(pool) != pool
