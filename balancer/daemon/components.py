@@ -32,6 +32,7 @@ from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.daemon.names.saved_names import SavedNames
 from balancer.daemon.privileges import runtime_dir
@@ -111,7 +112,7 @@ class Components:
             coordination.connect(self.operator.reapply, session_secret)
             coordination.limits.connect(self.memory, self.workers)
             coordination.purges.connect(self.workers.cache)
-        self._name_refresh = NameRefresh(names, counted, self.operator.reapply)
+        self._name_refresh: NameRefresh = NameRefresh(names, self._dead_names, counted, self.operator.reapply)
         self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
@@ -122,13 +123,16 @@ class Components:
         config = self.config
         rows = max(config.workers, ROWS_MIN, opened.bindings.slots)
         self.memory = SharedMemory.create(rows=rows, backends=room_for(config), clients=config.rate_limit_clients)
-        self.standings = Standings(
+        self._dead_names = DeadNames(lambda slot: self.standings.serves(slot))
+        self.standings: Standings = Standings(
             send=lambda slot, message: self.workers.send(slot, message),
             workers=lambda: [child.slot for child in self.workers.ready()],
             counted=self._counted,
             rng=rng,
             now=monotonic,
             in_flight=lambda slot: self.memory.total(Area.IN_FLIGHT, slot),
+            unreachable=lambda slot: self._name_refresh.unreachable(slot),
+            reached=self._dead_names.succeeded,
         )
         self.workers: Workers = Workers(
             config.workers,
@@ -194,6 +198,8 @@ class Components:
         self.view.serve_generation(generation.generation, config, backends)
         yield
         yield from self.standings.configure_in_slices(config, backends, starting=generation.generation == 1)
+        yield
+        self._dead_names.configure(config, backends)
         yield
         self.health.configure(config, backends, generation.files)
         yield from self._certificates.configure(config, generation.files)

@@ -20,6 +20,7 @@ import uvloop
 from balancer.admin.changes import ReloadResult
 from balancer.config.model import Backend, Config, Pool
 from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.telemetry.aggregate import Aggregate
 
@@ -60,7 +61,7 @@ async def measure(count: int, seconds: float) -> tuple[float, float, float]:
         answered(*answer)  # type: ignore[arg-type]
 
     names.answered = count_answer  # type: ignore[method-assign]
-    running = asyncio.ensure_future(NameRefresh(names, Aggregate(), nothing).run())
+    running = asyncio.ensure_future(NameRefresh(names, DeadNames(lambda slot: True), Aggregate(), nothing).run())
     await asyncio.sleep(1.0)
     answers, cpu, began = 0, time.process_time(), time.monotonic()
     await asyncio.sleep(seconds)

@@ -29,6 +29,7 @@ from balancer.daemon.workers.messages import BackendStates, Outcomes, Results
 from balancer.health.checks import HealthTracker
 from balancer.health.known_backend import Address, BackendFacts, Happening, History, What
 from balancer.health.pool_standings import PoolStandings
+from balancer.health.recent_failures import ANY_URL
 from balancer.health.standing import Standing
 from balancer.health.trials import Trials
 from balancer.telemetry import events, metrics
@@ -60,7 +61,8 @@ class Standings:
     """The standings of all pools, and what each worker knows about these standings.
 
     `send(worker, message)` sends a message without waiting. `workers()` returns the numbers of the workers that serve.
-    `counted` receives the metrics. Use this object from one thread only.
+    `counted` receives the metrics. `unreachable(slot)` is called for failed connections and checks, and
+    `reached(slot, time)` for successes. Use this object from one thread only.
     """
 
     def __init__(
@@ -72,6 +74,8 @@ class Standings:
         rng: Random,
         now: Callable[[], float],
         in_flight: Callable[[int], int] = lambda slot: 0,
+        unreachable: Callable[[int], None] = lambda slot: None,
+        reached: Callable[[int, float], None] = lambda slot, time: None,
     ) -> None:
         self._send_to = send
         self._workers = workers
@@ -79,6 +83,8 @@ class Standings:
         self._rng = rng
         self._now = now
         self._in_flight = in_flight
+        self._unreachable = unreachable
+        self._reached = reached
         self._pools: dict[str, PoolStandings] = {}
         self._checksums: dict[str, int] = {}  # of the health checks, by pool
         self._places: dict[int, _Place] = {}
@@ -216,6 +222,9 @@ class Standings:
             if place is not None:
                 self._happened(place.pool, place.pool.answered(slot, now))
         self._send()
+        for slot, url in message.failing:
+            if url == ANY_URL:
+                self._unreachable(slot)
         if message.failing:
             news = BackendStates(self._epoch, (), self._down_sent, message.failing)
             for other in self._workers():
@@ -223,11 +232,12 @@ class Standings:
                     self._send_to(other, news)
 
     def results(self, results: Iterable[Results]) -> None:
-        """Record the latest results of a worker. They only decide what operators see."""
+        """Record the latest results of a worker. They change no standing."""
         epoch = wall() - self._now()
         for each in results:
             if each.slot in self._places:
                 self._records.results(each.slot).add(each.succeeded_at, each.failures, epoch)
+                self._reached(each.slot, each.succeeded_at)
 
     def checked(self, slot: int, passed: bool, evidence: str, unanswered: bool = False, seconds: float = 0.0) -> None:
         """Process the result of a health check. The arguments are as in `ProbeResult`."""
@@ -238,8 +248,11 @@ class Standings:
         now, same_port = self._now(), slot not in self._checked_elsewhere
         self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
         happenings = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
-        if not passed:
-            self._unsent[place.pool.name] = place.pool
+        self._unsent[place.pool.name] = place.pool
+        if passed:
+            self._reached(slot, now)
+        else:
+            self._unreachable(slot)
         if happenings:
             self._happened(place.pool, happenings)
             if not self._sent_since_tick or any(happening.what in _RULINGS for happening in happenings):
@@ -388,6 +401,11 @@ class Standings:
         """Return the decision about the backend in `slot`, or None if no backend has this slot."""
         place = self._places.get(slot)
         return None if place is None else place.pool.standing(slot)
+
+    def serves(self, slot: int) -> bool:
+        """Whether `slot` has a backend that is not drained and has a weight above 0."""
+        place = self._places.get(slot)
+        return place is not None and place.pool.wanted(place.name).in_use > 0
 
     def faults(self, slot: int) -> Faults:
         """Return what went wrong lately at the address with this slot."""

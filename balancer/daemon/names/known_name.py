@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 UNKNOWN_AGAIN = 1.0
 """Seconds between two lookups of a name without addresses. Its backend gets no requests until an address is found."""
+DEAD_BACKOFF = 4.0
+"""The pause between the lookups of a dead name doubles when it has been dead for this many doubled pauses."""
 
 
 class Answer(NamedTuple):
@@ -55,13 +57,22 @@ def after(known: KnownName, answer: Answer, now: float, *, grace: float, family:
     return KnownName(tuple(dict.fromkeys(answer.found)), error=answer.error)
 
 
-def pause(known: KnownName, now: float, *, refresh: float | None, grace: float) -> float | None:
+def pause(
+    known: KnownName, now: float, *, refresh: float | None, grace: float, dead_since: float | None = None
+) -> float | None:
     """Return the seconds until the next lookup, or None for no lookup.
 
-    If `refresh` is None, a name with addresses is not looked up again.
+    If `refresh` is None, a name with addresses is not looked up again. `dead_since` is the time since which all its
+    addresses are unreachable. DNS may get the new ones a little later, so the lookups repeat with a backoff.
     """
     if not known.means:
         return UNKNOWN_AGAIN
+    if refresh is not None and dead_since is not None:
+        seconds = UNKNOWN_AGAIN
+        # Dead addresses that only the grace period keeps are as good as none, so there is no backoff.
+        while known.doubted_since is None and seconds < refresh and now - dead_since >= DEAD_BACKOFF * 2 * seconds:
+            seconds *= 2
+        return min(seconds, refresh)
     if refresh is None or known.doubted_since is None:
         return refresh
     return min(refresh, max(known.doubted_since + grace - now, UNKNOWN_AGAIN))

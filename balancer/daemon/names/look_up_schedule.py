@@ -4,6 +4,7 @@ Invariants: there are at most 50 lookups per second. Failing names never occupy 
 lookups of other names. This matters because a DNS server that does not answer occupies a thread for half a minute.
 """
 
+import math
 from collections.abc import Collection, Iterable
 from heapq import heappop, heappush
 from typing import NamedTuple
@@ -23,6 +24,8 @@ AT_ONCE = 4
 
 More than one is useful: while older lookups still wait, a new lookup may reach a DNS server that has just started.
 """
+HURRY_GAP = 1.0
+"""`hurry` leaves this many seconds between two lookups of a name, also if its servers come and go all the time."""
 
 _GOLDEN = 0.6180339887498949  # the multiples of this number, modulo 1, are evenly distributed
 
@@ -37,10 +40,11 @@ class Batch(NamedTuple):
 class _Name:
     """One name. `at` is the time of its next lookup, or None if there is none."""
 
-    __slots__ = ("at", "failing", "pause", "running")
+    __slots__ = ("at", "began", "failing", "pause", "running")
 
     def __init__(self) -> None:
         self.at: float | None = None
+        self.began = -math.inf  # the time of its last lookup
         self.pause: float | None = None
         self.failing = False
         self.running = 0
@@ -66,8 +70,8 @@ class LookUpSchedule:
         """Look up `name` every `pause` seconds, or never if `pause` is None.
 
         A new name is looked up for the first time within `pause` seconds, at a different time for each name. So the
-        names of a new configuration are not all due at the same time. `failing` means that the name has no address, or
-        that its last lookup failed.
+        names of a new configuration are not all due at the same time. `failing` means that the name has no address
+        that works, or that its last lookup failed.
         """
         known = self._names.get(name)
         if known is None:
@@ -80,6 +84,14 @@ class LookUpSchedule:
             first = 1.0
         known.pause, known.failing = pause, failing
         self._set(name, known, None if pause is None else now + first * pause)
+
+    def hurry(self, name: str, now: float) -> None:
+        """Make the next lookup of `name` due now, unless it is never looked up."""
+        known = self._names.get(name)
+        if known is not None and known.at is not None:
+            at = max(now, known.began + HURRY_GAP)
+            if at < known.at:
+                self._set(name, known, at)
 
     def take(self, now: float) -> Batch | None:
         """Return the names to look up now, or None if no lookup may begin now. Call `ended` after the lookups."""
@@ -139,6 +151,7 @@ class LookUpSchedule:
             if known.running < (AT_ONCE if failing else 1):
                 names.append(name)
                 known.running += 1
+                known.began = now
         return tuple(names)
 
     def _set(self, name: str, known: _Name, at: float | None) -> None:

@@ -1,6 +1,7 @@
 """Looks up the host names in use regularly, and applies changed addresses.
 
 `known_name` decides how an answer changes the addresses of a name. `look_up_schedule` decides when a name is looked up.
+`dead_names` finds the names that cannot wait for their next regular lookup.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ from balancer.admin.changes import ReloadResult
 from balancer.clock import monotonic
 from balancer.daemon.names.address_groups import Server
 from balancer.daemon.names.backend_names import TRIES_MAX, BackendNames
+from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.known_name import KnownName, pause
 from balancer.daemon.names.look_up_schedule import Batch, LookUpSchedule
 from balancer.telemetry import events, metrics
@@ -39,8 +41,11 @@ class NameRefresh:
     `counted` has the metrics of the backends.
     """
 
-    def __init__(self, names: BackendNames, counted: Aggregate, reapply: Callable[[], Awaitable[ReloadResult]]) -> None:
+    def __init__(
+        self, names: BackendNames, dead: DeadNames, counted: Aggregate, reapply: Callable[[], Awaitable[ReloadResult]]
+    ) -> None:
         self._names = names
+        self._dead = dead
         self._counted = counted
         self._reapply = reapply
         self._schedule = LookUpSchedule()
@@ -67,6 +72,16 @@ class NameRefresh:
                 await news.wait()
                 if timer is not None:
                     timer.cancel()
+
+    def unreachable(self, slot: int) -> None:
+        """Report a failed connection or health check. A name without another address is looked up at once."""
+        now = monotonic()
+        for name in self._dead.failed(slot, now):
+            known = self._names.known().get(name)
+            if known is not None:
+                self._plan(name, known, now)
+                self._schedule.hurry(name, now)
+                self._names.news.set()
 
     # ---- lookups
 
@@ -97,11 +112,14 @@ class NameRefresh:
                 self._plan(name, known, now)
                 self._log_failing(name, known)
         self._names.news.set()
+        dead = {name for name in done if self._dead.since(name) is not None}
+        if dead:  # another group of their addresses may work
+            await self._names.try_again(server for server in self._names.servers if server[0] in dead)
 
     def _plan(self, name: str, known: KnownName, now: float) -> None:
-        settings = self._names.settings
-        seconds = pause(known, now, refresh=settings.refresh, grace=settings.grace)
-        failing = known.failed or not known.means
+        settings, dead_since = self._names.settings, self._dead.since(name)
+        seconds = pause(known, now, refresh=settings.refresh, grace=settings.grace, dead_since=dead_since)
+        failing = known.failed or not known.means or dead_since is not None
         self._schedule.plan(name, now, seconds, failing=failing)
 
     def _log_failing(self, name: str, known: KnownName) -> None:

@@ -1,8 +1,9 @@
 """Host names of backends change while the daemon runs: they appear late, move, disappear, or have two addresses."""
 
 import json
+import socket
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -142,3 +143,41 @@ def test_backends_follow_changes_of_srv_records(tmp_path: Path) -> None:
             dns.records[service, "SRV"] = [f"10 5 {port} new.test.", f"20 1 {port} spare.test."]
             assert wait_until(lambda: told() == [(f"new.test:{port}", 5, False), spare], SOON)
             assert {get(daemon.address("web"), "/") for _ in range(8)} == {(200, NEW.encode())}
+
+
+@pytest.mark.ci
+def test_names_whose_addresses_all_fail_are_looked_up_until_dns_has_new_ones(tmp_path: Path) -> None:
+    """Nothing listens at the old address. Each pool notices this in another way."""
+    kinds = ("web", "tcp", "udp", "checked")
+    with closing(AddressServers(NEW)) as servers, DnsServer() as dns:
+        pools: dict[str, Any] = {}
+        for kind in (*kinds, "idle"):
+            dns.records[f"_{kind}._tcp.test.", "SRV"] = [f"0 1 {servers.port} {kind}.test."]
+            dns.records[f"{kind}.test.", "A"] = [OLD]
+            pools[kind] = {"backends": [f"srv:_{kind}._tcp.test."], "outlier_detection": "off"}
+        pools["checked"]["health_check"] = {"path": "/", "interval": "1s"}
+        configuration = {
+            "dns": {"refresh": "24h", "servers": [dns.address]},
+            "listeners": {
+                "web": {"bind": "127.0.0.1:0"},
+                **{kind: {"bind": "127.0.0.1:0", kind: kind} for kind in ("tcp", "udp")},
+            },
+            "routes": [{"name": kind, "match": {"path": f"/{kind}"}, "pool": kind} for kind in ("web", "checked")],
+            "pools": pools,
+        }
+        with Daemon(configuration, tmp_path) as daemon, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            dns.asked.clear()
+            assert get(daemon.address("web"), "/web")[0] == 502
+            with suppress(ConnectionError), socket.create_connection(daemon.address("tcp"), SOON) as tcp:
+                tcp.recv(1)
+            udp.sendto(b"?", daemon.address("udp"))
+            assert wait_until(lambda: all((f"{kind}.test.", "A") in dns.asked for kind in kinds), SOON)
+            dns.records |= {(f"{kind}.test.", "A"): [NEW] for kind in kinds}
+
+            def moved() -> set[str]:
+                found = json.loads(get(daemon.admin_address, "/api/v1/pools")[1])["pools"]
+                return {pool["name"] for pool in found if pool["backends"][0]["addresses"] == [f"{NEW}:{servers.port}"]}
+
+            assert wait_until(lambda: moved() == set(kinds), SOON)
+            assert wait_until(lambda: get(daemon.address("web"), "/checked") == (200, NEW.encode()), SOON)
+            assert ("idle.test.", "A") not in dns.asked

@@ -88,3 +88,12 @@ def test_a_name_is_looked_up_when_its_grace_period_ends() -> None:
     assert pause(doubted, 39.9, refresh=600.0, grace=30.0) == UNKNOWN_AGAIN
     assert pause(doubted, 10.0, refresh=10.0, grace=30.0) == 10.0
     assert pause(doubted, 10.0, refresh=None, grace=30.0) is None
+
+
+def test_a_dead_name_is_looked_up_with_a_backoff() -> None:
+    def pauses(known: KnownName, refresh: float | None) -> list[float | None]:
+        return [pause(known, now, refresh=refresh, grace=30.0, dead_since=0.0) for now in (0, 7, 8, 16, 32, 64, 1e9)]
+
+    assert pauses(KnownName((A,)), 10.0) == [1, 1, 2, 4, 8, 10, 10]
+    assert set(pauses(KnownName((A,), doubted_since=0.0), 10.0)) == {UNKNOWN_AGAIN}
+    assert set(pauses(KnownName((A,)), None)) == {None}

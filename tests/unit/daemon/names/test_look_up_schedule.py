@@ -131,3 +131,23 @@ def test_a_name_that_lost_its_address_is_looked_up_at_the_new_shorter_interval()
     clock.schedule.plan("n0", 100.0, 1.0, failing=True)
     clock.run(105.0)
     assert len([time for time in clock.began["n0"] if time >= 100.0]) >= 4
+
+
+def test_a_hurried_name_is_looked_up_at_once_but_only_once_per_second() -> None:
+    clock = planned(1, pause=1000.0)
+    clock.schedule.plan("never", 0.0, None, failing=False)
+    for step in range(12):
+        clock.run(step / 4)
+        clock.schedule.hurry("n0", clock.now)
+        clock.schedule.hurry("never", clock.now)
+    assert clock.began == {"n0": [0.0, 1.0, 2.0]}
+
+
+def test_thousands_of_hurried_names_keep_the_rate_and_do_not_delay_the_others() -> None:
+    clock = planned(5000, pause=1.0, failing=True)
+    clock.schedule.plan("good", 0.0, 10.0, failing=False)
+    for number in range(5000):
+        clock.schedule.hurry(f"n{number}", 0.0)
+    clock.run(30.0)
+    assert sum(map(len, clock.began.values())) <= 50 * 31
+    assert len(clock.began["good"]) >= 2

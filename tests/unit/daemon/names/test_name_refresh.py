@@ -3,15 +3,17 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+import msgspec
 import pytest
 from structlog.testing import capture_logs
 
 from balancer.admin.changes import ReloadResult
 from balancer.clock import monotonic
-from balancer.config.model import Backend, Config, Dns, Pool
+from balancer.config.model import Backend, Config, Dns, Pool, ResolvedBackend
 from balancer.daemon.names import name_refresh
 from balancer.daemon.names.address_groups import Groups
 from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.look_up_schedule import BATCH_SIZE
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.telemetry import events, metrics
@@ -30,7 +32,8 @@ class Scene:
         self.accepting = {"fd00::1"}
         self.counted = Aggregate()
         self.names = BackendNames(self.resolver, self.first_accepting)
-        self.refresh = NameRefresh(self.names, self.counted, self.reapply)
+        self.dead = DeadNames(lambda slot: True)
+        self.refresh = NameRefresh(self.names, self.dead, self.counted, self.reapply)
         self.config = Config(
             listeners=(),
             routes=(),
@@ -99,6 +102,23 @@ def test_a_server_that_refuses_connections_is_tried_at_its_other_address() -> No
         await asyncio.sleep(0.3)
         assert it.used["both"] == ["fd00::1"], "nothing is tried while connections work"
         it.counted.add(SUPERVISOR, [Sample(metrics.UPSTREAM_CONNECTS, ("p", "both", "failed"), [1.0])])
+        await it.until(lambda: it.used["both"] == ["10.0.0.1"])
+
+    run(work)
+
+
+def test_a_dead_address_that_the_grace_period_keeps_gives_way_to_the_other_ip_version(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(name_refresh, "TRY_EVERY", 3600.0)
+
+    async def work(it: Scene) -> None:
+        it.config = msgspec.structs.replace(it.config, dns=Dns(refresh=3600.0, grace=3600.0))
+        await it.use(again=True)
+        backend = ResolvedBackend(pool="p", name="both", host="both", address=("fd00::1", 80, ""), slot=7)
+        it.dead.configure(it.config, [backend])
+        it.resolver.known["both"], it.accepting = ["10.0.0.1"], {"10.0.0.1"}
+        it.refresh.unreachable(7)
         await it.until(lambda: it.used["both"] == ["10.0.0.1"])
 
     run(work)
