@@ -56,7 +56,7 @@ class Circuit(StrEnum):
 
 
 class _Breaker:
-    __slots__ = ("circuit", "healthy_since", "proven", "quiet_until", "relapsed", "spared", "times", "until")
+    __slots__ = ("circuit", "healthy_since", "proven", "quiet_until", "spared", "times", "until")
 
     def __init__(self) -> None:
         self.circuit = Circuit.CLOSED
@@ -66,7 +66,6 @@ class _Breaker:
         # one for each base_ejection that has passed since `healthy_since`.
         self.times = 0
         self.healthy_since = -inf
-        self.relapsed = False  # it was ejected again soon after its return
         # How many times the backend was recently reported as SPARED. The pause between two reports grows with this
         # number.
         self.spared = 0
@@ -134,7 +133,6 @@ class Ejections:
             why = maximum if count > 1 else "the pool has no other backend"
             return self.spare(slot, cause, f"{evidence}; {why}", now)
         forgiven = floor(min((now - breaker.healthy_since) / self._settings.base_ejection, breaker.times))
-        breaker.relapsed = now < breaker.healthy_since + self._settings.base_ejection
         breaker.times -= max(0, forgiven)
         if self._settings.mode == "observe":
             return self._open(slot, Circuit.OBSERVED, cause, evidence, now)
@@ -155,9 +153,6 @@ class Ejections:
         """End all ejections, because they were no fault of the backends. They do not lengthen later ejections."""
         ejected = [slot for slot, breaker in self._out.items() if breaker.circuit is not Circuit.OBSERVED]
         return [self.give_back(slot, OTHERS_FAIL, evidence, -inf) for slot in ejected]
-
-    def has_relapsed(self, slot: int) -> bool:
-        return self._breakers[slot].relapsed
 
     def ejection(self, slot: int) -> tuple[float, int] | None:
         """Return when the ejection ends, and the count that lengthens the next ejection. Return None if not ejected."""

@@ -20,7 +20,6 @@ from balancer.health.retry import UNREACHABLE
 if TYPE_CHECKING:
     from random import Random
 
-PROBATION = 3.0  # seconds
 FAILING = 2  # a backend with this many failures in a row is no better than one that would be ejected
 PROOF = 5  # after all backends have failed, a backend does better only with this many answers in a row
 RECHECK = 0.1  # seconds between two searches for a better backend while all fail; a search is O(backends)
@@ -35,7 +34,6 @@ class OutlierDetector:
     """
 
     __slots__ = (
-        "_answers_since",
         "_bucket_end",
         "_ejections",
         "_failed_at",
@@ -62,7 +60,6 @@ class OutlierDetector:
         self._settings = settings
         self._is_usable = is_usable
         self._is_backup = is_backup
-        self._answers_since: dict[int, float] = {}  # by slot: the first answer of an ejected backend after a failure
         self._failed_at: dict[int, float] = {}
         self._ejections = Ejections(settings, rng)
         self._reasons: dict[int, str] = {}  # of the last failure, by slot
@@ -109,7 +106,6 @@ class OutlierDetector:
         circuit = self._ejections.circuit(slot)
         if circuit is not None:
             self._reasons[slot] = reason
-            self._answers_since.pop(slot, None)
         if circuit is Circuit.HALF_OPEN and self._settings.mode == "enforce":
             return [self._ejections.trial_failed(slot, reason, now)]
         if circuit is not Circuit.CLOSED:
@@ -142,13 +138,8 @@ class OutlierDetector:
         return []
 
     def answered(self, slot: int, now: float) -> list[Decision]:
-        """Report that an ejected backend has answered a request. This ends the ejection, unless the backend has
-        relapsed. Then one answer has already been misleading, so it must answer without a failure for PROBATION.
-        """
+        """Report that an ejected backend has answered a request. This ends the ejection."""
         if not self.is_ejected(slot):
-            return []
-        since = self._answers_since.setdefault(slot, now)
-        if self.has_relapsed(slot) and not self.is_half_open(slot) and now < since + PROBATION:
             return []
         return [self._ejections.give_back(slot, "trial", "it answers requests again", now)]
 
@@ -159,7 +150,7 @@ class OutlierDetector:
         check before it has failed, or the backend was unreachable.
         """
         sees_trouble = failed_before or self.reason(slot) in UNREACHABLE
-        if not self.is_half_open(slot) and not (self.is_ejected(slot) and sees_trouble and not self.has_relapsed(slot)):
+        if not self.is_half_open(slot) and not (self.is_ejected(slot) and sees_trouble):
             return []
         return [self._ejections.give_back(slot, "health_check", "a health check passed", now)]
 
@@ -211,9 +202,6 @@ class OutlierDetector:
     def reason(self, slot: int) -> str:
         """Return the reason of the backend's last failure, or "" if it is unknown."""
         return self._reasons.get(slot, "")
-
-    def has_relapsed(self, slot: int) -> bool:
-        return self._ejections.has_relapsed(slot)
 
     def share(self, slot: int) -> float:
         """Return the share of its weight that the backend keeps. It is below 1 if the backend is slow."""
@@ -269,6 +257,5 @@ class OutlierDetector:
     def _forget(self, slot: int) -> None:
         self._streaks.pop(slot, None)
         self._unproven.pop(slot, None)
-        self._answers_since.pop(slot, None)
         self._rates.forget(slot)
         self._latencies.forget(slot)

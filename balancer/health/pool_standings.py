@@ -387,8 +387,7 @@ class PoolStandings:
         # A backup would attract the client addresses of the regular backends.
         if self._sticky is None or (self._sticky.by == "address" and self._is_backup(ejection.slot)):
             return False
-        has_relapsed = self._detector is not None and self._detector.has_relapsed(ejection.slot)
-        return ejection.cause != "trial" and not has_relapsed
+        return ejection.cause != "trial"
 
     def _may_keep_sessions(self, slot: int) -> bool:
         """A backend that answers with errors still knows its sessions. A refusal costs nothing if a retry follows."""

@@ -13,7 +13,6 @@ from balancer.balancing import pool as pools
 from balancer.balancing.failover import Failover
 from balancer.config import model
 from balancer.health import headroom, latency_outliers, pool_standings
-from balancer.health.ejection import Ejections
 from balancer.health.failure_rate import FailureRates
 from balancer.health.outliers import OutlierDetector
 from balancer.health.page_faults import PageFaults
@@ -59,7 +58,6 @@ RULES: dict[str, Switch] = {
     "skip pool": _returns(Failover, "_skips_pool", False),
     "early trials": _returns(PoolStandings, "_gets_early_trials", False),
     "others do better": _returns(OutlierDetector, "_has_better", True),
-    "relapse": _returns(Ejections, "has_relapsed", False),
     "headroom": _patched(headroom, "GAP", math.inf),
     "ramp lift": _patched(pools, "lifted", list),
     "session grace": _patched(pool_standings, "SESSION_GRACE", 0.0),

@@ -7,7 +7,7 @@ import pytest
 from balancer.config.model import OutlierDetection
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
 from balancer.health.latency_outliers import AnswerTimes
-from balancer.health.outliers import PROBATION, PROOF, OutlierDetector
+from balancer.health.outliers import PROOF, OutlierDetector
 from tests.support.running.rows import failing
 
 SETTINGS = OutlierDetection(latency=True)
@@ -449,26 +449,10 @@ def test_an_ejected_backend_that_answers_a_request_returns() -> None:
     assert made.answered(0, 1.0) == [], "it is in use"
 
 
-def relapsed() -> OutlierDetector:
-    """Return a detector whose backend 0 was ejected again at 2 s, a second after its return."""
+def test_one_answer_also_ends_an_ejection_that_follows_soon_after_the_last_one() -> None:
     made = detector()
-    fail(made, 0, 5)
-    made.answered(0, 1.0)
-    assert brief(fail(made, 0, 5, now=2.0)) == EJECTED_IN_A_ROW
-    return made
-
-
-def test_a_relapsed_backend_must_answer_for_three_seconds_without_a_failure() -> None:
-    made = relapsed()
-    assert made.answered(0, 3.0) == made.answered(0, 5.0) == fail(made, 0, 1, now=5.5) == []
-    assert made.answered(0, 6.0) == made.answered(0, 5.9 + PROBATION) == []
-    assert brief(made.answered(0, 6.0 + PROBATION)) == [(0, Verdict.RETURNED, "trial")]
-
-
-def test_an_ejection_long_after_the_last_one_is_no_relapse() -> None:
-    made = detector()
-    for now in (0.0, 2.0 + SETTINGS.base_ejection):
-        fail(made, 0, 5, now=now)
+    for now in (0.0, 2.0):
+        assert brief(fail(made, 0, 5, now=now)) == EJECTED_IN_A_ROW
         assert brief(made.answered(0, now + 1.0)) == [(0, Verdict.RETURNED, "trial")]
 
 
@@ -483,7 +467,6 @@ def test_a_check_ends_an_ejection_early_only_if_it_can_see_the_trouble(
     for _ in range(5):
         made.failed(0, reason, 0, 0.0)
     assert bool(made.checked_healthy(0, 1.0, failed_before=failed_before)) == returns
-    assert relapsed().checked_healthy(0, 3.0, failed_before=True) == []
 
 
 def test_all_ejections_end_when_the_other_backends_fail_too() -> None:
@@ -495,7 +478,6 @@ def test_all_ejections_end_when_the_other_backends_fail_too() -> None:
     [again] = fail(made, 0, 5, now=1.0)
     assert again.verdict is Verdict.EJECTED, "another backend does better now"
     assert again.seconds <= 1.1 * SETTINGS.base_ejection
-    assert not made.has_relapsed(0)
 
 
 def test_the_failures_of_a_shared_outage_eject_no_backend_afterwards() -> None:

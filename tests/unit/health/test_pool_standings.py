@@ -1038,11 +1038,11 @@ def test_a_refusing_backend_loses_its_sessions_at_once_if_no_retry_hides_the_ref
     assert (fail(standings, "a", reason="connect_failed"), with_sessions(standings)) == ([What.EJECTED], "")
 
 
-def test_a_relapsed_backend_loses_its_sessions_at_once() -> None:
+def test_each_ejection_of_a_backend_that_was_back_has_its_grace() -> None:
     standings = sticky_pool()
     fail(standings, "a", reason="status_500")
     standings.answered(ord("a"), 2.0)
-    assert (fail(standings, "a", now=3.0, reason="status_500"), with_sessions(standings)) == ([What.EJECTED], "")
+    assert (fail(standings, "a", now=3.0, reason="status_500"), with_sessions(standings)) == ([What.EJECTED], "a")
 
 
 @pytest.mark.parametrize(("by", "kept"), [("cookie", "C"), ("address", "")])
