@@ -68,6 +68,15 @@ def _usual_logs() -> Iterator[None]:
         structlog.reset_defaults()
 
 
+@pytest.fixture
+def virtual(tmp_path: Path) -> Iterator[object]:
+    """A daemon on a virtual clock, which `virtual.start(YAML)` starts."""
+    from tests.support.virtual.daemon import virtual_daemon  # it imports most of the product
+
+    with virtual_daemon(tmp_path) as daemon:
+        yield daemon
+
+
 @pytest.fixture(scope="session")
 def require_program() -> Callable[[str], Path]:
     """`require_program("nginx")` gives its path; without it the test is skipped, or fails when CI is set."""

@@ -6,7 +6,6 @@ The code of the daemon runs unchanged, because this module replaces `clock.monot
 import asyncio
 import heapq
 import logging
-import sys
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from typing import Any, cast
 import structlog
 
 from balancer import clock
+from tests.support.virtual.clock import replaced_everywhere
 
 # A connection to a backend. The protocol factory and the port lead to a transport and a protocol.
 Dial = Callable[[Callable[[], asyncio.Protocol], int], Coroutine[Any, Any, tuple[asyncio.Transport, asyncio.Protocol]]]
@@ -157,16 +157,10 @@ class WorkerLoop:
 @contextmanager
 def virtual_clock(now: Callable[[], float]) -> Iterator[None]:
     """Let every module of the daemon use the clock `now`, and log nothing."""
-    real = clock.monotonic
-    modules = [module for name, module in sys.modules.items() if name.startswith("balancer.")]
-    readers = [module for module in modules if getattr(module, "monotonic", None) is real]
     logging_before = structlog.get_config()
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-    for module in readers:
-        module.monotonic = now  # type: ignore[attr-defined]
     try:
-        yield
+        with replaced_everywhere("monotonic", clock.monotonic, now):
+            yield
     finally:
-        for module in readers:
-            module.monotonic = real  # type: ignore[attr-defined]
         structlog.configure(**logging_before)

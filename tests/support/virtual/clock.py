@@ -1,0 +1,89 @@
+"""An event loop on a virtual clock, and the replacement of the product's clocks.
+
+Invariant: time passes only while no callback is ready and no socket has an event. So a result never depends on the
+speed of the machine. This needs sockets that deliver at once, as socket pairs do.
+"""
+
+import asyncio
+import selectors
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+TURN = 1e-6  # seconds that each turn of the loop takes, so that no duration is zero
+START = 1000.0  # the product reads a time of 0 as "never"
+
+
+class _Selector(selectors.DefaultSelector):
+    def __init__(self, idle: Callable[[float | None], None]) -> None:
+        super().__init__()
+        self._idle = idle
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        events = super().select(0)
+        self._idle(0.0 if events else timeout)
+        return events
+
+
+class SteppedLoop(asyncio.SelectorEventLoop):
+    """Runs only within `run_until`. An exception of a callback or a task fails the test there."""
+
+    def __init__(self) -> None:
+        self.now = START
+        self.paused = False
+        self.errors: list[BaseException] = []
+        self._condition: Callable[[], object] = bool
+        self._limit = START
+        super().__init__(_Selector(self._pass_time))
+        self.set_exception_handler(
+            lambda _, context: self.errors.append(context.get("exception") or AssertionError(context["message"]))
+        )
+
+    def time(self) -> float:
+        return self.now
+
+    def run_until(self, condition: Callable[[], object], seconds: float) -> bool:
+        """Run until the loop is idle and `condition` holds, but at most for `seconds`. Return whether it holds."""
+        self._condition, self._limit = condition, self.now + seconds
+        self.run_forever()
+        if self.errors:
+            raise self.errors.pop(0)
+        return bool(condition())
+
+    def settle(self) -> None:
+        """Do all that is due now, unless the loop is running or paused."""
+        if not self.is_running() and not self.paused:
+            self.run_until(bool, 0.0)
+
+    def _pass_time(self, timeout: float | None) -> None:
+        if timeout == 0:
+            self.now += TURN
+        elif self.errors or self.now >= self._limit or self._condition():
+            self.stop()
+        else:
+            self.now = self._limit if timeout is None else min(self.now + timeout, self._limit)
+
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
+        """Call `func` in the loop, because virtual time would not wait for a thread."""
+
+        async def call() -> Any:
+            return func(*args)
+
+        return self.create_task(call())
+
+
+@contextmanager
+def replaced_everywhere(name: str, real: object, fake: object) -> Iterator[None]:
+    """Replace the global `name` in each module of the product where it is `real`."""
+
+    def swap(old: object, new: object) -> None:
+        for module_name, module in list(sys.modules.items()):
+            if module_name.startswith("balancer.") and getattr(module, name, None) is old:
+                setattr(module, name, new)
+
+    swap(real, fake)
+    try:
+        yield
+    finally:
+        swap(fake, real)  # also in modules that were imported meanwhile

@@ -1,0 +1,313 @@
+"""A whole daemon in the test's process, on a virtual clock: the supervisor's components and its workers.
+
+Tests get it as the fixture `virtual`. They are plain functions: time passes only in calls that wait.
+
+Invariant: when a call returns, the daemon has nothing more to do at this instant. So logs, events and metrics are
+complete, and a test needs neither polling nor margins.
+"""
+
+import asyncio
+import io
+import itertools
+import json
+import re
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from textwrap import dedent
+from typing import Any, TypeVar
+
+from balancer.admin.tokens import Tokens
+from balancer.daemon.components import Components
+from balancer.daemon.loading import loader_main
+from balancer.daemon.loading.loader_messages import GoodConfig
+from balancer.daemon.privileges.runtime_dir import RuntimeDir
+from balancer.daemon.starting.opened import Opened
+from balancer.telemetry import logs
+from balancer.transport.api.http_message import Request
+from tests.support.daemons.scripted import CutError, Message, request
+from tests.support.virtual.backends import Backend
+from tests.support.virtual.network import OWN_HOST, PATIENCE, Address, Connects, MemorySocket, NetworkLoop, Peer
+from tests.support.virtual.processes import NoSockets, Processes
+
+T = TypeVar("T")
+
+CLIENT = "198.51.100.7"
+_DEFAULTS = {
+    "workers": "1",
+    "listeners": "{web: {bind: 127.0.0.1:8080}}",
+    "routes": "[{name: all, pool: app}]",
+    "log": "{access: stdout}",
+}
+
+
+class Call:
+    """A request on a connection of its own, whose response is read in the background."""
+
+    def __init__(self, client: Peer, data: bytes) -> None:
+        self.response: Message | None = None
+        self.began = client.loop.now
+        self.seconds: float | None = None  # from the request to the end of the response or of the connection
+        self._client = client
+        self._method = data.partition(b" ")[0].decode()
+        client.watch(self._arrived)
+        client.send(data)
+
+    @property
+    def done(self) -> bool:
+        return self.seconds is not None
+
+    @property
+    def status(self) -> int:
+        """0 without a complete response."""
+        return 0 if self.response is None else self.response.status
+
+    def wait(self) -> Message:
+        self._client.loop.run_until(lambda: self.done, PATIENCE)
+        assert self.response is not None, f"no complete response: {self._client.ended or 'still open'}"
+        return self.response
+
+    def leave(self) -> None:
+        """Close the connection, as a client that gives up."""
+        if not self.done:
+            self.seconds = self._client.loop.now - self.began
+            self._client.close()
+
+    def _arrived(self) -> None:
+        try:
+            self.response = self._client.if_complete(lambda: self._client.response(self._method))
+        except CutError:
+            self.leave()
+        if self.response is not None:
+            self.leave()
+
+
+class VirtualDaemon:
+    """Each address has a backend that answers 200 at once, until the test changes it."""
+
+    components: Components
+
+    def __init__(self, folder: Path, stack: ExitStack, seed: int) -> None:
+        self.names: dict[str, list[str]] = {}  # the addresses of each host name that exists
+        self.loop = NetworkLoop(self._dial)
+        self.processes = Processes(self.loop, self.names)
+        self._path = folder / "balancer.yaml"
+        self._stack = stack
+        self._backends: dict[str, Backend] = {}
+        self._clients: list[Peer] = []
+        self._numbers = itertools.count()
+        self._events = io.StringIO()
+        self._tasks: set[asyncio.Task[Any]] = set()
+        stack.enter_context(self.processes.installed(seed))
+        stack.callback(self.loop.close)
+
+    # ---- the configuration
+
+    def start(self, text: str) -> None:
+        """Serve the YAML `text`. It may leave out the keys of `_DEFAULTS`."""
+        self._write(text)
+        loaded = loader_main.read(str(self._path))
+        assert isinstance(loaded, GoodConfig), loaded
+        config = loaded.config
+        assert config.coordination is None, "a virtual daemon has no cluster"
+        logs.configure(config.log.level, "json", self._events)
+        runtime = RuntimeDir.take(self._path.with_name("run"))
+        self._stack.callback(runtime.close)
+        self.run(self._start(loaded, Opened(NoSockets(), NoSockets(), runtime, loaded.files, Tokens(None, None))))
+
+    async def _start(self, loaded: GoodConfig, opened: Opened) -> None:
+        async def upgrade() -> str:
+            raise AssertionError("a virtual daemon cannot be upgraded")
+
+        parts = self.components = Components(
+            loaded.config,
+            str(self._path),
+            opened,
+            has_predecessor=False,
+            reload=lambda: self._background(parts.reloader.reload()),
+            upgrade=upgrade,
+        )
+        self._stack.callback(self._stop)
+        await parts.reloader.start(loaded.config, dict(loaded.files), parts.workers.slots)
+        is_sole = asyncio.Event()
+        is_sole.set()
+        self._background(parts.run(is_sole))
+        parts.workers.failed.add_done_callback(asyncio.Future.result)
+        await parts.workers.start()
+        parts.view.ready = True
+
+    def reload(self, text: str) -> None:
+        self._write(text)
+        result = self.run(self.components.reloader.reload())
+        assert result.ok, result
+
+    def _write(self, text: str) -> None:
+        text = dedent(text)
+        missing = [f"{key}: {value}" for key, value in _DEFAULTS.items() if not re.search(rf"(?m)^{key}:", text)]
+        self._path.write_text("\n".join([text, *missing, ""]))
+
+    def _stop(self) -> None:
+        async def cancel_all() -> None:
+            self.components.reloader.close()
+            self.components.workers.stopping = True
+            others = asyncio.all_tasks() - {asyncio.current_task()}
+            for task in others:
+                task.cancel()
+            await asyncio.gather(*others, return_exceptions=True)
+
+        self.run(cancel_all())
+        self.components.memory.close()
+
+    # ---- time
+
+    @property
+    def now(self) -> float:
+        return self.loop.now
+
+    def advance(self, seconds: float) -> None:
+        self.loop.run_until(bool, seconds)
+
+    def until(self, condition: Callable[[], object], within: float = PATIENCE) -> float:
+        """Let time pass until `condition` holds. Return the seconds that this took."""
+        began = self.now
+        assert self.loop.run_until(condition, within), f"the condition does not hold within {within:g} s"
+        return self.now - began
+
+    @contextmanager
+    def paused(self, seconds: float) -> Iterator[None]:
+        """Stop the daemon for `seconds`. What peers send within the block arrives meanwhile."""
+        self.loop.paused = True
+        try:
+            yield
+        finally:
+            self.loop.paused = False
+        self.loop.now += seconds
+        self.advance(0)
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        task = self.loop.create_task(work)
+        self.until(task.done)
+        return task.result()
+
+    def _background(self, work: Coroutine[Any, Any, object]) -> None:
+        def ended(task: "asyncio.Task[object]") -> None:
+            self._tasks.discard(task)
+            if not task.cancelled():
+                task.result()
+
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(ended)
+
+    # ---- backends
+
+    def backend(self, address: str) -> Backend:
+        """Return the backend at `IP:PORT`, or at the path of a Unix socket. It can be scripted before `start`."""
+        if address not in self._backends:
+            self._backends[address] = Backend(self.loop, address)
+        return self._backends[address]
+
+    def backends(self, pool: str | None = None) -> list[Backend]:
+        """Return the backends of a pool, or of all pools, in the order of the configuration."""
+        resolved = self.components.reloader.generation.backends
+        addresses = (each.address for each in resolved if pool in (None, each.pool))
+        return [self.backend(path or f"{host}:{port}") for host, port, path in addresses]
+
+    def _dial(self, address: Address, far: MemorySocket, is_check: bool) -> Connects:
+        backend = self.backend(address if isinstance(address, str) else f"{address[0]}:{address[1]}")
+        far.address = address
+        if backend.connects == "accept":
+            backend.accept(far, is_check)
+        elif backend.connects == "refuse":
+            far.close()
+        return backend.connects
+
+    # ---- clients
+
+    def connect(self, listener: str | None = None, *, worker: int | None = None, source: str = CLIENT) -> Peer:
+        """Open a connection. By default, it goes to the first listener, and to each worker in turn."""
+        number, slots = next(self._numbers), self.components.workers.slots
+        chosen = next(each for each in self.components.config.listeners if listener in (None, each.name))
+        server = self.processes.workers[slots[number % len(slots)] if worker is None else worker].server
+        sock = self.loop.new_socket()
+        sock.address, sock.other.address = (source, 1024 + number % 60000), (OWN_HOST, chosen.bind[0].port)
+        self._background(server.listeners.adopt(chosen.name, sock.other))
+        self._clients.append(Peer(self.loop, sock))
+        self.loop.settle()
+        return self._clients[-1]
+
+    def begin(self, target: str = "/", *fields: str, method: str = "GET", body: bytes = b"", **where: Any) -> Call:
+        """Send a request without waiting for its response. `where` has the arguments of `connect`."""
+        return Call(self.connect(**where), request(target, *fields, method=method, body=body))
+
+    def ask(self, target: str = "/", *fields: str, **options: Any) -> Message:
+        """Send a request as `begin` does, and wait for its response."""
+        return self.begin(target, *fields, **options).wait()
+
+    def traffic(self, rate: float, seconds: float, target: str = "/", *fields: str, **options: Any) -> list[Call]:
+        """Begin `rate` requests per second for `seconds`. The last ones may still be in flight afterwards."""
+        calls: list[Call] = []
+        for number in range(round(rate * seconds)):
+            self.loop.call_later(number / rate, lambda: calls.append(self.begin(target, *fields, **options)))
+        self.advance(seconds)
+        return calls
+
+    # ---- what the daemon reports
+
+    def log(self, **expected: object) -> list[dict[str, Any]]:
+        """Return the lines of the access logs that have these values."""
+        return _having(map(json.loads, self.processes.access_lines), expected)
+
+    def logged(self, **expected: object) -> dict[str, Any]:
+        """Return the only line of the access logs that has these values."""
+        lines = self.log(**expected)
+        assert len(lines) == 1, f"{len(lines)} lines have {expected}; the last of all are {self.log()[-5:]}"
+        return lines[0]
+
+    def events(self, name: str | None = None, **expected: object) -> list[dict[str, Any]]:
+        lines = map(json.loads, self._events.getvalue().splitlines())
+        return _having(lines, expected if name is None else {"event": name, **expected})
+
+    def metric(self, family: str, **labels: str) -> float:
+        """Return the sum of the samples that have `labels`."""
+        samples = (line.rpartition(" ") for line in self.run(self._admin("GET", "/metrics", b"")).splitlines())
+        return sum(
+            float(value)
+            for name, _, value in samples
+            if name.partition("{")[0] == family and all(f'{key}="{text}"' in name for key, text in labels.items())
+        )
+
+    def admin(self, path: str, method: str = "GET", body: object = None) -> Any:
+        """Call the admin API, for example `/api/v1/status`, and return its JSON."""
+        return json.loads(self.run(self._admin(method, path, b"" if body is None else json.dumps(body).encode())))
+
+    async def _admin(self, method: str, path: str, body: bytes) -> str:
+        headers = {"host": "localhost", "content-type": "application/json"}
+        response = await self.components.admin_api(Request(method, path, "1.1", headers, body))
+        content = response.body
+        if not isinstance(content, bytes):
+            content = b"".join(content if isinstance(content, tuple) else [piece async for piece in content])
+        assert response.status < 400, f"{response.status}: {content!r}"
+        return content.decode()
+
+    def assert_at_rest(self) -> None:
+        """End all connections. Then nothing may stay in flight."""
+        for client in self._clients:
+            client.close()
+        for backend in self._backends.values():
+            backend.crash()
+        servers = [worker.server for worker in self.processes.workers.values()]
+        self.until(lambda: not any(server.in_flight() or server.downstreams for server in servers), 120.0)
+
+
+def _having(lines: Iterator[dict[str, Any]], expected: dict[str, object]) -> list[dict[str, Any]]:
+    return [line for line in lines if all(line.get(key) == value for key, value in expected.items())]
+
+
+@contextmanager
+def virtual_daemon(folder: Path, seed: int = 0) -> Iterator[VirtualDaemon]:
+    """Only one can exist at a time. `seed` decides all random choices of the daemon."""
+    with ExitStack() as stack:
+        daemon = VirtualDaemon(folder, stack, seed)
+        yield daemon
+        daemon.assert_at_rest()

@@ -1,0 +1,164 @@
+"""Runs the processes of a daemon inside the test's process: the workers, the loader and the writers of logs.
+
+This module has all replacements of the product's parts. Everything else in a virtual daemon is the real code.
+"""
+
+import asyncio
+import itertools
+import logging
+import os
+import socket
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgspec
+import pytest
+import structlog
+
+from balancer.config.model import Config
+from balancer.daemon import components
+from balancer.daemon.health.health_schedule import HealthSchedule
+from balancer.daemon.loading import loader_main
+from balancer.daemon.loading.file_contents import read_replaced
+from balancer.daemon.loading.loader import Loader
+from balancer.daemon.loading.loader_messages import Answer
+from balancer.daemon.names import look_up
+from balancer.daemon.names.known_name import Answer as NameAnswer
+from balancer.daemon.processes.process_setup import Settling
+from balancer.daemon.workers import worker_main, worker_process, worker_slots
+from balancer.daemon.workers.listening_sockets import ListeningSockets, SocketPlan
+from balancer.daemon.workers.messages import Message, Start
+from balancer.daemon.workers.worker_process import WorkerProcess
+from balancer.proxy.server import ProxyServer
+from balancer.telemetry import access_logs
+from balancer.telemetry.recent_events import RECENT, RecentEvents
+from balancer.transport.ipc.message_channel import Channel, pair
+from balancer.transport.probes import farewell, probe
+from balancer.transport.sockets import loop_transports
+from tests.support.virtual.clock import START, replaced_everywhere
+from tests.support.virtual.network import NetworkLoop
+
+
+class NoSockets(ListeningSockets):
+    """Binds no address. The test gives each connection to a worker."""
+
+    def plan(self, config: Config) -> SocketPlan:
+        return super().plan(msgspec.structs.replace(config, listeners=()))
+
+
+class LocalWorker(worker_main.Worker):
+    """A worker, and the part of `Popen` that the supervisor uses. `exit` becomes readable when it has ended."""
+
+    def __init__(self, start: Start) -> None:
+        super().__init__(start)
+        self.pid = os.getpid()
+        self.exit, self._alive = os.pipe()
+        self._task = asyncio.ensure_future(self.run())
+        self._task.add_done_callback(self._exited)
+
+    @property
+    def server(self) -> ProxyServer:
+        return self._serving()
+
+    def _exited(self, task: "asyncio.Task[int]") -> None:
+        os.close(self._alive)
+        self._channel.close()
+        if not task.cancelled():
+            task.result()
+
+    def _lost(self, reason: str) -> None:
+        """A real orphan sets an alarm, which would end the test's process."""
+
+    def wait(self) -> int:
+        return 0
+
+    def kill(self) -> None:
+        assert self._task.done(), "the supervisor kills a worker"
+
+
+class _LocalLoader(Loader):
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        self._path = path
+
+    async def _answer(self, question: bytes) -> Answer:
+        return read_replaced(loader_main._WANTED.decode(question)) if question else loader_main.read(self._path)
+
+
+class _MemoryLog:
+    finished = True
+
+    def __init__(self, lines: list[bytes], *_: object, **__: object) -> None:
+        self.append = lines.append
+
+    def _ignore(self, *_: object, **__: object) -> None:
+        pass
+
+    limit = report_losses = reopen = finish = release = close = _ignore
+
+
+class Processes:
+    """`names` has the addresses of each host name that exists."""
+
+    def __init__(self, loop: NetworkLoop, names: Mapping[str, list[str]]) -> None:
+        self.workers: dict[int, LocalWorker] = {}
+        self.access_lines: list[bytes] = []
+        self._loop = loop
+        self._names = names
+
+    @contextmanager
+    def installed(self, seed: int) -> Iterator[None]:
+        loop, seeds = self._loop, itertools.count(seed * 1000)
+        epoch = time.time() // 60 * 60 - START  # near the real date, at which the certificates of tests are valid
+        fakes: dict[str, tuple[object, object]] = {
+            "monotonic": (time.monotonic, loop.time),
+            "wall": (time.time, lambda: epoch + loop.now),
+            "Random": (Random, lambda given=None: Random(next(seeds) if given is None else given)),
+        }
+        with ExitStack() as stack:
+            for name, (real, fake) in fakes.items():
+                stack.enter_context(replaced_everywhere(name, real, fake))
+            self._replace(stack.enter_context(pytest.MonkeyPatch.context()))
+            stack.callback(structlog.reset_defaults)
+            stack.callback(RECENT.take)
+            RECENT.take()
+            yield
+
+    def _replace(self, patch: pytest.MonkeyPatch) -> None:
+        loop = self._loop
+        patch.setitem(HealthSchedule.__init__.__kwdefaults__ or {}, "now", loop.time)
+        patch.setattr(worker_slots, "spawn", self._spawn)
+        patch.setattr(components, "Loader", _LocalLoader)
+        patch.setattr(access_logs, "AccessLog", partial(_MemoryLog, self.access_lines))
+        patch.setattr(logging, "basicConfig", lambda **_: None)
+        patch.setattr(worker_main, "RECENT", RecentEvents())  # the supervisor already has the events of this process
+        patch.setattr(worker_main, "settle_memory", lambda: None)
+        patch.setattr(worker_main, "connection_budget", lambda: 10**6)
+        patch.setattr(Settling, "settle", lambda _: None)
+        patch.setattr(look_up, "_look_up", self._look_up)
+        patch.setattr(look_up.LookUpThreads, "run", lambda _, work: loop.run_in_executor(None, work))
+        patch.setattr(farewell, "_farewells", {})  # its entry would keep the loop alive
+        patch.setattr(probe, "socket", SimpleNamespace(**{**vars(socket), "socket": lambda *_: loop.new_socket()}))
+        patch.setattr(loop_transports, "new_socket", lambda target: (loop.new_socket(), target[2] or target[:2]))
+
+    def _look_up(self, name: str, *_: object) -> NameAnswer:
+        found = self._names.get(name)
+        return NameAnswer(tuple(found)) if found else NameAnswer(error="Name or service not known")
+
+    def _spawn(self, slot: int, orders_for: Callable[[int, int], Start], *callbacks: Any) -> WorkerProcess:
+        ours, theirs = pair()
+        orders = orders_for(slot, theirs.detach())
+        if orders.rows > 1:  # the worker owns these descriptors
+            outlets = tuple(map(os.dup, orders.outlets))
+            orders = msgspec.structs.replace(orders, inbox=os.dup(orders.inbox), outlets=outlets)
+        worker = self.workers[slot] = LocalWorker(orders)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(worker_process, "exit_descriptor", lambda _: worker.exit)
+            child = WorkerProcess(slot, cast("Any", worker), *callbacks)
+        child.channel = Channel(ours, Message, received=child.received, lost=child.lost)
+        return child
