@@ -80,9 +80,9 @@ def address_after(process: subprocess.Popen[str], word: str) -> str:
 
 def test_ci_runs_the_test_command_of_the_readme_and_then_all_further_tests(project: Path) -> None:
     _, tests = command_lines(project)
-    lines = (project / ".ci" / "run").read_text(encoding="utf-8").splitlines()
-    assert f"{tests} || exit" in lines
-    assert lines[-1] == ".venv/bin/pytest -m ci"
+    script = (project / ".ci" / "run").read_text(encoding="utf-8")
+    assert f"\n    {tests}\n}}" in script
+    assert "\n    .venv/bin/pytest -m ci\n}" in script
 
 
 @pytest.mark.ci
