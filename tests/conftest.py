@@ -9,6 +9,7 @@ import inspect
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from importlib import import_module
@@ -28,6 +29,20 @@ from tests.support.real_parts.programs import require_program as _require_progra
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     sys.dont_write_bytecode = False
+
+# Tests and their child processes must not see the settings of this machine or its user.
+_PROXIES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
+_OF_THE_USER = (
+    *("LC_", "LANGUAGE", "NO_COLOR", "FORCE_COLOR", "COLUMNS", "LINES", "NOTIFY_SOCKET", "LISTEN_", "ETCDCTL_"),
+    *("BALANCER_ADMIN", "BALANCER_ENDPOINTS", "BALANCER_ETCD_"),
+)
+if _proxy := os.environ.get("https_proxy") or os.environ.get("HTTPS_PROXY"):  # some tests install packages
+    os.environ.setdefault("PIP_PROXY", _proxy)
+    os.environ.setdefault("npm_config_https_proxy", _proxy)
+for _name in [name for name in os.environ if name.lower() in _PROXIES or name.startswith(_OF_THE_USER)]:
+    del os.environ[_name]
+os.environ.update(LANG="C.UTF-8", TZ="UTC")
+time.tzset()
 
 # A balancer may run on this machine. Commands that do not name a daemon would find it, and change it.
 os.environ["BALANCER_ADMIN"] = "unix:/the/tests/must/name/a/daemon"

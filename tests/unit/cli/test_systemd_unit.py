@@ -1,5 +1,6 @@
 """The unit that `balancer systemd-unit` prints: systemd accepts it, and it fits the file and the installation."""
 
+import os
 import re
 import subprocess
 import sys
@@ -28,13 +29,26 @@ def setting(text: str, name: str) -> str:
     return str(value)
 
 
+def verified(unit: Path) -> tuple[int, str]:
+    """Return the exit code and the warnings of systemd. It sees none of this machine's units, which may have faults."""
+    unit.with_name("sysinit.target").write_text("[Unit]\n")  # each service requires it
+    verify = ["systemd-analyze", "verify", "--man=no", str(unit)]
+    environ = {**os.environ, "SYSTEMD_UNIT_PATH": str(unit.parent)}
+    done = subprocess.run(verify, env=environ, capture_output=True, text=True, timeout=60, check=False)
+    return done.returncode, done.stderr
+
+
 @pytest.mark.real_part("systemd-analyze")
 @pytest.mark.parametrize("name", ["balancer.yaml", """50% "off" $HOME \\ it's.yaml"""])
 def test_systemd_accepts_the_unit_for_any_file_name(tmp_path: Path, name: str) -> None:
     (tmp_path / "balancer.service").write_text(printed(tmp_path, name=name))
-    verify = ["systemd-analyze", "verify", "--man=no", str(tmp_path / "balancer.service")]
-    done = subprocess.run(verify, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert verified(tmp_path / "balancer.service") == (0, "")
+
+
+@pytest.mark.real_part("systemd-analyze")
+def test_the_check_with_systemd_finds_an_unknown_key(tmp_path: Path) -> None:
+    (tmp_path / "balancer.service").write_text(printed(tmp_path).replace("OOMPolicy", "OomPolicy"))
+    assert "OomPolicy" in verified(tmp_path / "balancer.service")[1]
 
 
 def test_the_time_limit_for_a_stop_is_longer_than_the_grace_times_of_the_file(tmp_path: Path) -> None:
