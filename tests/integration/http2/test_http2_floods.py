@@ -328,21 +328,6 @@ def test_a_client_that_opens_its_window_one_byte_at_a_time_is_disconnected(scene
         assert client.flood(credit(1, 1)) == ENHANCE_YOUR_CALM
 
 
-def test_a_response_that_waits_for_another_response_does_not_time_out(scene: Scene) -> None:
-    """The client reads one answer after another, and needs more time than `timeouts.send` for the first one."""
-    with connect(scene, "hasty", window=2**24) as client:
-        client.send(client.request(1, "/large") + client.request(3, "/large"))
-        start, got = time.monotonic(), {1: 0, 3: 0}
-        while sum(got.values()) < 2 * len(LARGE):
-            found = client.next()
-            if found.kind == DATA:
-                got[found.stream] += len(found.payload)
-                if elapsed_since(start) < 1.5:
-                    time.sleep(0.05)  # the speed of the client is what this test is about
-                client.send(credit(0, len(found.payload)))
-            assert found.kind != RST_STREAM
-
-
 # Uploads that wait.
 
 

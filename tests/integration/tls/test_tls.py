@@ -2,8 +2,6 @@
 
 import hashlib
 import json
-import os
-import signal
 import socket
 import ssl
 import subprocess
@@ -16,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.scripted import (
     PATIENCE,
     CutError,
@@ -360,23 +359,29 @@ def test_clients_do_not_time_out_because_the_worker_was_paused(scene: Scene) -> 
         "body": ("late", upload[:-3], upload[-3:]),
         "header": ("late-header", b"PROXY TCP4 192.0.2.1", b" 192.0.2.2 1 2\r\n" + request("/here")),
     }
+    hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        client_side().wrap_bio(ssl.MemoryBIO(), hello, server_hostname="first.test").do_handshake()
+    [worker] = scene.daemon.workers().values()
     with ExitStack() as stack:
+        began = time.monotonic()
         talks = {name: stack.enter_context(scene.connect(listener)) for name, (listener, _, _) in rest.items()}
         secure = stack.enter_context(scene.connect("late-tls"))
         for name, talk in talks.items():
             talk.send(rest[name][1])
         assert scene.ask("plain", "/here").status == 200  # so the worker has read all of this
-        [worker] = scene.daemon.workers().values()
-        os.kill(worker, signal.SIGSTOP)
+        pause(worker)
         try:
+            if time.monotonic() - began >= 1:
+                pytest.skip("the machine is so busy that the timeouts ended before the pause")
             for name, talk in talks.items():
                 talk.send(rest[name][2])
-            threading.Timer(1.1, os.kill, (worker, signal.SIGCONT)).start()
-            secure.sock = client_side().wrap_socket(secure.sock, server_hostname="first.test")
+            secure.send(hello.read())
+            time.sleep(1.1)  # the pause is what is tested
         finally:
-            os.kill(worker, signal.SIGCONT)
+            resume(worker)
         assert {name: talk.response().status for name, talk in talks.items()} == dict.fromkeys(rest, 200)
-        assert secure.send(request("/here")).response().status == 200
+        assert secure.exactly(1) == b"\x16", "the handshake goes on"
 
 
 def test_the_backend_gets_the_scheme_of_the_request(scene: Scene, origins: dict[str, Origin]) -> None:

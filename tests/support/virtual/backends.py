@@ -84,7 +84,7 @@ class Served(Peer):
 
     def __init__(self, loop: NetworkLoop, sock: MemorySocket, backend: Backend, is_check: bool) -> None:
         super().__init__(loop, sock)
-        self._backend = backend
+        self.backend = backend
         self._is_check = is_check
         self._reply: Reply | None = None  # set while the body of a request is incomplete
         self.watch(self._arrived)
@@ -111,7 +111,7 @@ class Served(Peer):
             self.close()
 
     def _read_request(self) -> None:
-        backend = self._backend
+        backend = self.backend
         if self._reply is None:
             head = self.if_complete(self.head)
             if head is None:

@@ -11,8 +11,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pytest
+
+from balancer.transport.scheduling.timers import SLOT
+
 TURN = 1e-6  # seconds that each turn of the loop takes, so that no duration is zero
 START = 1000.0  # the product reads a time of 0 as "never"
+
+
+def on_time(seconds: float) -> object:
+    """Equals a time at which a timeout of `seconds` may end: never early, and at most one slot of the wheel late."""
+    late = SLOT + 0.002
+    return pytest.approx(seconds + late / 2, abs=late / 2 + 0.001)
 
 
 class _Selector(selectors.DefaultSelector):
