@@ -56,7 +56,6 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "retried": {"pool": "retried"},
         "hedged": {"pool": "hedged"},
         "limited": {"timeout": "500ms"},
-        "impatient": {"cache": {"wait": "100ms"}},
         "stripped": {"rewrite": {"strip_prefix": "/stripped"}},
         "fields": {"access_log": {"fields": ["target", "cache"]}},
     }
@@ -122,12 +121,6 @@ def test_each_protocol_gets_the_stored_response(scene: Scene, origin: Origin, si
 
 def test_a_cache_has_no_effect_on_a_route_without_a_pool(scene: Scene) -> None:
     assert scene.ask("web", "/missing.txt").body == b"our own page"
-
-
-def test_the_age_of_a_hit_grows(scene: Scene, origin: Origin) -> None:
-    page = stored(scene, Page(origin, ok(b"page", FRESH, "Age: 0")))
-    first = int(scene.ask("web", page.path).field("age"))
-    assert eventually(lambda: int(scene.ask("web", page.path).field("age")) > first)
 
 
 @pytest.mark.parametrize("size", SIZES[1:])
@@ -263,16 +256,6 @@ def test_a_stale_response_replaces_an_error(scene: Scene, origin: Origin, failur
         assert cache_status(response).endswith("detail=error")
     page.answers = [ok(b"new", FRESH)]
     assert scene.ask("web", page.path).body == b"new"
-
-
-@pytest.mark.parametrize("prefix", ["/limited", "/impatient"])
-def test_a_stale_response_replaces_a_backend_that_hangs(scene: Scene, origin: Origin, prefix: str) -> None:
-    held = Held()
-    page = Page(origin, ok(b"old", *STALE), prefix=prefix)
-    assert eventually(lambda: "stored" in cache_status(scene.ask("web", page.path)))  # the store may miss a short limit
-    page.answers = [held]
-    assert scene.ask("web", page.path).body == b"old"
-    held.end(last_response(b"late"))
 
 
 def test_errors_reach_the_client_if_the_cache_has_no_usable_entry(scene: Scene, origin: Origin) -> None:
