@@ -8,7 +8,7 @@ from tests.integration.faults.rows import MOST_ATTEMPTS, Row, percentile
 
 DOWN_WITHIN = 0.005
 CHECK_INTERVAL = 1.0
-_ENOUGH = 10_000  # requests, from which on a 99th percentile is judged
+_ENOUGH = 10_000  # requests, from which on times are judged
 _JITTER = 0.25  # of the check, a tenth; and of this client, whose next request must come and be answered
 _SETTLED = 1.5  # seconds until it is known that all are down: a check interval, and the checks that are under way
 
@@ -78,8 +78,9 @@ def down_is_told_and_return_is_seen(row: Row) -> list[str]:
     down = known_down(row)
     others = [result for result in down if result.kind != "503"]
     wrong = [f"not 503 while all were known to be down: {_shown(others)}"] if others or not down else []
-    # The slowest hundredth is this client's machine as much as the proxy; a small run says too little about it.
-    told = percentile((result.seconds for result in down), 0.99 if row.size.requests >= _ENOUGH else 0.5)
+    if row.size.requests < _ENOUGH:  # a small run shares the machine; tests/virtual/test_outage.py checks the times
+        return wrong + (["no 200 came after the return"] if return_seen(row) == math.inf else [])
+    told = percentile((result.seconds for result in down), 0.99)
     if told > DOWN_WITHIN:
         wrong.append(f"told after {1000 * told:.1f} ms")
     if (seen := return_seen(row)) > CHECK_INTERVAL + _JITTER:

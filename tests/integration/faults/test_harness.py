@@ -21,6 +21,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 BY_NAME = {scenario.name: scenario for scenario in SCENARIOS}
 SMALL = Size(gets=400, posts=100, seconds=1.0)
+LARGE = Size(gets=10_000, posts=0, seconds=1.0)
 OLD = 1000.0  # a time of the results below
 
 
@@ -131,7 +132,7 @@ BREACHES: list[tuple[Callable[[Row], list[str]], Row]] = [
     (bounds.only_cut_fail, row(result(1, "502", port=8), cut_ports={8})),
     (bounds.down_is_told_and_return_is_seen, row(*TOLD, result(20, "502", at=OLD + 2.0), marks=OUTAGE)),
     (bounds.down_is_told_and_return_is_seen, row(*TOLD, marks=OUTAGE)),
-    (bounds.down_is_told_and_return_is_seen, row(*TOLD, result(20, at=OLD + 4.6), marks=OUTAGE)),
+    (bounds.down_is_told_and_return_is_seen, row(*TOLD, result(20, at=OLD + 4.6), marks=OUTAGE, size=LARGE)),
     (bounds.down_is_told_and_return_is_seen, row(result(20, at=OLD + 3.2), marks=OUTAGE)),
     (
         bounds.down_is_told_and_return_is_seen,
@@ -139,6 +140,7 @@ BREACHES: list[tuple[Callable[[Row], list[str]], Row]] = [
             *(Result(Request(1, "GET"), OLD + 2.0, OLD + 2.01, "503", 1) for _ in range(9)),
             result(20, at=OLD + 3.5),
             marks=OUTAGE,
+            size=LARGE,
         ),
     ),
 ]
@@ -156,7 +158,7 @@ KEPT: list[tuple[Callable[[Row], list[str]], Row]] = [
     (bounds.errors_and_attempts, row(result(1, "500"), result(2), journal=Journal(2, Counter({"500": 1})))),
     (bounds.only_marked_fail, row(Result(Request(1, "GET", reset=True), OLD, OLD, "truncated", 1), result(2))),
     (bounds.only_cut_fail, row(result(1, "reset", port=8), result(2), cut_ports={8})),
-    (bounds.down_is_told_and_return_is_seen, row(*TOLD, result(20, at=OLD + 4.0), marks=OUTAGE)),
+    (bounds.down_is_told_and_return_is_seen, row(*TOLD, result(20, at=OLD + 4.0), marks=OUTAGE, size=LARGE)),
 ]
 
 
