@@ -22,12 +22,13 @@ from balancer.config.schema.access_log import AccessLog
 from balancer.config.schema.file import json_schema
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.metrics import FAMILIES, Kind
+from tests.support.cluster import zookeeper as zk
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.network.ports import free_ports
 
 RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
-LAST = "776e46a"  # each store needs a daemon, so the default tests use only the stores of this release
+LAST = "461462e"  # each store needs a daemon, so the default tests use only the stores of this release
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
     pytest.param(folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST else pytest.mark.ci)
@@ -113,10 +114,12 @@ def test_metrics_of_the_last_release_keep_their_names_and_types(release: Path) -
 
 
 @pytest.mark.parametrize(("folder", "engine"), STORES)
-def test_a_new_release_keeps_stored_keys_users_and_live_changes(folder: Path, engine: str, tmp_path: Path) -> None:
+def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
+    folder: Path, engine: str, tmp_path: Path
+) -> None:
     with tarfile.open(folder / "store.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
-    peer, client = free_ports(2)
+    peer, client, zookeeper = free_ports(3)
     embedded = {
         "engine": engine,
         "name": "n1",
@@ -131,6 +134,8 @@ def test_a_new_release_keeps_stored_keys_users_and_live_changes(folder: Path, en
         "coordination": {"embedded": embedded},
     }
     expected = json.loads((folder / "expected.json").read_text())
+    if "nodes" in expected:
+        embedded["zookeeper"] = f"127.0.0.1:{zookeeper}"
     with Daemon(configuration, tmp_path) as daemon:
         assert wait_until(lambda: kv(client, "/v3/kv/range", {"key": encoded(b"x")}), PATIENCE)
         answer = kv(client, "/v3/kv/range", {"key": encoded(b"\0"), "range_end": encoded(b"\0")})
@@ -140,6 +145,8 @@ def test_a_new_release_keeps_stored_keys_users_and_live_changes(folder: Path, en
         backends = {one["name"]: one for one in pools[0]["backends"]}
         assert backends["127.0.0.1:23119"]["weight"] == 7
         assert backends["127.0.0.1:23118"]["state"] == "drained"
+        if "nodes" in expected:
+            check_nodes(embedded["zookeeper"], expected["nodes"])
         users = expected.get("users")
         if users is not None:
             roles = {name: (kv(client, "/v3/auth/user/get", {"name": name}) or {}).get("roles") for name in users}
@@ -147,6 +154,24 @@ def test_a_new_release_keeps_stored_keys_users_and_live_changes(folder: Path, en
             assert kv(client, "/v3/auth/enable", {}) is not None
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "secret-of-ann"})["token"]
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "another"}) is None
+
+
+def check_nodes(address: str, expected: dict[str, list[Any]]) -> None:
+    assert wait_until(lambda: zk.serves(address), PATIENCE)
+    with zk.Client(address) as client:
+        assert dict(nodes_below(client, "")) == expected
+        for queue in ("/old/queue", "/new/queue"):  # the release has made five items in each
+            assert client.call(zk.create(f"{queue}/item-", flags=zk.SEQUENTIAL)).body == f"{queue}/item-0000000005"
+
+
+def nodes_below(client: zk.Client, parent: str) -> Iterator[tuple[str, list[Any]]]:
+    """The data, zxids, versions and number of ACL entries of each node that a client has made."""
+    for name in client.call(zk.get_children(parent or "/")).body:
+        if (path := f"{parent}/{name}") != "/zookeeper":
+            data, stat = client.call(zk.get_data(path)).body
+            entries, _ = client.call(zk.get_acl(path)).body
+            yield path, [data.decode(), stat.czxid, stat.mzxid, stat.version, stat.cversion, len(entries)]
+            yield from nodes_below(client, path)
 
 
 def kv(port: int, path: str, body: dict[str, str]) -> Any:
