@@ -11,8 +11,11 @@ import time
 from functools import cache
 from pathlib import Path
 
-RELEASE = "0.3.0"
+RELEASE = "0.4.0"
 """The latest release in CHANGELOG.md."""
+
+GUESSED_BY_DEFAULT = ("0.1.0", "0.3.0")
+"""What the programs of releases 0.1.0 to 0.4.0 call themselves. In them, slow start and the latency rule were on."""
 
 COMMIT = "$Format:%ct %H$"
 """The time and hash of the commit. `git archive` and setup.py fill them in. In a clone, we ask git instead."""
@@ -25,11 +28,16 @@ _HASH_DIGITS = 10
 
 @cache
 def version() -> str:
-    """Return the version of the running code, for example 0.3.0.post20261219143005+g1a2b3c4d5e."""
+    """Return the version of the running code, for example 0.4.0.post20261219143005+g1a2b3c4d5e."""
     seconds, name, *changed = commit().split()
     moment = time.strftime("%Y%m%d%H%M%S", time.gmtime(int(seconds)))
     local = name if name == "unknown" else f"g{name[:_HASH_DIGITS]}"
     return f"{RELEASE}.post{moment}+{'.'.join([local, *changed])}"
+
+
+def release_in(text: str) -> str:
+    """Return the release with which a version begins."""
+    return text.partition(".post")[0]
 
 
 @cache

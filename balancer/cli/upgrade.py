@@ -1,19 +1,30 @@
 """`balancer upgrade`: replace the running version by the installed one."""
 
+import time
+from contextlib import suppress
+
 import click
 import msgspec
 
-from balancer.cli.running_daemon import RunningDaemon, with_daemon
+from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, with_daemon
+from balancer.version import GUESSED_BY_DEFAULT, release_in
 
 # The time limit for an upgrade in seconds. A large configuration on a busy machine can need minutes. The daemon has its
 # own time limit for each step, and reports which step took too long. To let that report arrive, this limit is longer
 # than the sum of the daemon's limits (995 s).
 _TIMEOUT = 1200.0
+# The new version answers when the old one has released the admin address. It waits at most 30 s for that.
+_SUCCESSOR_TIMEOUT = 40.0
+_RETRY_FOR = 5.0  # seconds; release 0.2.0 still accepts requests for a moment after it has been replaced
 
 
 class _Upgraded(msgspec.Struct):
     before: str
     version: str
+
+
+class _Defaults(msgspec.Struct):
+    lines: list[str]
 
 
 @click.command("upgrade", short_help="Replace the running version by the installed one.")
@@ -31,3 +42,25 @@ def command(daemon: RunningDaemon) -> None:
         click.echo(f"version {result.version} was started again and serves now")
     else:
         click.echo(f"version {result.version} serves now, and has replaced {result.before}")
+    if release_in(result.before) in GUESSED_BY_DEFAULT and release_in(result.version) not in GUESSED_BY_DEFAULT:
+        _print_former_defaults(daemon)
+
+
+def _print_former_defaults(daemon: RunningDaemon) -> None:
+    news = "Rules that guess from response times are no longer on by default."
+    lines = _lines_of_successor(daemon)
+    if lines is None:
+        click.echo(f"{news} The event daemon.defaults_changed in the log has the lines that keep them.")
+    elif lines:
+        click.echo(f"{news} To keep them, add these lines and reload:")
+        click.echo("\n".join(f"  {line}" for line in lines))
+
+
+def _lines_of_successor(daemon: RunningDaemon) -> list[str] | None:
+    """Return None if the new version does not answer. That is no error: it may have another admin address or token."""
+    deadline = time.monotonic() + _RETRY_FOR
+    while time.monotonic() < deadline:
+        with suppress(NoDaemonError, RefusedError):
+            return daemon.decoded(daemon.ask("/api/v1/upgrade/defaults", timeout=_SUCCESSOR_TIMEOUT), _Defaults).lines
+        time.sleep(0.1)
+    return None

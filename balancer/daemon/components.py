@@ -22,6 +22,7 @@ from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
 from balancer.daemon.containers.container_routes import ContainerRoutes
+from balancer.daemon.handover.former_defaults import FormerDefaults
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
 from balancer.daemon.handover.takeover import Predecessor
 from balancer.daemon.handover.takeover_messages import Past, TakeOver
@@ -117,6 +118,7 @@ class Components:
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
         self.traces = TraceExport(rng)
+        self.former_defaults = FormerDefaults(opened.missing_lines)
         self._make_admin(opened.tokens, names, containers)
 
     def _make_workers(self, opened: Opened, private: tuple[str, ...], rng: Random, *, accept: bool) -> None:
@@ -166,6 +168,7 @@ class Components:
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
         further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
+        further |= self.former_defaults.paths
         self.admin_api = AdminApi(self.view, tokens, frozenset(self.config.admin.hosts), self.operator, further)
 
     async def run(self, is_sole_daemon: asyncio.Event) -> None:

@@ -207,6 +207,7 @@ class Supervisor:
             self._reload_when_ready |= await predecessor.serving(
                 folder=self._runtime.inherited, cache=self._workers.cache.is_inheriting
             )
+            self._components.former_defaults.announce()
         self._workers.cache.end_inheriting()
         await self._take_sole_resources()
 

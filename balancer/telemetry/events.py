@@ -118,6 +118,12 @@ STEPPED_DOWN = _event(
     "version",
     "successor",
 )
+DEFAULTS_CHANGED = _event(
+    "daemon.defaults_changed",
+    "An upgrade has replaced a release in which more rules were on by default. To keep them, add the `lines` to the "
+    "pools that they name, and reload.",
+    "lines",
+)
 KEEPER_FAILED = _event("keeper.failed", "The keeper process has ended or does not respond.", "error")
 RUNS_AS_ROOT = _event(
     "daemon.runs_as_root", "The daemon was started as root without `user`, so all its processes run as root.", "remedy"

@@ -2,5 +2,5 @@
 
 The keeper process (`keeper`) keeps running when the supervisor changes. In an upgrade, the old supervisor uses
 `upgrade`, and the new supervisor uses `takeover`. `metrics_relay` carries the metrics from one to the other.
-`service_manager` sends messages to systemd.
+`former_defaults` names the defaults that an upgrade has changed. `service_manager` sends messages to systemd.
 """

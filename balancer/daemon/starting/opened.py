@@ -6,6 +6,7 @@ import msgspec
 
 from balancer.admin.tokens import Tokens
 from balancer.daemon.cluster.early_member import EarlyMember
+from balancer.daemon.handover.former_defaults import Lines
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
 from balancer.daemon.workers.listening_sockets import ListeningSockets
@@ -21,3 +22,4 @@ class Opened(msgspec.Struct, frozen=True):
     source: str = ""
     member: EarlyMember | None = None
     included: Included = Included()
+    missing_lines: Lines = {}

@@ -19,6 +19,7 @@ from balancer.admin.tokens import Tokens
 from balancer.config.model import Config, Listener
 from balancer.daemon.cluster import early_member
 from balancer.daemon.cluster.early_member import EarlyMember
+from balancer.daemon.handover.former_defaults import Lines, missing_lines
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover import Inheritance, Predecessor, TakeoverError
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
@@ -93,7 +94,7 @@ def _supervise(
     member: EarlyMember | None,
 ) -> int:
     source = early_member.identify(config_path)
-    config, included = _read(config_path)
+    config, included, lines = _read(config_path)
     if source != early_member.identify(config_path):
         source = ""  # the file has just changed, so we do not know which version `config` came from
     logs.configure(config.log.level, config.log.format, sys.stderr, process="supervisor")
@@ -132,7 +133,7 @@ def _supervise(
                 Supervisor,
                 config,
                 config_path,
-                Opened(bindings, admin, runtime, files, tokens, source, member, included),
+                Opened(bindings, admin, runtime, files, tokens, source, member, included, lines),
                 keeper=keeper,
                 predecessor=predecessor,
             )
@@ -146,14 +147,14 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
     return await new().serve()
 
 
-def _read(config_path: str) -> tuple[Config, Included]:
+def _read(config_path: str) -> tuple[Config, Included, Lines]:
     try:
         loaded = read_config(config_path, check_named_files)
     except (UnusableFileError, ConfigError) as error:
         raise UnableError(error, BAD_CONFIGURATION, verbatim=True) from error
     for problem in loaded.warnings:
         sys.stderr.write(f"{problem}\n")
-    return loaded.config, included_in(loaded)
+    return loaded.config, included_in(loaded), missing_lines(loaded)
 
 
 def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir:

@@ -1,4 +1,4 @@
-"""A released daemon runs while pip replaces its package by this version, whose modules have other paths.
+"""A released daemon runs while pip replaces its package by this version, whose modules may have other paths.
 
 Until `balancer upgrade`, the old supervisor starts processes of the new code, and its late imports find the new files.
 """
@@ -15,7 +15,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from balancer.cli.main import main
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.containers.container_api import ContainerApi
 from tests.support.daemons.daemon import Daemon, wait_until
@@ -31,8 +33,10 @@ from tests.support.real_parts.pebble import Pebble
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
-THIS, LAST, BEFORE_LAST = "this", "776e46a", "dbb73f4"
-RELEASES = [pytest.param(LAST, marks=pytest.mark.ci), pytest.param(BEFORE_LAST, marks=pytest.mark.full)]
+THIS, LAST = "this", "461462e"
+OTHER_PATHS = ["776e46a", "dbb73f4"]  # the releases whose modules have other paths
+EARLIER = [pytest.param(OTHER_PATHS[0], marks=pytest.mark.ci), pytest.param(OTHER_PATHS[1], marks=pytest.mark.full)]
+RELEASES = [pytest.param(LAST, marks=pytest.mark.ci), *EARLIER]
 SOON = 60.0
 
 
@@ -111,7 +115,9 @@ def test_a_new_worker_and_a_reload_and_the_upgrade_lose_no_request(release: str,
     assert len(load.failures) <= len(doomed)
 
 
-@pytest.mark.parametrize("release", [*RELEASES, pytest.param(THIS, marks=pytest.mark.ci)])
+@pytest.mark.parametrize(
+    "release", [*EARLIER, pytest.param(LAST, marks=pytest.mark.full), pytest.param(THIS, marks=pytest.mark.ci)]
+)
 def test_a_reload_can_add_logins_and_dns_servers_but_containers_need_the_upgrade(
     release: str, tmp_path: Path, origin: int, api: ContainerApi
 ) -> None:
@@ -140,8 +146,26 @@ def test_a_reload_can_add_logins_and_dns_servers_but_containers_need_the_upgrade
     assert load.failures == []
 
 
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_upgrade_names_the_lines_for_the_defaults_of_the_release(release: str, tmp_path: Path, origin: int) -> None:
+    lines = ["slow_start: 30s  # pool web", "outlier_detection: {latency: true}  # pool web"]
+    lines += ["adaptive_concurrency: true  # pool web"] if release == LAST else []
+    file = configuration(origin, workers=1)
+    file["pools"]["decided"] = file["pools"]["web"] | {"slow_start": "off", "outlier_detection": {"latency": True}}
+    file["pools"]["decided"] |= {"queue_timeout": "off"}
+    installation = Installation(tmp_path / "site")
+    installation.put_commit(release)
+    with Daemon(file, tmp_path, environ=installation.environ, current_folder=tmp_path, ready_within=SOON) as daemon:
+        installation.put("2.0")
+        result = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
+        assert (result.exit_code, result.stdout.splitlines()[2:]) == (0, [f"  {line}" for line in lines]), result.output
+        os.kill(daemon.pid, signal.SIGUSR2)
+        assert wait_until(lambda: len(daemon.events("daemon.started")) == 3, SOON), daemon.stderr
+        assert [event["lines"] for event in daemon.events("daemon.defaults_changed")] == [lines]
+
+
 @pytest.mark.full
-@pytest.mark.parametrize("release", [LAST, BEFORE_LAST])
+@pytest.mark.parametrize("release", [LAST, *OTHER_PATHS])
 def test_routes_still_follow_containers(release: str, tmp_path: Path, origin: int, api: ContainerApi) -> None:
     with replaced(release, configuration(origin, containers={"api": f"unix:{api.path}"}), tmp_path) as (daemon, load):
         run_shop(api, origin)
@@ -150,7 +174,7 @@ def test_routes_still_follow_containers(release: str, tmp_path: Path, origin: in
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("release", [LAST, BEFORE_LAST])
+@pytest.mark.parametrize("release", [LAST, *OTHER_PATHS])
 def test_certificates_are_still_renewed(release: str, tmp_path: Path, origin: int) -> None:
     (port,) = free_ports(1)
     with Pebble(tmp_path, http=port, settings={"certificateValidityPeriod": 20}) as pebble:
