@@ -45,6 +45,8 @@ def pool_of(settings: Mapping[str, str]) -> dict[str, Any]:
         raise LabelError(f"strategy: {shown(strategy)} is not known")
     if _STRATEGIES[strategy]:
         pool["strategy"] = _STRATEGIES[strategy]
+    if strategy == "leasttime":
+        pool["adaptive_concurrency"] = False  # Traefik holds no request back
     options.ignore("loadbalancer.responseforwarding.flushinterval")  # the balancer always sends data at once
     options.below("loadbalancer.passivehealthcheck")  # each pool has outlier detection by default
     check = Options(options.below("loadbalancer.healthcheck"))

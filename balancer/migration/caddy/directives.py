@@ -96,7 +96,7 @@ _PROXY: Final = _table(
         "method": "backends get the method of the client",
         "replace_status": "responses of backends keep their status",
         "stream_timeout": "tunnels have no maximum age; `tunnel_idle` closes quiet ones",
-        "unhealthy_latency": "`outlier_detection` compares a backend with the others, and not with a fixed time",
+        "unhealthy_latency": "set `outlier_detection.latency`, which compares with others, not with a fixed time",
         "unhealthy_status": "only the statuses from 500 count as failures",
         "verbose_logs": "attempts are not logged",
     },

@@ -199,8 +199,8 @@ def _connections(
             words.agree(checked[0], *OF_SERVERS)
         words.agree(servers[0][1], *(("slowstart", "error-limit") if words is not servers[0][1] else ()))
     for _, words in servers[:1]:
-        if (time := words.parsed("slowstart", milliseconds)) is not None:
-            made["slow_start"] = duration(time) if time else "off"
+        if time := words.parsed("slowstart", milliseconds):
+            made["slow_start"] = duration(time)
         if failures := words.parsed("error-limit", number):
             made["outlier_detection"] = {"consecutive_failures": min(failures, 1000)}
     if section.choice(["http-reuse"], "never", "safe", "aggressive", "always") == "never" and not tcp:

@@ -58,7 +58,7 @@ def ejection(servers: list[Directive], plan: Plan) -> dict[str, Any]:
     )
     return present(
         outlier_detection="off" if 0 in (failures, time) else detection,
-        slow_start="off" if start == 0 else start and duration(start),
+        slow_start=duration(start) if start else None,
     )
 
 

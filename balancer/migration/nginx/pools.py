@@ -79,7 +79,10 @@ class Upstreams:
             made, place = _of_upstream(block, to.scheme, context), block.place
             use(block.args[0])
             _name_servers(Scope(block.block or [], self._http), made["backends"], context.plan)
-        notes = [_LEAST_TIME] if made.get("strategy") == "adaptive" else []
+        notes = []
+        if made.get("strategy") == "adaptive":
+            notes.append(_LEAST_TIME)
+            made["adaptive_concurrency"] = False  # nginx holds no request back
         if to.http2:
             made["protocol"] = "http2"
         if tls is not None:

@@ -347,7 +347,7 @@ def test_a_health_check_can_have_its_own_scheme(server: str, check: str, tls: ob
 
 
 def test_the_strategy_leasttime_becomes_adaptive() -> None:
-    assert pool_of({"loadbalancer.strategy": "leasttime"}) == {"strategy": "adaptive"}
+    assert pool_of({"loadbalancer.strategy": "leasttime"}) == {"strategy": "adaptive", "adaptive_concurrency": False}
 
 
 def test_sticky_sessions_are_translated() -> None:

@@ -237,6 +237,7 @@ def test_least_time_becomes_adaptive_with_a_note(whole) -> None:  # type: ignore
         """
     )
     assert made.pools["shop"]["strategy"] == "adaptive"
+    assert made.pools["shop"]["adaptive_concurrency"] == "false"
     assert "`adaptive` replaces `least_time`" in made.text
 
 
