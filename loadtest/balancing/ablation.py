@@ -183,6 +183,7 @@ def measure(variant: Variant, workload: Workload, seeds: int) -> list[float]:
     """Return the figures of the workload, each as the mean over the seeds."""
     load = read_load(WORKLOADS / f"{workload.file}.yaml")
     pool = replace(pool_of(load), outlier_detection=None, hedge="on" if workload.hedge else None)
+    pool = replace(pool, adaptive_concurrency=True)  # as with `strategy: adaptive`, whose variants are compared
     with variant.change:
         results = [
             simulate(scenario_of(load), pool, workers=workload.workers, seed=seed, strategy=variant.strategy)

@@ -147,7 +147,7 @@ async def _run(three: Three, count: int) -> tuple[dict[str, list[float]], int]:
 def _pool(_name: str) -> dict[str, Any]:
     return {
         "routes": [{"name": "all", "pool": "api"}],
-        "pools": {"api": {"slow_start": "off", "backends_from": {"prefix": PREFIX}}},
+        "pools": {"api": {"backends_from": {"prefix": PREFIX}}},
     }
 
 

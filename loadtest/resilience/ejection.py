@@ -128,8 +128,8 @@ def _configuration(pools: list[list[Backend]]) -> str:
     for number, pool in enumerate(pools):
         addresses = ", ".join(f'"127.0.0.1:{backend.port}"' for backend in pool)
         lines.append(
-            f"  p{number}: {{backends: [{addresses}], slow_start: off, retry: {{when: [connect_failure, reset]}},"
-            " outlier_detection: {base_ejection: 500ms, max_ejection: 1s, failure_rate: false, latency: false}}"
+            f"  p{number}: {{backends: [{addresses}], retry: {{when: [connect_failure, reset]}},"
+            " outlier_detection: {base_ejection: 500ms, max_ejection: 1s, failure_rate: false}}"
         )
     return "\n".join(lines) + "\n"
 

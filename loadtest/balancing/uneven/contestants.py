@@ -17,7 +17,7 @@ class Contestant:
     - `short_queue`: requests wait for a full backend for at most half of the clients' deadline.
     - `limits_itself`: Envoy's filter for adaptive concurrency refuses requests when the latency rises.
     - `retries_500`: the balancer repeats each request that gets 500, as all peers are configured to do.
-    - `unlimited`: the balancer's adaptive concurrency limit is off.
+    - `unlimited`: `adaptive_concurrency: false`. Otherwise `adaptive` has this limit, and no other strategy has it.
     - `proxies`: so many independent proxies share the load and the backends.
     """
 

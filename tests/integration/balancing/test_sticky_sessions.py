@@ -112,7 +112,7 @@ def scene(applications: dict[str, Application], tmp_path_factory: pytest.TempPat
             },
             "routes": [{"name": name, "pool": name} for name in pools],
             "pools": {
-                name: {**pool, "slow_start": "off", "backends": backends(applications, **limits.get(name, {}))}
+                name: {**pool, "backends": backends(applications, **limits.get(name, {}))}
                 for name, pool in pools.items()
             },
         },

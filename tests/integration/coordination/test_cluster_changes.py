@@ -47,7 +47,7 @@ class Origins:
         backends = [{"name": name, "address": f"127.0.0.1:{one.port}"} for name, one in self.origins.items()]
         return {
             "routes": [{"name": "all", "pool": "web"}],
-            "pools": {"web": {"strategy": "weighted", "slow_start": "off", "backends": backends}},
+            "pools": {"web": {"strategy": "weighted", "backends": backends}},
         }
 
 

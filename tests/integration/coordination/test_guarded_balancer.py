@@ -51,9 +51,7 @@ def pools(**prefixes: str) -> dict[str, Any]:
     """Return a configuration with one pool per path. Backends register themselves below the prefix of a pool."""
     return {
         "routes": [{"name": name, "match": {"path": f"/{name}"}, "pool": name} for name in prefixes],
-        "pools": {
-            name: {"slow_start": "off", "backends_from": {"prefix": prefix}} for name, prefix in prefixes.items()
-        },
+        "pools": {name: {"backends_from": {"prefix": prefix}} for name, prefix in prefixes.items()},
     }
 
 

@@ -38,7 +38,6 @@ PREFIX = "/services/api/"
 def with_pool(name: str) -> dict[str, Any]:
     """Return a configuration without retries or ejections. So a request to a backend that is gone fails visibly."""
     pool = {
-        "slow_start": "off",
         "retry": "off",
         "outlier_detection": "off",
         "backends_from": {"prefix": PREFIX},

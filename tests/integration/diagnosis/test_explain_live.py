@@ -27,7 +27,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory, refusing: int) -> Iterator[
     with ExitStack() as stack:
         ports = {name: stack.enter_context(Origin([])).port for name in "abc"}
         backends = [{"name": name, "address": f"127.0.0.1:{port}"} for name, port in ports.items()]
-        steady = {"backends": backends, "slow_start": "off", "outlier_detection": "off"}
+        steady = {"backends": backends, "outlier_detection": "off"}
         uncached = {"remove": ["Cache-Control"]}  # a response for shared caches gets no session cookie
         closed = [f"127.0.0.1:{refusing}"]
         tls = {"certificates": [{"cert": str(pair.cert_path), "key": str(pair.key_path)}]}

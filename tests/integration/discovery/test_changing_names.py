@@ -30,7 +30,7 @@ class Site:
         self.hosts = OwnHosts(folder)
         self._known: dict[str, list[str]] = {}
         self.set(moving=[OLD], leaving=[OLD])
-        pools = {name: {"backends": [f"{name}:{servers.port}"], "slow_start": "off"} for name in self.NAMES}
+        pools = {name: {"backends": [f"{name}:{servers.port}"]} for name in self.NAMES}
         self.configuration = {
             "workers": 2,
             "dns": {"refresh": "1s", "grace": "2s"},
@@ -129,7 +129,7 @@ def test_backends_follow_changes_of_srv_records(tmp_path: Path) -> None:
             "dns": {"refresh": "1s", "servers": [dns.address]},
             "listeners": {"web": {"bind": "127.0.0.1:0"}},
             "routes": [{"name": "all", "pool": "app"}],
-            "pools": {"app": {"strategy": "weighted", "slow_start": "off", "backends": [f"srv:{service}"]}},
+            "pools": {"app": {"strategy": "weighted", "backends": [f"srv:{service}"]}},
         }
         with Daemon(configuration, tmp_path) as daemon:
 

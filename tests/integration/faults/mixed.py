@@ -274,11 +274,13 @@ def configuration(file: File, ports: Sequence[int], steady: Sequence[int]) -> di
         "health_check": check,
         "outlier_detection": {
             "consecutive_failures": file.consecutive_failures,
+            "latency": True,
             "base_ejection": "1s",
             "max_ejection": "2s",
         },
         "retry": {"attempts": 3, "when": when},
         "slow_start": file.slow_start,
+        "adaptive_concurrency": True,
     }
     return {
         "workers": 2,

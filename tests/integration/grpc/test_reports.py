@@ -38,7 +38,7 @@ IMPATIENT: dict[str, Any] = {
     "pool": {"timeouts": {"first_byte": SHORT, "body_idle": SHORT}},
 }
 PATIENT = {"timeouts": {"connect": "60s"}, "keepalive": {"idle": "10m"}}  # tests count connections
-EJECTING = {"outlier_detection": {"consecutive_failures": 2, "latency": False}}
+EJECTING = {"outlier_detection": {"consecutive_failures": 2}}
 POOL_NAMES = (f"servers-{number}" for number in itertools.count())
 Settings = dict[str, Any] | None
 

@@ -67,9 +67,9 @@ def filtered() -> Iterator[int]:
 def scene(backends: dict[str, Backend], filtered: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     def pool(*names: str, **more: object) -> dict[str, object]:
         members = [{"name": name, "address": backends[name].address} for name in names]
-        return {"backends": members, "keepalive": {"idle": "300ms"}, "slow_start": "off", **more}
+        return {"backends": members, "keepalive": {"idle": "300ms"}, **more}
 
-    short = {"consecutive_failures": 3, "base_ejection": "400ms", "failure_rate": False, "latency": False}
+    short = {"consecutive_failures": 3, "base_ejection": "400ms", "failure_rate": False}
     pools = {
         "eject": pool("e0", "e1", retry={}, outlier_detection=short),
         "observe": pool("o0", "o1", retry={}, outlier_detection={**short, "mode": "observe"}),

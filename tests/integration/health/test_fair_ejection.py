@@ -52,7 +52,7 @@ def servers() -> Iterator[tuple[Server, Server]]:
 @pytest.fixture(scope="module")
 def scene(servers: tuple[Server, Server], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     pool = {
-        "outlier_detection": {"latency": False},
+        "outlier_detection": {},
         "retry": {},
         "timeouts": {"first_byte": "200ms", "body_idle": "200ms"},
         "backends": [
@@ -72,7 +72,10 @@ def scene(servers: tuple[Server, Server], tmp_path_factory: pytest.TempPathFacto
             "workers": 1,  # so that failures are reported in their order
             "listeners": {"plain": {"bind": "127.0.0.1:0"}},
             "routes": routes,
-            "pools": {**dict.fromkeys(KINDS, pool), PACE: {**pool, "outlier_detection": {"window": "1s"}}},
+            "pools": {
+                **dict.fromkeys(KINDS, pool),
+                PACE: {**pool, "outlier_detection": {"latency": True, "window": "1s"}},
+            },
         },
         tmp_path_factory.mktemp("fair"),
     )

@@ -24,10 +24,8 @@ SOON = 5.0  # seconds; less than an ejection or a slow start lasts
 CHECK = {"path": "/healthz", "interval": "200ms", "fast_interval": "50ms", "timeout": "5s"}
 LONG = {"base_ejection": "10m", "max_ejection": "10m"}
 POOLS: dict[str, tuple[int, dict[str, Any]]] = {  # the number of backends, and the settings
-    "restart-checked": (4, {"health_check": CHECK}),
-    "restart": (4, {}),
-    "outage": (4, {}),
-    "outage-spreads": (4, {}),
+    "restart-checked": (4, {"health_check": CHECK, "slow_start": "30s"}),
+    **{name: (4, {"slow_start": "30s"}) for name in ("restart", "outage", "outage-spreads")},
     **{f"record-{method}-{status}": (3, {}) for method in ("GET", "POST") for status in (503, DROP)},
     **{f"cart-{method}": (3, {}) for method in ("GET", "POST")},
     **{f"crash-{connections}": (6, {}) for connections in ("new", "reused")},

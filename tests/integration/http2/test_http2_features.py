@@ -66,7 +66,7 @@ def scene(origins: dict[str, Origin], echo: int, tmp_path_factory: pytest.TempPa
     pools["whole"] = {**pools["web"], "buffer_requests": "1MiB"}
     one = {"address": f"127.0.0.1:{origins['web'].port}", "max_connections": 1}
     pools["one"] = {**pools["web"], "backends": [one], "queue_timeout": "60s"}
-    pools["watched"] = {**pools["web"], "outlier_detection": "on", "timeouts": {"body_idle": "300ms"}}
+    pools["watched"] = {**pools["web"], "outlier_detection": {"latency": True}, "timeouts": {"body_idle": "300ms"}}
     plain = {"bind": "127.0.0.1:0", "http2": True}
     behind = {**plain, "trusted_proxies": ["127.0.0.1"]}
     certificates = [{"cert": str(pair.cert_path), "key": str(pair.key_path)}]

@@ -260,7 +260,7 @@ def test_further_problems_name_the_affected_part_the_cause_and_the_remedy(stage:
 def test_drains_during_a_deployment_and_scanners_are_not_reported_as_problems(tmp_path: Path) -> None:
     routes = [{"name": "all", "match": {"path": "/"}, "pool": "shop"}]
     with Application() as one, Application() as other:
-        pool = {"health_check": CHECK | {"timeout": "30s"}, "outlier_detection": {"latency": False}}
+        pool = {"health_check": CHECK | {"timeout": "30s"}, "outlier_detection": {}}
         with shop(tmp_path, [one.address, other.address], pool, routes=routes) as daemon, load(daemon) as clients:
             assert {get(daemon.address("front"), "/.env")[0] for _ in range(40)} == {404}
             assert wait_until(lambda: len(daemon.events("backend.became_healthy")) == 2, PATIENCE)

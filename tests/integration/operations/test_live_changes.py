@@ -53,7 +53,7 @@ def configuration(ports: dict[str, int], *names: str, **weights: int) -> dict[st
         "workers": 2,
         "listeners": {"web": {"bind": "127.0.0.1:0"}},
         "routes": [{"name": "all", "pool": "web"}],
-        "pools": {"web": {"strategy": "weighted", "slow_start": "off", "backends": backends}},
+        "pools": {"web": {"strategy": "weighted", "backends": backends}},
     }
 
 

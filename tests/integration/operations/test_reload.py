@@ -144,7 +144,7 @@ def test_the_metrics_of_a_backend_disappear_when_a_reload_removes_it(shared: Sha
     for _ in range(20):
         assert get(daemon.address("web"), "/")[0] == 200
     assert served(daemon) == {a, b}
-    said = f"pool origins: +1 backend ({c}; slow start, 30s), {a} drains"
+    said = f"pool origins: +1 backend ({c}), {a} drains"
     assert reloaded(daemon, configuration(ports=origins[1:])) == [said]
     for _ in range(20):
         assert get(daemon.address("web"), "/")[0] == 200

@@ -17,7 +17,7 @@ from tests.support.daemons.scripted import Message, Origin, Talk, ok
 
 # No check and no attempt may time out just because the machine is busy.
 CHECK = {"path": "/health", "interval": "300ms", "timeout": "30s", "healthy_after": 1, "unhealthy_after": 1}
-PATIENT = {"timeouts": {"connect": "30s"}, "outlier_detection": {"latency": False}}
+PATIENT = {"timeouts": {"connect": "30s"}, "outlier_detection": {}}
 PAUSE = 0.1
 REQUESTS_MAX = 5000  # of each client
 

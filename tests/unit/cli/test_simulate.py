@@ -76,12 +76,14 @@ def test_an_overload_is_shown_and_can_be_compared_with_the_limit_off() -> None:
         "duration: 10s\nrate: 50\nrates: [{from: 1s, for: 9s, rate: 400}]\ndeadline: 300ms\n"
         "backends: [{name: app, count: 2, slots: 1, time: 20ms}]\n"
     )
-    limited, unlimited = rows("crowd.yaml --strategy round_robin --adaptive-concurrency off").values()
+    unlimited, limited = rows("crowd.yaml --strategy round_robin --adaptive-concurrency on").values()
     assert limited["limited_s"] > 0 == unlimited["limited_s"]
     assert limited["overload"]["missing_backends"] > 0
     assert unlimited["overload"] is None
     assert limited["in_time"] > unlimited["in_time"]
-    assert "missing backends" in run("crowd.yaml --strategy round_robin").stdout
+    assert "missing backends" in run("crowd.yaml --strategy adaptive").stdout
+    assert [name for name, row in rows("crowd.yaml").items() if row["limited_s"]] == ["adaptive"]
+    assert rows("crowd.yaml --strategy adaptive --adaptive-concurrency off")["adaptive"]["limited_s"] == 0
     assert "--max-connections off" in run("crowd.yaml --max-connections 1 --adaptive-concurrency on").output
 
 

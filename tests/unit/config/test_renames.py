@@ -15,7 +15,7 @@ def pool(text: str, check: HealthCheck | None = None) -> Pool:
     """In "p a1 b2", the pool p has the backend a at port 1 and the backend b at port 2."""
     name, *backends = text.split()
     entries = tuple(Backend(name=each[0], host="10.0.0.1", port=int(each[1])) for each in backends)
-    return Pool(name=name, backends=entries, health_check=check)
+    return Pool(name=name, backends=entries, health_check=check, slow_start=30.0)
 
 
 def config(*pools: str | Pool) -> Config:

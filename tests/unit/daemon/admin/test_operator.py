@@ -25,7 +25,7 @@ from tests.support.daemons.admin_address import backend, file_of
 def file_with(**weights: int) -> model.Config:
     """Return a configuration with these backends in the pool `api`. Each backend has its own address."""
     backends = tuple(backend(name, weight=weight, port=ord(name)) for name, weight in weights.items())
-    return file_of(model.Pool(name="api", backends=backends, slow_start=None))
+    return file_of(model.Pool(name="api", backends=backends))
 
 
 class Everywhere:
@@ -164,7 +164,9 @@ def test_a_local_weight_applies_again_when_the_shared_weight_ends(balancer: Bala
 
 
 def test_an_undrain_mentions_a_slow_start_that_still_lasts(balancer: Balancer) -> None:
-    balancer.put_to_use(file_of(model.Pool(name="api", backends=file_with(a=3, b=1, c=1).pools[0].backends)))
+    balancer.put_to_use(
+        file_of(model.Pool(name="api", slow_start=30.0, backends=file_with(a=3, b=1, c=1).pools[0].backends))
+    )
     assert balancer.change("c", drained=True) == []
     assert balancer.change("c", drained=False) == ["it gets only 10% of its share now (slow start, or slow answers)"]
 

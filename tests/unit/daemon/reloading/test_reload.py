@@ -379,7 +379,7 @@ def test_changes_of_the_operator_are_applied_without_reading_the_file() -> None:
     async def work(it: Scene) -> None:
         it.live.extra = (Backend(name="x", host="127.0.0.1", port=9),)
         result = await it.reloader.reapply()
-        assert result.changes == ["pool p: +1 backend (x; slow start, 30s)"]
+        assert result.changes == ["pool p: +1 backend (x)"]
         assert it.names() == ["a", "x"]
         assert it.loader.loads == 0
         await it.reload(with_("b"))
@@ -402,7 +402,7 @@ def test_applying_the_configuration_again_is_not_reported_as_a_reload(tmp_path: 
         it.results.clear()
         cert.unlink()
         it.live.extra = (Backend(name="x", host="127.0.0.1", port=9),)
-        assert (await it.reloader.reapply()).changes == ["pool p: +1 backend (x; slow start, 30s)"]
+        assert (await it.reloader.reapply()).changes == ["pool p: +1 backend (x)"]
         assert it.reloader.generation.files[str(cert)] == b"one"
         it.workers.workers[0].refuses = "no"
         it.live.extra = ()

@@ -43,7 +43,7 @@ def test_backends_with_http2_get_no_fields_of_http1() -> None:
 
 def test_a_call_has_only_its_deadline_and_the_limits_of_its_route() -> None:
     call = explained("/", GRPC, "grpc-timeout: 1500m")
-    assert call.limits.keys() == {"timeouts", "retry", "grpc-timeout", "queue_timeout"}
+    assert call.limits.keys() == {"timeouts", "retry", "grpc-timeout"}
     assert (call.limits["timeouts"], call.limits["grpc-timeout"]) == ("connect 3.5s", "1.5s for the whole call")
     assert (changes(call)["te"], "compressed" in notes(call)) == ("set", False)
     limited = explained("/limited", GRPC).limits

@@ -256,7 +256,6 @@ def test_limits_have_the_values_that_apply_to_the_request() -> None:
         "max_body": "2MiB",
         "timeouts": "connect 3.5s, first_byte 500ms, body_idle 60s",
         "retry": "only after connect_failure, because POST is not idempotent",
-        "queue_timeout": "5s, if adaptive_concurrency limits an overload",
     }
     assert found.gates[0].text == "api: 600 in 60s, burst 20, by {client}; the key is `2001:db8::/64`"
 
@@ -377,8 +376,9 @@ def test_the_limits_name_adaptive_concurrency_only_where_it_applies() -> None:
         config = config_of(REST, pools={"web": {"backends": ["127.0.0.1:9001"], **pool}})
         return explained(config, URL).limits.get("queue_timeout", "")
 
-    assert queue_of() == "5s, if adaptive_concurrency limits an overload"
-    assert queue_of(adaptive_concurrency=False) == ""
+    limited = "5s, if adaptive_concurrency limits an overload"
+    assert queue_of(adaptive_concurrency=True) == queue_of(strategy="adaptive") == limited
+    assert queue_of() == queue_of(strategy="adaptive", adaptive_concurrency=False) == ""
     assert queue_of(backends=[{"address": "127.0.0.1:9001", "max_connections": 1}]).endswith("max_connections")
 
 

@@ -57,7 +57,7 @@ def test_requests_to_a_backend_that_is_down_are_retried_until_its_ejection() -> 
 
 def test_an_ejected_backend_returns_after_a_trial() -> None:
     def served(seconds: int) -> int:
-        return run(bad(f"for: {seconds}s, fails: 100%"), "duration: 25s, rate: 50", slow_start=None).served["bad"]
+        return run(bad(f"for: {seconds}s, fails: 100%"), "duration: 25s, rate: 50").served["bad"]
 
     assert served(25) < 10
     assert served(2) > 100
@@ -74,7 +74,8 @@ def test_a_silent_backend_gets_only_trials() -> None:
 
 
 def test_a_slow_backend_loses_most_of_its_weight() -> None:
-    result = run(f"{GOOD}, {{name: slow, time: 90ms}}", "duration: 15s, rate: 100")
+    detection = model.OutlierDetection(latency=True)
+    result = run(f"{GOOD}, {{name: slow, time: 90ms}}", "duration: 15s, rate: 100", outlier_detection=detection)
     assert result.served["slow"] < result.served["good-1"] / 2
 
 
