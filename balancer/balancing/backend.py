@@ -111,6 +111,7 @@ class BackendState:
         "overflow",
         "pool",
         "portion",
+        "releases_sessions",
         "reserve",
         "share",
         "silent",
@@ -142,6 +143,7 @@ class BackendState:
         self.backup = False
         self.reserve = False  # a usable backup that is not needed while other backends serve
         self.keeps_sessions = False  # not eligible, but existing sessions may continue
+        self.releases_sessions = False  # a backend that answers in its place takes over the session
         # The backend has stopped answering this worker (see resilience.silence), so it gets only trials.
         self.silent = False
         self.backoff_until = 0.0  # from Retry-After; 0 means none
@@ -179,6 +181,7 @@ class BackendState:
         """Apply a decision of the supervisor. Returns whether the pool must be rebuilt, which costs O(n log n)."""
         before = self._standing()
         self.keeps_sessions, self.backup = standing.keeps_sessions, standing.backup
+        self.releases_sessions = standing.releases_sessions
         self.eligible, self.weight, self.share = standing.eligible, standing.weight, standing.share
         self.doubtful, self.reserve = standing.doubtful, standing.reserve
         self.overflow, self.starting = standing.overflow, standing.starting
@@ -200,12 +203,6 @@ class BackendState:
     def is_in_grace(self) -> bool:
         """Whether the backend is ejected, but still serves its sessions."""
         return self.keeps_sessions and self.doubtful
-
-    def takes_session(self, home: "BackendState | None") -> bool:
-        """Whether a client whose cookie names `home` should stay here after a response. A session stays at a backup for
-        good, so it does not go there while the regular backends may soon be back.
-        """
-        return not self.reserve and not (self.backup and home is not None and home.is_in_grace())
 
     def set_backoff(self, end: float) -> None:
         """0 ends the backoff. The pool must be rebuilt afterwards."""

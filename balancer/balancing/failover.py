@@ -9,7 +9,7 @@ strategy is asked only after all other checks, because each pick advances it.
 """
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -148,10 +148,11 @@ class Request:
     - `uploading`: a part of its body has not arrived, so it may become too large to keep.
     - `key`: the key for a strategy that hashes.
     - `homes`: the backends that its session cookies name.
+    - `client`: returns the client's address, which selects the substitute for a failing home.
     - `login`: the backend at which its connection is logged in, if that backend may get the request.
     """
 
-    __slots__ = ("homes", "key", "login", "may_overlap", "method", "repeatable", "target", "uploading")
+    __slots__ = ("client", "homes", "key", "login", "may_overlap", "method", "repeatable", "target", "uploading")
 
     def __init__(
         self,
@@ -163,6 +164,7 @@ class Request:
         uploading: bool = False,
         key: bytes | None = None,
         homes: Sequence[BackendState] = (),
+        client: Callable[[], bytes] | None = None,
         login: BackendState | None = None,
     ) -> None:
         self.method = method
@@ -172,6 +174,7 @@ class Request:
         self.uploading = uploading
         self.key = key
         self.homes = homes
+        self.client = client
         self.login = login
 
 
@@ -312,7 +315,8 @@ class Failover:
         if self._state.failed_lately:
             self._state.recent_failures.forget_old(now)
         if not waiting and self._skips_pool(now):
-            backend = self._state.pick_reserve(exclude=self._failing(now), rng=self._rng)
+            client = self._displaced_client()
+            backend = self._state.pick_reserve(exclude=self._failing(now), rng=self._rng, client=client)
             if backend is None and self._fallback_works(now):
                 return POOL_DOWN
         avoided = NONE if backend is not None else self._avoided(now)
@@ -561,7 +565,7 @@ class Failover:
 
     def _pick_for_retry(self, left_out: Collection[BackendState], now: float) -> BackendState | None:
         """Neighbours in the list often fail together. So after two failures, the choice is random."""
-        is_random = self._attempts > 1 and self._request.key is None
+        is_random = self._attempts > 1 and self._request.key is None and not self._request.homes
         backend = self._state.pick_at_random(exclude=left_out, rng=self._rng) if is_random else None
         return backend or self._pick(left_out, now)
 
@@ -601,10 +605,23 @@ class Failover:
     # Backends outside `left_out`. Backups count only if no other backend is left.
 
     def _pick(self, left_out: Collection[BackendState], now: float) -> BackendState | None:
-        backend = self._state.pick(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
+        client = self._displaced_client()
+        if client is None:
+            backend = self._state.pick(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
+        else:
+            backend = self._state.pick_at_random(exclude=left_out, rng=self._rng, client=client)
         if backend is None and not self._is_any_left(left_out):
-            return self._state.pick_reserve(exclude=left_out, rng=self._rng)
+            return self._state.pick_reserve(exclude=left_out, rng=self._rng, client=client)
         return backend
+
+    def _displaced_client(self) -> bytes | None:
+        """Return the client's address if it needs a substitute for the backend of its session. Sessions that may move
+        are placed by the strategy, because many clients may share one address.
+        """
+        request = self._request
+        if not request.homes or request.client is None or self._state.sessions_may_move(request.homes[0]):
+            return None
+        return request.client()
 
     def _has_free(self, left_out: Collection[BackendState]) -> bool:
         """Whether `_pick` would return a backend."""

@@ -2,6 +2,8 @@
 
 import math
 from collections.abc import Collection, Sequence
+from functools import partial
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer import errors
@@ -80,6 +82,12 @@ def times_of(strategy: Strategy) -> ResponseTimes | None:
 
 def _by_address(pool: model.Pool) -> bool:
     return pool.sticky is not None and pool.sticky.by == "address"
+
+
+def _rank(client: bytes, backend: BackendState) -> float:
+    """Weighted rendezvous hashing: the lowest rank wins."""
+    drawn = int.from_bytes(blake2b(client + b" " + backend.identity, digest_size=6).digest(), "big")
+    return -math.log((drawn + 1) / 2**48) / max(backend.weight, 1)
 
 
 class Pick(Protocol):
@@ -267,11 +275,13 @@ class PoolState:
             self._room = Room(counts, [(backend, self._limit(backend)) for backend in self._limited])
         return self._room.free()
 
-    def pick_reserve(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
+    def pick_reserve(
+        self, *, exclude: Collection[BackendState], rng: "Random", client: bytes | None = None
+    ) -> BackendState | None:
         """Choose a backup by weight, for a request that has failed at all other backends. The backup must be usable and
         have room. Returns None if there is no such backup. O(n).
         """
-        return self._draw([each for each in self.backends if each.reserve and each not in exclude], rng)
+        return self._draw([each for each in self.backends if each.reserve and each not in exclude], rng, client)
 
     def pick_for_copy(
         self, *, now: float, key: bytes | None, exclude: Collection[BackendState], rng: "Random"
@@ -292,14 +302,31 @@ class PoolState:
         resting = [each for each in self.eligible if each.backoff_until]
         return self._pick(now=now, key=key, exclude={*exclude, *resting}, rng=rng)
 
-    def pick_at_random(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
-        return self._draw([each for each in self.eligible if each not in exclude], rng)
+    def takes_session(self, backend: BackendState, home: BackendState | None) -> bool:
+        """Whether a client whose cookie names `home` stays at `backend`, which has answered it. A backup that
+        only helps out takes no session, because it would keep it for good.
+        """
+        return not backend.reserve and (home is None or home is backend or self.sessions_may_move(home))
 
-    def _draw(self, backends: list[BackendState], rng: "Random") -> BackendState | None:
-        """Choose one of the `backends` that has room, at random and by weight."""
+    def sessions_may_move(self, home: BackendState) -> bool:
+        """Whether the sessions of `home` may move: it is drained, has failed beyond the grace period, or is full."""
+        return home.releases_sessions or (not home.backoff_until and self.is_full(home))
+
+    def pick_at_random(
+        self, *, exclude: Collection[BackendState], rng: "Random", client: bytes | None = None
+    ) -> BackendState | None:
+        return self._draw([each for each in self.eligible if each not in exclude], rng, client)
+
+    def _draw(self, backends: list[BackendState], rng: "Random", client: bytes | None) -> BackendState | None:
+        """Choose one of the `backends` that has room, at random and by weight. A `client` always draws the same one, in
+        all workers.
+        """
         free = [each for each in backends if not self.is_full(each)]
         while free:
-            backend = rng.choices(free, [each.weight for each in free])[0]
+            if client is None:
+                backend = rng.choices(free, [each.weight for each in free])[0]
+            else:
+                backend = min(free, key=partial(_rank, client))
             if self.claim(backend, rng):
                 return backend
             free.remove(backend)

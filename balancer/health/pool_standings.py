@@ -32,7 +32,7 @@ _MARGIN = 1.0  # ticks continue for this many seconds after the last change is e
 # A backend is busy if it has answered a request within the timeout of a check plus these seconds. Workers report their
 # successes only once per second.
 _ANSWERED_WITHIN = 3.0
-# Seconds for which an ejected backend keeps its sessions. Many troubles are shorter, and a session that moves loses its
+# Seconds for which a failing backend keeps its sessions. Many troubles are shorter, and a session that moves loses its
 # login and crowds another backend for good.
 SESSION_GRACE = 5.0
 
@@ -60,7 +60,6 @@ class PoolStandings:
         self._changes: dict[int, Standing] = {}
         self._watched: set[int] = set()  # ejected or slowed backends, whose state can change just because time passes
         self._trials: set[int] = set()
-        self._grace: dict[int, float] = {}  # by slot: when an ejected backend loses its sessions
         self._retry: RetryRule | None = None
         self._sticky: model.Sticky | None = None
         self._quiet_from = 0.0
@@ -229,7 +228,6 @@ class PoolStandings:
     def _recount(self, now: float) -> None:
         self._tally = Tally()
         self._changes = {slot: change for slot, change in self._changes.items() if slot in self._known}
-        self._grace = {slot: until for slot, until in self._grace.items() if slot in self._known}
         self._watched.clear()
         self._trials.clear()
         for known in self._known.values():
@@ -241,8 +239,13 @@ class PoolStandings:
 
     def failed(self, slot: int, reason: str, succeeded: int, now: float) -> list[Happening]:
         """Report a failed attempt after `succeeded` successful attempts. Slots of other pools are ignored."""
-        if self._detector is None or slot not in self._known:
+        if slot not in self._known:
             return []
+        if succeeded:
+            self._note_result(self._known[slot], now, works=True)
+        self._note_result(self._known[slot], now, works=False)
+        if self._detector is None:
+            return self._settle()
         self._stir(now)
         before = self._detector.reason(slot)
         decisions = self._detector.failed(slot, reason, succeeded, now)
@@ -254,13 +257,17 @@ class PoolStandings:
         if slot not in self._known:
             return []
         self._known[slot].answered_at = now
+        self._note_result(self._known[slot], now, works=True)
         if self._detector is None:
-            return []
+            return self._settle()
         self._stir(now)
         return self._decided(self._detector.succeeded(slot, count, times, now), now)
 
     def answered(self, slot: int, now: float) -> list[Happening]:
-        return [] if self._detector is None else self._decided(self._detector.answered(slot, now), now)
+        if self._detector is None or slot not in self._known:
+            return []
+        self._note_result(self._known[slot], now, works=True)
+        return self._decided(self._detector.answered(slot, now), now)
 
     def checked(
         self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
@@ -273,6 +280,8 @@ class PoolStandings:
             return []
         before = known.tracker.state
         became = known.tracker.result(passed)
+        if not passed or known.tracker.in_a_row == 1:  # checks that pass all the time do not see the trouble
+            self._note_result(known, now, works=passed)
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
         if not passed and (unanswered, busy) != (known.unanswered, known.busy):
             known.unanswered, known.busy = unanswered, busy
@@ -333,9 +342,6 @@ class PoolStandings:
         happenings = []
         if self._detector is not None:
             happenings = self._apply(self._detector.tick(now), now)
-        for slot in [slot for slot, until in self._grace.items() if until <= now]:
-            del self._grace[slot]
-            self._touched[slot] = self._known[slot]
         for slot in self._slow.due(now, SLOW_STARTS_PER_TICK):
             self._touched[slot] = self._known[slot]
         return happenings + self._settle()
@@ -352,7 +358,7 @@ class PoolStandings:
         return self._settle()
 
     def _decided(self, decisions: Sequence[Decision], now: float) -> list[Happening]:
-        return self._apply(decisions, now) + self._settle() if decisions else []
+        return self._apply(decisions, now) + self._settle()
 
     def _apply(self, decisions: Iterable[Decision], now: float) -> list[Happening]:
         happenings = []
@@ -360,11 +366,8 @@ class PoolStandings:
             known = self._known.get(decision.slot)
             if known is None:
                 continue
-            self._grace.pop(decision.slot, None)
             if decision.verdict is Verdict.RETURNED and decision.cause != OTHERS_FAIL:
                 self._returned(decision.slot, now)
-            elif decision.verdict is Verdict.EJECTED and self._deserves_grace(decision):
-                self._grace[decision.slot] = now + SESSION_GRACE
             if known.state is not State.UNHEALTHY:  # for an unhealthy backend, the failed health check stays the reason
                 known.evidence = decision.evidence
             if decision.verdict is Verdict.SPARED and self._detector is not None:
@@ -383,16 +386,23 @@ class PoolStandings:
         if self._sticky is None:
             self._slow.begin(slot, now)
 
-    def _deserves_grace(self, ejection: Decision) -> bool:
-        # A backup would attract the client addresses of the regular backends.
-        if self._sticky is None or (self._sticky.by == "address" and self._is_backup(ejection.slot)):
-            return False
-        return ejection.cause != "trial"
+    def _note_result(self, known: KnownBackend, now: float, *, works: bool) -> None:
+        """Only a failure ends the grace period, not time alone: a backend may be back long before its next check."""
+        since = now if known.failing_since is None else known.failing_since
+        known.failing_since = None if works else since
+        past_grace = not works and now >= since + SESSION_GRACE
+        if past_grace != known.past_grace:
+            known.past_grace = past_grace
+            self._touched[known.slot] = known
 
-    def _may_keep_sessions(self, slot: int) -> bool:
+    def _serves_sessions_while_ejected(self, known: KnownBackend) -> bool:
         """A backend that answers with errors still knows its sessions. A refusal costs nothing if a retry follows."""
-        reason = "" if self._detector is None else self._detector.reason(slot)
-        return reason.startswith("status_") or (reason == "connect_failed" and self._gets_early_trials(slot))
+        if self._sticky is None or self._detector is None or known.past_grace:
+            return False
+        if self._sticky.by == "address" and known.backup:  # it would attract the clients of the regular backends
+            return False
+        reason = self._detector.reason(known.slot)
+        return reason.startswith("status_") or (reason == "connect_failed" and self._gets_early_trials(known.slot))
 
     def _is_backup(self, slot: int) -> bool:
         return self._known[slot].backup
@@ -462,7 +472,8 @@ class PoolStandings:
             doubtful = known.use is Use.EJECTED or (eligible and known.use in (Use.UNHEALTHY, Use.BUSY))
             reserve = known.backup and not eligible and known.use is Use.USABLE
             keeps = known.wanted.has_sessions and known.wanted.weight > 0 and known.up
-            keeps = keeps or (slot in self._grace and known.use is Use.EJECTED and self._may_keep_sessions(slot))
+            keeps = keeps or (known.use is Use.EJECTED and self._serves_sessions_while_ejected(known))
+            releases = known.past_grace or (known.use is Use.BARRED and not keeps)
             standing = Standing(
                 slot,
                 eligible,
@@ -471,6 +482,7 @@ class PoolStandings:
                 doubtful=doubtful,
                 reserve=reserve,
                 keeps_sessions=keeps,
+                releases_sessions=releases and self._sticky is not None,
                 ends_connections=self._role is not None and known.health is Health.UNHEALTHY,
                 unhealthy=not eligible and known.health is Health.UNHEALTHY and known.unanswered,
                 fails_checks=not eligible and known.health is Health.UNHEALTHY,

@@ -21,6 +21,8 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `reserve`: the backend is a usable backup, but other backends serve. It gets only requests that have failed at all
       of these backends.
     - `keeps_sessions`: the backend is drained or was just ejected, but clients with a session there may still use it.
+    - `releases_sessions`: the backend is drained, or has failed for longer than the grace period. Another backend that
+      answers one of its clients takes over the session.
     - `unhealthy`: the health checks of the backend get no answer, and it is not eligible. Requests that wait there
       for a response move to other backends.
     - `ends_connections`: the backend has lost the role that its pool requires (`health_check.role`). All connections to
@@ -43,3 +45,4 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     backup: bool = False
     trial_patience: float | None = TRIAL_PATIENCE
     fails_checks: bool = False
+    releases_sessions: bool = False

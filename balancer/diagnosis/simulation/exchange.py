@@ -104,7 +104,9 @@ class Exchange:
         homes = () if home is None else (home,)
         repeatable = request.method in IDEMPOTENT
         key = request.client if self.worker.policy.has_affinity else None
-        return failover.Request(request.method, request.target, repeatable=repeatable, key=key, homes=homes)
+        return failover.Request(
+            request.method, request.target, repeatable=repeatable, key=key, homes=homes, client=lambda: request.client
+        )
 
     def _start(self, backend: BackendState, now: float) -> None:
         worker = self.worker
@@ -217,7 +219,7 @@ class Exchange:
         else:
             attempt.end(COMPLETED, status, now)
         sets_cookie = sticky is not None and sticky.by == "cookie" and status < 500 and not self.fell_back
-        if sets_cookie and backend.takes_session(self._home()):
+        if sets_cookie and self.worker.state.takes_session(backend, self._home()):
             self._clients.cookies[self.request.client] = backend.slot
         self._end(now + transfer - self.request.time if status < 500 else None, backend)
 

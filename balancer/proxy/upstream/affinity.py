@@ -55,6 +55,10 @@ def affinity_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Reg
     return Affinity(pool, state, secret, registry)
 
 
+def client_key(values: Callable[[], RequestValues]) -> bytes:
+    return key_getter("client")(values())
+
+
 def key_getter(name: str) -> Getter:
     """Return the function that computes the value `name` of a request.
 

@@ -18,6 +18,7 @@ Invariants:
 import asyncio
 import math
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer import errors
@@ -55,6 +56,7 @@ from balancer.errors import (
 from balancer.health.retry import IDEMPOTENT, SAFE
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.affinity import client_key
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.buffered_upload import BufferedUpload, needs_buffer
 from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError
@@ -311,6 +313,7 @@ class Attempt(ResponseReceiver):
             uploading=requester.uploading,
             key=None if affinity is None else affinity.key(requester.values),
             homes=homes,
+            client=partial(client_key, requester.values) if homes else None,
             login=self._login_backend(pool),
         )
 

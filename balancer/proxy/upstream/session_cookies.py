@@ -5,9 +5,9 @@ There is no table of sessions. So the cookies work in all workers, and in all ba
 sessions survive reloads, upgrades and restarts. All clients of a backend have the same code. Forged codes, and codes of
 backends that are gone, are ignored.
 
-A client gets a cookie only if it has none, or if another backend serves it now. Shared caches must not store a response
-with such a cookie (RFC 9111 section 7.3). So we add no cookie to responses that are meant for shared caches. If we add
-the cookie to a response, we mark the response as private.
+A client gets a cookie only if it has none, or if its session moves (`PoolState.takes_session`). Shared caches must not
+store a response with such a cookie (RFC 9111 section 7.3). So we add no cookie to responses that are meant for shared
+caches. If we add the cookie to a response, we mark the response as private.
 """
 
 import hmac
@@ -124,8 +124,8 @@ class SessionCookies:
         code = self._codes.get(backend)
         if code is None:  # a reload has removed the backend since the request began
             return False
-        if not backend.takes_session(self._homes.get(sent)):
-            return False
+        if not self._state.takes_session(backend, self._homes.get(sent)):
+            return self._application is not None and not backend.backup  # it may begin a new session
         if sent:
             self._count(backend, "kept" if self._homes.get(sent) is backend else "moved")
         return self._application is not None or sent != code
@@ -143,10 +143,16 @@ class SessionCookies:
         """
         code = self._codes[backend]
         usual = self._attributes + (b"; Secure" if secure else b"")
+        is_substitute = not self._state.takes_session(backend, self._homes.get(sent))
 
         def apply(lines: bytes) -> bytes:
             attributes = usual
             if self._application is not None:
+                if is_substitute:
+                    # The client is about to lose its old session ID, and only this backend knows the new one.
+                    if not self._application.is_replaced(request, lines):
+                        return lines
+                    self._count(backend, "moved")
                 own = self._application.attributes(lines)
                 if own is None and (sent == code or not self._application.is_in(request)):
                     return lines
@@ -169,20 +175,24 @@ class _ApplicationCookie:
 
     def __init__(self, name: bytes) -> None:
         self._name = name + b"="
-        self._set = re.compile(rb"\r\nset-cookie:[ \t]*" + re.escape(name) + rb"=[^;\r]*([^\r]*)", re.IGNORECASE)
+        self._set = re.compile(rb"\r\nset-cookie:[ \t]*" + re.escape(name) + rb"=([^;\r]*)([^\r]*)", re.IGNORECASE)
 
     def attributes(self, lines: bytes) -> bytes | None:
         """If a response sets or deletes the cookie, return its attributes, such as `; Path=/`. Otherwise return None.
 
         Our cookie gets the same attributes. So browsers send and delete both cookies together.
         """
-        found = None
-        for found in self._set.finditer(lines):  # noqa: B007 - if there are several, browsers use the last one
-            pass
-        if found is None:
+        found = self._set.findall(lines)
+        if not found:
             return None
-        attributes: bytes = found[1].rstrip(b" \t;")
+        # If there are several, browsers use the last one.
+        attributes: bytes = found[-1][1].rstrip(b" \t;")
         return attributes if b"httponly" in attributes.lower() else attributes + b"; HttpOnly"
+
+    def is_replaced(self, head: RequestHead, lines: bytes) -> bool:
+        """Whether a response gives the cookie a value that the request did not have."""
+        found = self._set.findall(lines)
+        return bool(found) and found[-1][0].strip() not in _values(head.raw, self._name)
 
     def is_in(self, head: RequestHead) -> bool:
         return next(_values(head.raw, self._name), None) is not None

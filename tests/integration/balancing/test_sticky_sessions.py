@@ -98,6 +98,7 @@ def scene(applications: dict[str, Application], tmp_path_factory: pytest.TempPat
         "app": {"sticky": {"application_cookie": "SID"}},
         "address": {"sticky": "address"},
         "hash": {"strategy": "consistent_hash", "hash_by": "{query.id}"},
+        "retries": {"sticky": "cookie", "retry": {"attempts": 2}},
         "drains": {"sticky": "cookie"},
         "short": {"sticky": {"ends_after": "1s"}},
         "packed": {"sticky": "cookie", "queue_timeout": "30s"},
@@ -372,3 +373,16 @@ def test_balancers_with_one_secret_accept_each_others_cookies(
         assert client.server() == "c"
         assert client.cookies != before, "the new secret signs"
         assert {client.server() for _ in range(6)} == {"c"}
+
+
+@pytest.mark.parametrize("fault", ["reset", "503"])
+def test_a_retry_at_another_backend_does_not_move_the_session(
+    scene: Scene, applications: dict[str, Application], fault: str
+) -> None:
+    client = Browser(scene, "retries")
+    home, target = client.server(), f"/brief-{fault}"
+    busy = ok(b"", status="503 Service Unavailable")
+    applications[home].on(target, lambda talk, _: fault == "503" and bool(talk.send(busy)))
+    answer = client.get(target)
+    assert (answer.body.decode() in set(NAMES) - {home}, answer.all("set-cookie")) == (True, [])
+    assert client.server() == home

@@ -1021,19 +1021,19 @@ def sticky_pool(by: str = "cookie", names: str = "abc", **settings: object) -> P
 def test_an_ejected_backend_keeps_its_sessions_for_five_seconds(by: str, reason: str) -> None:
     standings = sticky_pool(by)
     fail(standings, "a", now=1.0, reason=reason)
-    standings.tick(0.9 + SESSION_GRACE)
+    standings.failed(ord("a"), reason, 0, 0.9 + SESSION_GRACE)
     assert (eligible(standings), with_sessions(standings)) == ("bc", "a")
-    standings.tick(1.0 + SESSION_GRACE)
+    standings.failed(ord("a"), reason, 0, 1.0 + SESSION_GRACE)
     assert with_sessions(standings) == ""
 
 
 @pytest.mark.parametrize("reason", ["upstream_reset", "first_byte_timeout", "connect_timeout"])
-def test_a_backend_that_drops_requests_or_hangs_loses_its_sessions_at_once(reason: str) -> None:
+def test_a_backend_that_drops_requests_or_hangs_gets_no_requests_of_its_sessions(reason: str) -> None:
     standings = sticky_pool()
     assert (fail(standings, "a", reason=reason), with_sessions(standings)) == ([What.EJECTED], "")
 
 
-def test_a_refusing_backend_loses_its_sessions_at_once_if_no_retry_hides_the_refusal() -> None:
+def test_a_refusing_backend_gets_no_requests_of_its_sessions_if_no_retry_hides_the_refusal() -> None:
     standings = sticky_pool(retry=None)
     assert (fail(standings, "a", reason="connect_failed"), with_sessions(standings)) == ([What.EJECTED], "")
 
@@ -1043,6 +1043,60 @@ def test_each_ejection_of_a_backend_that_was_back_has_its_grace() -> None:
     fail(standings, "a", reason="status_500")
     standings.answered(ord("a"), 2.0)
     assert (fail(standings, "a", now=3.0, reason="status_500"), with_sessions(standings)) == ([What.EJECTED], "a")
+
+
+def releasing(standings: PoolStandings) -> str:
+    return "".join(chr(one.slot) for one in standings.standings() if one.releases_sessions)
+
+
+@pytest.mark.parametrize("reason", ["status_503", "connect_failed", "upstream_reset", "first_byte_timeout"])
+@pytest.mark.parametrize("detection", [EJECT, None])
+def test_sessions_move_only_if_their_backend_still_fails_after_the_grace(reason: str, detection: object) -> None:
+    standings = sticky_pool(outlier_detection=detection)
+    fail(standings, "a", now=1.0, reason=reason)
+    standings.failed(ord("a"), reason, 0, 0.9 + SESSION_GRACE)
+    standings.tick(2.0 + SESSION_GRACE)
+    assert releasing(standings) == ""
+    standings.failed(ord("a"), reason, 0, 2.0 + SESSION_GRACE)
+    assert releasing(standings) == "a"
+    standings.succeeded(ord("a"), 1, AnswerTimes.alike(1, 0.1), 3.0 + SESSION_GRACE)
+    assert releasing(standings) == ""
+
+
+def test_a_success_between_two_failures_begins_the_grace_again() -> None:
+    standings = sticky_pool()
+    standings.failed(ord("a"), "upstream_reset", 0, 1.0)
+    standings.failed(ord("a"), "upstream_reset", 1, 100.0)
+    assert releasing(standings) == ""
+
+
+def test_an_unhealthy_backend_keeps_its_sessions_if_its_next_check_passes() -> None:
+    standings = sticky_pool(health_check=HealthCheck())
+    for name in "abc":
+        check(standings, name, True, now=0.0)
+    for name in "ab":
+        check(standings, name, False, False, False, now=1.0)
+    standings.tick(8.0)
+    assert releasing(standings) == ""
+    check(standings, "a", True, now=8.0)
+    check(standings, "b", False, now=8.0)
+    assert releasing(standings) == "b"
+
+
+def test_checks_that_always_pass_do_not_extend_the_grace() -> None:
+    standings = sticky_pool(health_check=HealthCheck(), outlier_detection=None)
+    for second in range(7):
+        check(standings, "a", True, now=second)
+        standings.failed(ord("a"), "status_503", 0, second)
+    assert releasing(standings) == "a"
+
+
+def test_a_drain_releases_sessions_at_once_unless_it_keeps_them() -> None:
+    standings = sticky_pool()
+    standings.set_drained("a", True, 1.0)
+    standings.set_drained("b", True, 1.0, keeps_sessions=True)
+    standings.set_weight("c", 0, 1.0)
+    assert releasing(standings) == "ac"
 
 
 @pytest.mark.parametrize(("by", "kept"), [("cookie", "C"), ("address", "")])
