@@ -216,8 +216,7 @@ def test_a_silent_tunnel_ends(virtual: VirtualDaemon, backend: Backend) -> None:
     assert client.head().status == 101
     virtual.advance(10)
     client.send("still here")
-    with virtual.paused(TUNNEL_IDLE - 10):  # this is quicker than an hour of the daemon's periodic work
-        pass
+    virtual.loop.jump(TUNNEL_IDLE - 10)  # this is quicker than an hour of the daemon's periodic work
     began = virtual.now
     assert (client.rest()[0], virtual.now - began) == (b"", on_time(10))
     assert served.rest()[0] == b"still here"

@@ -90,8 +90,7 @@ def test_a_stale_response_replaces_errors_for_a_limited_time(
 ) -> None:
     backend = stored(virtual, f"Cache-Control: max-age=5{directive}")
     backend.reply = Reply(500)
-    with virtual.paused(5 + seconds - 1):
-        pass
+    virtual.loop.jump(5 + seconds - 1)
     assert virtual.ask().body == b"old"
     virtual.advance(1.1)
     assert virtual.ask().status == 500

@@ -156,8 +156,7 @@ def test_retry_after_pauses_a_backend_in_all_workers_for_at_most_the_configured_
     virtual.reload(RESTING % "10.0.0.2:80, 10.0.0.3:80")
     [event] = virtual.events("backend.rests")
     assert (event["status"], event["duration_ms"]) == (429, 600_000)
-    with virtual.paused(598):
-        pass
+    virtual.loop.jump(598)
     assert {call.status for call in virtual.traffic(24, 1)} == {200}
     assert len(first.requests) == 1
     virtual.advance(1)

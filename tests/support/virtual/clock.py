@@ -29,8 +29,12 @@ class _Selector(selectors.DefaultSelector):
     def __init__(self, idle: Callable[[float | None], None]) -> None:
         super().__init__()
         self._idle = idle
+        self.skips_poll = False
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if self.skips_poll:
+            self.skips_poll = False
+            return []
         events = super().select(0)
         self._idle(0.0 if events else timeout)
         return events
@@ -45,7 +49,8 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         self.errors: list[BaseException] = []
         self._condition: Callable[[], object] = bool
         self._limit = START
-        super().__init__(_Selector(self._pass_time))
+        self._events = _Selector(self._pass_time)
+        super().__init__(self._events)
         self.set_exception_handler(
             lambda _, context: self.errors.append(context.get("exception") or AssertionError(context["message"]))
         )
@@ -65,6 +70,12 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         """Do all that is due now, unless the loop is running or paused."""
         if not self.is_running() and not self.paused:
             self.run_until(bool, 0.0)
+
+    def jump(self, seconds: float) -> None:
+        """Let time pass without running. As in uvloop, the timers that are due then run before any socket is read."""
+        self.now += seconds
+        self._events.skips_poll = True
+        self.settle()
 
     def _pass_time(self, timeout: float | None) -> None:
         if timeout == 0:

@@ -181,8 +181,7 @@ class VirtualDaemon:
             yield
         finally:
             self.loop.paused = False
-        self.loop.now += seconds
-        self.advance(0)
+        self.loop.jump(seconds)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         task = self.loop.create_task(work)
