@@ -10,6 +10,8 @@ from tests.support.daemons.daemon import is_alive
 from tests.support.daemons.scripted import eventually
 from tests.support.daemons.upgrades import upgrade
 
+pytestmark = pytest.mark.ci
+
 
 def fixed_port(site, file):
     file["listeners"]["udp"]["bind"] = "{}:{}".format(*site.address)
@@ -26,7 +28,6 @@ def rename(file):
     file["listeners"]["other"] = file["listeners"].pop("udp") | {"udp": "other"}
 
 
-@pytest.mark.ci
 def test_envoy_46502_200_busy_sessions_survive_reloads_and_upgrades(open_site):
     site = open_site(top={"workers": 2})
     clients = [site.client() for _ in range(200)]
@@ -60,7 +61,6 @@ def test_envoy_46502_200_busy_sessions_survive_reloads_and_upgrades(open_site):
     assert (site.dropped(), site.scene.log()) == (0, [])
 
 
-@pytest.mark.full
 def test_an_upgrade_passes_on_more_sockets_than_fit_into_a_message(open_site):
     site = open_site(udp={"mode": "datagram"})
     clients = [site.client() for _ in range(150)]
@@ -69,7 +69,6 @@ def test_an_upgrade_passes_on_more_sockets_than_fit_into_a_message(open_site):
     assert [{client.way() for _ in range(3)} for client in clients] == ways
 
 
-@pytest.mark.full
 def test_a_failed_upgrade_changes_nothing(open_site):
     site = open_site()
     client = site.client()
@@ -82,7 +81,6 @@ def test_a_failed_upgrade_changes_nothing(open_site):
     assert client.way() == way
 
 
-@pytest.mark.ci
 def test_only_the_sessions_of_a_removed_backend_move(open_site):
     site = open_site()
     clients = [site.client() for _ in range(3)]
@@ -93,7 +91,6 @@ def test_only_the_sessions_of_a_removed_backend_move(open_site):
     site.scene.logged(reason="session_outdated")
 
 
-@pytest.mark.full
 def test_a_removed_listener_ends_its_sessions_and_frees_its_port(open_site):
     site = open_site(top={"workers": 2})
     site.client().way()
@@ -105,7 +102,6 @@ def test_a_removed_listener_ends_its_sessions_and_frees_its_port(open_site):
     site.client().way()
 
 
-@pytest.mark.full
 def test_clients_get_new_sessions_after_their_workers_were_killed(open_site):
     site = open_site(top={"workers": 2})
     clients = [site.client() for _ in range(20)]
@@ -118,7 +114,6 @@ def test_clients_get_new_sessions_after_their_workers_were_killed(open_site):
     assert eventually(lambda: site.sessions() == 20)
 
 
-@pytest.mark.full
 def test_a_waiting_query_keeps_its_backend_although_a_reload_renames_it(open_site):
     site = open_site(udp={"mode": "query", "retry_after": "1h", "idle": "1h"})
     for origin in site.origins:

@@ -10,6 +10,8 @@ from balancer.cli.status import command
 from tests.support.daemons.scripted import PATIENCE, eventually
 from tests.support.daemons.udp_site import UdpSite
 
+pytestmark = pytest.mark.ci
+
 
 def admin_url(site: UdpSite) -> str:
     return "http://{}:{}".format(*site.daemon.admin_address)
@@ -19,7 +21,6 @@ def status(site: UdpSite, *options: str) -> str:
     return CliRunner().invoke(command, [*options, "--admin", admin_url(site)]).output
 
 
-@pytest.mark.ci
 def test_a_full_table_is_a_problem(open_site) -> None:
     site = open_site(udp={"max_sessions": 1})
     site.client().way()
@@ -35,7 +36,6 @@ def test_a_full_table_is_a_problem(open_site) -> None:
     assert (row["udp"], row["troubled"]) == (shown, True)
 
 
-@pytest.mark.full
 def test_an_empty_pool_explains_the_lost_datagrams_in_the_words_of_udp(open_site) -> None:
     site = open_site(pool={"backends": [{"address": "127.0.0.1:9", "weight": 0}]})
     site.client().send()
@@ -46,7 +46,6 @@ def test_an_empty_pool_explains_the_lost_datagrams_in_the_words_of_udp(open_site
     assert "fallback" not in problem["remedy"]
 
 
-@pytest.mark.full
 def test_bytes_of_backends_have_the_directions_of_the_client(open_site) -> None:
     site = open_site()
     answer = site.client().send(b"?").receive()
