@@ -26,11 +26,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """Time begins at 0. Not for sockets: they do not count as something to be done."""
 
     def __init__(self) -> None:
-        self._virtual = _Selector()
-        super().__init__(self._virtual)
+        self.selector = _Selector()
+        super().__init__(self.selector)
 
     def time(self) -> float:
-        return self._virtual.now
+        return self.selector.now
 
 
 def run_virtually(scenario: Coroutine[Any, Any, T]) -> T:

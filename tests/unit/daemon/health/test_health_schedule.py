@@ -1,5 +1,4 @@
 import asyncio
-import selectors
 from collections.abc import Callable, Coroutine
 from itertools import pairwise
 from random import Random
@@ -11,32 +10,13 @@ from balancer.config.model import HealthCheck
 from balancer.daemon.health import health_schedule
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
 from balancer.transport.probes.probe import ProbeResult, Target, Tls
+from tests.support.running.virtual_loop import VirtualLoop
 
 HTTP = HealthCheck()
 
 
-class VirtualSelector(selectors.SelectSelector):
-    """Does not wait for a timeout: it adds the timeout to `clock` and returns at once."""
-
-    clock = 0.0
-
-    def select(self, timeout: float | None = None) -> list[Any]:
-        if timeout is None:
-            raise RuntimeError("nothing is planned any more: the loop would wait for ever")
-        self.clock += max(0.0, timeout)
-        return super().select(0)
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop with virtual time. `turns` counts its turns."""
-
-    def __init__(self) -> None:
-        self.selector = VirtualSelector()
-        self.turns = 0
-        super().__init__(self.selector)
-
-    def time(self) -> float:
-        return self.selector.clock
+class CountingLoop(VirtualLoop):
+    turns = 0
 
     def _run_once(self) -> None:
         self.turns += 1
@@ -58,7 +38,7 @@ class Tracker:
 class Bench:
     """A schedule on a virtual clock. Each probe takes `takes` seconds, and its start, end and slot are recorded."""
 
-    def __init__(self, loop: VirtualLoop, takes: float = 0.01, at_once: int = 1000) -> None:
+    def __init__(self, loop: CountingLoop, takes: float = 0.01, at_once: int = 1000) -> None:
         self.loop = loop
         self.takes = takes
         self.started: list[tuple[float, int]] = []  # (time, port); each slot has its own port
@@ -107,8 +87,8 @@ def checks_of(*slots: int, tracker: Tracker | None = None) -> dict[int, Check]:
     return {slot: check_of(slot, tracker) for slot in slots}
 
 
-def run(main: Callable[[VirtualLoop], Coroutine[Any, Any, None]]) -> None:
-    loop = VirtualLoop()
+def run(main: Callable[[CountingLoop], Coroutine[Any, Any, None]]) -> None:
+    loop = CountingLoop()
     errors: list[object] = []  # exceptions in tasks and callbacks, including failed assertions
     loop.set_exception_handler(lambda _, context: errors.append(context.get("exception", context)))
     try:
@@ -137,7 +117,7 @@ def nothing() -> None:
 
 
 def test_the_first_probe_starts_at_once_and_later_probes_wait_for_the_interval() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         bench.schedule.configure(checks_of(7))
         await for_seconds(bench, (100.0, nothing))
@@ -153,7 +133,7 @@ def test_the_first_probe_starts_at_once_and_later_probes_wait_for_the_interval()
 
 
 def test_a_result_is_reported_before_the_next_delay_is_computed() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         log: list[str] = []
         bench = Bench(loop)
         bench.passing = False
@@ -166,7 +146,7 @@ def test_a_result_is_reported_before_the_next_delay_is_computed() -> None:
 
 
 def test_first_probes_are_spread_over_loop_iterations_and_keep_their_order() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=1.0, at_once=10_000)
         turns: list[int] = []
         probe = bench.probe
@@ -186,14 +166,14 @@ def test_first_probes_are_spread_over_loop_iterations_and_keep_their_order() -> 
 
 
 def test_few_probes_start_while_the_event_loop_is_busy() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, at_once=10_000)
         probe = bench.probe
 
         async def costly(target: Target, check: HealthCheck, tls: Tls | None) -> ProbeResult:
-            loop.selector.clock += 0.001  # the start of a probe uses this much CPU time
+            loop.selector.now += 0.001  # the start of a probe uses this much CPU time
             done = await probe(target, check, tls)
-            loop.selector.clock += 0.001
+            loop.selector.now += 0.001
             return done
 
         bench.schedule._probe = costly
@@ -206,7 +186,7 @@ def test_few_probes_start_while_the_event_loop_is_busy() -> None:
 
 
 def test_the_number_of_running_probes_is_limited_and_others_wait_in_order() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=1.0, at_once=8)
         bench.schedule.configure(checks_of(*range(40)))
         await for_seconds(bench, (5.9, nothing))
@@ -219,7 +199,7 @@ def test_the_number_of_running_probes_is_limited_and_others_wait_in_order() -> N
 
 
 def test_a_backend_has_at_most_one_running_probe() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=30.0)
         bench.schedule.configure(checks_of(1, 2, tracker=Tracker(1.0)))
         await for_seconds(bench, (100.0, nothing))
@@ -230,7 +210,7 @@ def test_a_backend_has_at_most_one_running_probe() -> None:
 
 
 def test_a_new_backend_is_probed_at_once_and_other_backends_keep_their_schedule() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         tracker = Tracker()
         bench.schedule.configure(checks_of(1, tracker=tracker))
@@ -253,7 +233,7 @@ def test_a_new_backend_is_probed_at_once_and_other_backends_keep_their_schedule(
     {"tls": ("context", "name")},
 ])  # fmt: skip
 def test_a_backend_whose_check_settings_changed_is_probed_at_once(change: dict[str, Any]) -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         old = Tracker()
         changed = check_of(1, **({"tracker": old} | change))
@@ -265,7 +245,7 @@ def test_a_backend_whose_check_settings_changed_is_probed_at_once(change: dict[s
 
 
 def test_a_new_tls_context_is_used_but_causes_no_earlier_probe() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         tracker = Tracker()
 
@@ -282,7 +262,7 @@ def test_a_new_tls_context_is_used_but_causes_no_earlier_probe() -> None:
 
 
 def test_a_running_probe_of_a_removed_slot_is_cancelled_without_a_result() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=2.0)
         bench.schedule.configure(checks_of(1, 2))
         await for_seconds(bench, (1.0, lambda: bench.schedule.configure(checks_of())), (20.0, nothing))
@@ -293,7 +273,7 @@ def test_a_running_probe_of_a_removed_slot_is_cancelled_without_a_result() -> No
 
 
 def test_a_probe_that_ignores_its_cancellation_gives_no_result() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=2.0)
         probe = bench.probe
 
@@ -322,7 +302,7 @@ def test_a_probe_that_ignores_its_cancellation_gives_no_result() -> None:
 
 
 def test_a_slot_removed_and_added_during_its_probe_is_probed_again() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=2.0)
 
         def swap() -> None:
@@ -338,7 +318,7 @@ def test_a_slot_removed_and_added_during_its_probe_is_probed_again() -> None:
 
 
 def test_a_probe_cancelled_before_its_first_step_leaves_nothing() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         schedule = bench.schedule
         schedule.configure(checks_of(1))
@@ -351,7 +331,7 @@ def test_a_probe_cancelled_before_its_first_step_leaves_nothing() -> None:
 
 
 def test_a_configuration_wakes_a_schedule_that_had_nothing_to_do() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         await for_seconds(bench, (50.0, lambda: bench.schedule.configure(checks_of(1))), (51.0, nothing))
         assert bench.times(1) == [pytest.approx(50.0)]
@@ -360,7 +340,7 @@ def test_a_configuration_wakes_a_schedule_that_had_nothing_to_do() -> None:
 
 
 def test_the_result_handler_can_set_another_configuration() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         bench.schedule._result = lambda *_: bench.schedule.configure(checks_of(2))
         bench.schedule.configure(checks_of(1))
@@ -372,7 +352,7 @@ def test_the_result_handler_can_set_another_configuration() -> None:
 
 
 def test_the_end_of_the_schedule_cancels_all_probes_and_waits_for_them() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop, takes=60.0)
         bench.schedule.configure(checks_of(*range(30)))
         await for_seconds(bench, (1.0, nothing))
@@ -384,7 +364,7 @@ def test_the_end_of_the_schedule_cancels_all_probes_and_waits_for_them() -> None
 
 
 def test_a_probe_that_fails_for_a_local_reason_is_repeated_and_gives_no_result() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         bench = Bench(loop)
         bench.ours = True
         bench.schedule.configure(checks_of(1))
@@ -396,7 +376,7 @@ def test_a_probe_that_fails_for_a_local_reason_is_repeated_and_gives_no_result()
 
 
 def test_an_error_in_the_result_handler_does_not_end_the_checks() -> None:
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         told: list[object] = []
         loop.set_exception_handler(lambda _, context: told.append(context["exception"]))
         bench = Bench(loop)
@@ -414,7 +394,7 @@ def test_random_configurations_keep_the_rules_of_the_schedule() -> None:
     gets results.
     """
 
-    async def main(loop: VirtualLoop) -> None:
+    async def main(loop: CountingLoop) -> None:
         rng = Random(5)
         bench = Bench(loop, takes=0.7, at_once=6)
         tracker = Tracker(2.0)
