@@ -271,7 +271,7 @@ def _no_room(*_: object) -> None:
 def test_a_successor_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The successor could not write there, and would notice this only after the old daemon has ended."""
     first = RuntimeDir.take(tmp_path / "run")
-    monkeypatch.setattr(os, "geteuid", lambda: NOBODY)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     with pytest.raises(RuntimeDirError, match="to change `user`, restart the daemon"):
         RuntimeDir.inherit(first.path, os.dup(first.lock))
 

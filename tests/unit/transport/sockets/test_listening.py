@@ -147,8 +147,9 @@ def test_refusing_new_connections_keeps_the_queued_connections(opened: list[sock
     opened += slots
     address = slots[0].getsockname()
     clients = [connect(address, opened) for _ in range(10)]
-    for sock in slots:
-        refuse_new(sock)
+    refused = [refuse_new(sock) for sock in slots]
+    if not any(refused) and os.geteuid() != 0:
+        pytest.skip("this kernel allows socket filters only to root")
     late = socket.socket()
     opened.append(late)
     late.setblocking(False)

@@ -109,6 +109,9 @@ def test_scripts_are_run_and_never_sent(root: Path, path: str, result: object) -
     assert find(root, path, scripts=True).result == result
 
 
+KNOWN_OWNER = pytest.mark.skipif(os.geteuid() == 65534, reason="files of `nobody` count as having an unknown owner")
+
+
 def give(*paths: Path) -> None:
     """Give files and links an owner who is not root."""
     if os.geteuid() == 0:
@@ -116,6 +119,7 @@ def give(*paths: Path) -> None:
             os.lchown(path, 1234, -1)
 
 
+@KNOWN_OWNER
 @pytest.mark.parametrize(
     ("path", "result"),
     [
@@ -179,6 +183,7 @@ def test_root_can_link_to_files_of_every_user(root: Path) -> None:
     assert isinstance(result, Found)
 
 
+@KNOWN_OWNER
 def test_a_precompressed_file_can_be_a_link(root: Path) -> None:
     (root / "a.txt.gz").symlink_to("../outside/b.txt")
     codings = [
