@@ -29,7 +29,7 @@ SEED_BYTES: Final = 64  # the memory begins with the secret for the hashes of cl
 # most 512 KiB.
 CLIENT_CELLS: Final = 65536
 BOARD_CELLS: Final = 72
-LIMIT_CELLS: Final = 12
+LIMIT_CELLS: Final = 13
 _BACKOFF_CELLS: Final = 2  # the end of the backoff, and a hash of the backend (a reload can reassign the slot)
 _BACKOFF_COUNT: Final = 0  # the cell that counts the worker's backoffs; clients never hash to this cell
 

@@ -9,6 +9,8 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import nullcontext
+from functools import partial
+from random import Random
 from statistics import fmean
 from typing import NamedTuple
 from unittest.mock import patch
@@ -16,21 +18,25 @@ from unittest.mock import patch
 import click
 from msgspec.structs import replace
 
-from balancer.balancing.overload import controller, waste
+from balancer.balancing.overload import controller, limiter, waste
 from balancer.diagnosis.simulation.described_load import parse_load
 from balancer.diagnosis.simulation.described_scenario import WARM_UP, pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.result import Result
+from balancer.diagnosis.simulation.scenario import Request, Scenario
 
 LOSS_MAX = 1.0  # percentage points
 START = 5  # the second in which an event begins
+PATIENT = 12.0
 
 
 class Workload(NamedTuple):
-    """Eight backends with `slots` each. Work takes `work` ms in the median, and four times as long at the p99.
+    """`backends` with `slots` each. Work takes `work` ms in the median, and `tail` times as long at the p99.
 
-    For `lasts` seconds from START, the rate is `crowd` and the backends have `change`. `slow` is a share of the
-    requests, and the multiple of the work that they cost.
+    For `lasts` seconds from START, the rate is `crowd`, and work takes `slower` ms or `pauses`. The load goes on for
+    `after` seconds. `slow` is a share of the requests, and the multiple of the work that they cost. The clients of the
+    share `patient` wait for PATIENT seconds. If they have their `own_page`, its work always takes that many ms.
+    In such a load, work can become `slower` gradually, within `onset` seconds.
     """
 
     slots: int
@@ -38,60 +44,92 @@ class Workload(NamedTuple):
     rate: float = 670
     work: int = 10
     crowd: float = 0
-    change: str = ""
+    slower: int = 0
+    pauses: bool = False
     slow: tuple[str, int] | None = None
-    lasts: int = 10
+    lasts: float = 10
     is_cold: bool = False
+    backends: int = 8
+    tail: int = 4
+    patient: float = 0.0
+    own_page: int = 0
+    after: int = START
+    onset: float = 0.0
 
     def text(self) -> str:
         span = f"from: {START}s, for: {self.lasts}s"
-        lines = [f"duration: {self.lasts + 2 * START}s", f"rate: {self.rate}", f"deadline: {self.deadline}"]
+        lines = [f"duration: {START + self.lasts + self.after}s", f"rate: {self.rate}", f"deadline: {self.deadline}"]
         lines += [f"rates: [{{{span}, rate: {self.crowd}}}]"] if self.crowd else []
         lines += [f"routes: [{{name: slow, share: {self.slow[0]}, cost: {self.slow[1]}}}]"] if self.slow else []
-        changes = f", changes: [{{{span}, {self.change}}}]" if self.change else ""
-        lines.append(f"backends: [{{name: app, count: 8, slots: {self.slots}, {_time(self.work)}{changes}}}]")
-        return "\n".join(lines)
+        change = "state: paused" if self.pauses else self._time(self.slower) if self.slower else ""
+        changes = f", changes: [{{{span}, {change}}}]" if change else ""
+        backends = f"name: app, count: {self.backends}, slots: {self.slots}, {self._time(self.work)}{changes}"
+        return "\n".join([*lines, f"backends: [{{{backends}}}]"])
+
+    def _time(self, median: int) -> str:
+        return f"time: {{median: {median}ms, p99: {self.tail * median}ms}}"
 
     def run(self, *, limits: bool = True, workers: int = 1, seed: int = 1) -> Result:
         load = parse_load(self.text().encode(), "workload")
         scenario = scenario_of(load, warm_up=0.0 if self.is_cold else WARM_UP)
+        if self.patient:
+            scenario = replace(scenario, requests=partial(self._with_patient_clients, scenario))
         return simulate(scenario, replace(pool_of(load), adaptive_concurrency=limits), workers=workers, seed=seed)
 
+    def _with_patient_clients(self, scenario: Scenario, rng: Random) -> Iterator[Request]:
+        for request in scenario.requests(rng):
+            is_patient, since = rng.random() < self.patient, request.time - scenario.start - START
+            present = wanted = self.slower if self.slower and 0 <= since < self.lasts else self.work
+            if 0 <= since < self.onset:
+                wanted = self.work + round((present - self.work) * since / self.onset)
+            if is_patient and self.own_page:
+                yield replace(request, patience=PATIENT, cost=self.own_page / present, target=b"/checkout")
+            else:
+                yield replace(request, patience=PATIENT if is_patient else None, cost=request.cost * wanted / present)
 
-def _time(median: int) -> str:
-    return f"time: {{median: {median}ms, p99: {4 * median}ms}}"
 
-
+_SMALL_SITE = Workload(999, "2s", rate=35, work=100, backends=3, tail=2, lasts=25)
 OVERLOADS = {
     "w7": Workload(2, "200ms", crowd=4020),
     "mild": Workload(2, "200ms", crowd=1600),
     "cold": Workload(2, "200ms", rate=4020, is_cold=True),
-    "slower": Workload(2, "200ms", change=_time(40)),
+    "slower": Workload(2, "200ms", slower=40),
     "mixed crowd": Workload(8, "2s", crowd=4020, slow=("10%", 30)),
     "wide crowd": Workload(32, "1s", work=100, rate=1000, crowd=4020),
-    "outage": Workload(2, "200ms", rate=1200, change="state: paused", lasts=6),
+    "outage": Workload(2, "200ms", rate=1200, pauses=True, lasts=6),
     "patient": Workload(2, "10s", work=250, rate=30, crowd=120, lasts=200),
+    "some are patient": _SMALL_SITE._replace(slots=2, deadline="1s", crowd=120, patient=0.2),
+    "many are patient": _SMALL_SITE._replace(slots=2, deadline="1s", crowd=120, patient=0.45),
+    "small crowd": _SMALL_SITE._replace(slots=1, deadline="1s", rate=8, work=200, crowd=60),
+    "slow crowd": _SMALL_SITE._replace(slots=16, work=800, crowd=120, lasts=60),
 }
 HARMLESS = {
     "crowd fits": Workload(64, "200ms", crowd=4020),
     "mixed": Workload(8, "5s", slow=("10%", 30)),
-    "slow database": Workload(999, "2s", change=_time(100)),
+    "slow database": Workload(999, "2s", slower=100),
     "wide": Workload(64, "5s", rate=1500, work=200),
     "impatient": Workload(999, "500ms", slow=("15%", 100)),
-    "late": Workload(999, "200ms", change=_time(150)),
-    "too late": Workload(999, "200ms", change=_time(400)),
-    "pause": Workload(999, "1s", rate=1500, work=200, change="state: paused", lasts=4),
+    "late": Workload(999, "200ms", slower=150),
+    "too late": Workload(999, "200ms", slower=400),
+    "pause": Workload(999, "1s", rate=1500, work=200, pauses=True, lasts=4),
+    "pause of a slow site": _SMALL_SITE._replace(slots=64, work=800, pauses=True, lasts=3.5, after=20),
+    "slow dependency": _SMALL_SITE._replace(deadline="1500ms", slower=2200, patient=0.2),
+    "creeping dependency": _SMALL_SITE._replace(deadline="1500ms", slower=2500, patient=0.2, onset=10),
+    "slow page": _SMALL_SITE._replace(deadline="1s", slower=3000, patient=0.2, own_page=450),
 }
 WORKLOADS = OVERLOADS | HARMLESS
 LONG = OVERLOADS["w7"]._replace(lasts=600)
 
 PARTS: dict[str, tuple[object, str, float]] = {
-    "pauses": (waste, "SLOW", -1.0),
+    "risen responses": (waste, "RISEN", math.inf),
+    "ceased responses": (waste, "CEASED", math.inf),
     "outages": (waste, "OUTAGE", math.inf),
+    "growing responses": (waste, "GROWN", math.inf),
     "search": (controller, "SEARCH_MAX", 1.1),
     "reach of the search": (controller, "SEARCH_REACH", math.inf),
-    "raised target": (controller, "FALLING", math.inf),
-    "giving up": (controller, "BACKLOG", math.inf),
+    "known rate": (limiter, "RATE_EVERY", math.inf),
+    "raised target": (controller, "RAISED_RATIO", math.inf),
+    "giving up": (controller, "TRIAL", math.inf),
 }
 """For each part, a constant and the value that switches the part off."""
 

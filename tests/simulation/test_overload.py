@@ -4,6 +4,8 @@ import pytest
 
 from loadtest.resilience.concurrency import HARMLESS, LONG, LOSS_MAX, OVERLOADS, START, in_time
 
+SMALL = ("pause of a slow site", "slow dependency", "slow page", "creeping dependency")
+
 
 @pytest.mark.ci
 @pytest.mark.parametrize("workers", [1, 4])
@@ -21,12 +23,31 @@ def test_an_overloaded_pool_serves_nearly_what_it_can(workers):
     [
         pytest.param(name, marks=pytest.mark.ci if name in ("late", "too late", "impatient") else pytest.mark.full)
         for name in HARMLESS
+        if name not in SMALL
     ],
 )
 def test_the_limit_does_no_harm_without_an_overload(name):
     result = HARMLESS[name].run()
     plain = HARMLESS[name].run(limits=False) if result.limited_s else result
     assert 100 * result.in_time >= 100 * plain.in_time - LOSS_MAX
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize("name", SMALL[:3])
+def test_a_pause_or_a_slow_dependency_gets_no_limit(name, workers):
+    assert HARMLESS[name].run(workers=workers).limited_s == 0
+
+
+def test_a_dependency_that_looks_like_a_backlog_gets_only_a_short_trial():
+    result = HARMLESS["creeping dependency"]._replace(onset=3).run()
+    assert 0 < result.limited_s < 6
+    assert (result.errors, result.overload.missing_backends) == (0, None)
+
+
+@pytest.mark.parametrize(("name", "least"), [("small crowd", 15), ("some are patient", 45), ("slow crowd", 40)])
+def test_a_small_site_serves_most_of_what_it_can(name, least):
+    workload = OVERLOADS[name]._replace(lasts=30, after=0)
+    assert in_time(workload.run(workers=2), START + 20, START + 30) > least
 
 
 @pytest.mark.full

@@ -27,6 +27,7 @@ _LIMIT: Final = 5  # the five cells of `Decision`; the limit is 0 unless the wor
 _CLIENT: Final = 6
 _PAUSED_UNTIL: Final = 10
 _PAUSE: Final = 11
+_KNOWN_RATE: Final = 12
 
 
 class Decision(NamedTuple):
@@ -72,8 +73,12 @@ class LimitBoard:
         own[_RENEWED] = now
         self.tables.note_limit(now)
 
+    def share_rate(self, rate: float) -> None:
+        """Tell the leader how many responses per second this worker has got from one backend before the waste."""
+        self._own[_KNOWN_RATE] = rate
+
     def leave(self) -> None:
-        self._own[_LIMIT] = self._own[_RENEWED] = 0.0
+        self._own[_LIMIT] = self._own[_RENEWED] = self._own[_KNOWN_RATE] = 0.0
 
     def pause(self, now: float) -> None:
         """Keep all workers from beginning the limit that this worker has led."""
@@ -97,6 +102,9 @@ class LimitBoard:
 
     def counts(self) -> Counts:
         return Counts(*map(sum, zip(*[board[_ARRIVED:_LIMIT] for board in self._all.values()], strict=True)))
+
+    def known_rate(self) -> float:
+        return sum([board[_KNOWN_RATE] for board in self._all.values()])
 
     def new_table(self) -> LoadTable:
         """Return a table of places that has only this worker. See `update`."""

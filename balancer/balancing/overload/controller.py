@@ -1,14 +1,14 @@
 """Finds the number of requests that each backend of an overloaded pool should get at once.
 
     alarm -> floor -> search -> hold -> released
-               |  ^______________|
-               +-> useless
+               ^________|________|     each state -> useless
 
 The limit begins at the floor, so that backends can finish the work whose clients have left. The search raises it fast,
 until responses take too long. Afterwards it is this rate times a target time (Little's law). The target is
 twice the usual response time from before the overload. So it does not drift, and several balancers agree on it.
 
-If responses are too slow even at the floor, load is not their cause. The target rises, or the limit is useless.
+The limit is a guess, and must prove itself. It is useless if responses at the floor are no faster than before, if it
+does not serve more requests than before, or if two searches in a row end in waste.
 
 Invariant: the limit changes only at the end of a round, which is long enough to show the effect of the last change.
 """
@@ -16,6 +16,8 @@ Invariant: the limit changes only at the end of a round, which is long enough to
 import math
 from enum import Enum
 from typing import Final, NamedTuple
+
+from balancer.balancing.overload.waste import Alarm, slow_from
 
 FLOOR: Final = 1.0
 TARGET_RATIO: Final = 2.0  # of the usual response time
@@ -27,8 +29,8 @@ SEARCH_MAX: Final = 4.0  # the largest growth in a round of the search
 SEARCH_REACH: Final = 2 / 3  # of the patience; the most work that the search gives to a backend, at its present rate
 STEP_MIN: Final = 1.1  # the smallest change, so that a limit without an effect reaches the floor or its end
 STEP_MAX: Final = 2.0
-FALLING: Final = 0.8  # response times that fall by this factor in a round show a backlog that shrinks
-BACKLOG: Final = 3.0  # a backlog ends within this multiple of the clients' patience after the first response
+BACKLOGS_DIFFER: Final = 1 / 3  # of the time in which the first backend finishes its backlog
+TRIAL: Final = 1.0  # the least seconds from the first response at the floor until the limit can be useless
 LINGERS: Final = 2.0  # seconds without a waiting request after which the limit ends
 RATES_FOLLOW: Final = 1.0  # seconds over which `served` and `offered` are averaged
 
@@ -51,99 +53,125 @@ class Controller:
     """One overload. `limit` is for a backend of average weight. `served` and `offered` are requests per second."""
 
     __slots__ = (
-        "_backlog_until",
+        "_alarm",
         "_before",
+        "_cut_at",
+        "_drained_at",
+        "_first_offered",
+        "_has_failed",
+        "_is_proven",
         "_latency",
         "_round_at",
         "_searches",
-        "_slow_since",
+        "_served",
         "_target",
         "_usual_target",
         "_waited_at",
         "limit",
         "offered",
         "patience",
-        "served",
     )
 
-    def __init__(self, usual: float, patience: float, counts: Counts, now: float) -> None:
-        self.patience = patience
-        self.served = self.offered = 0.0
-        self._usual_target = min(TARGET_RATIO * usual + TARGET_GAP, patience / 3)
+    def __init__(self, usual: float, alarm: Alarm, counts: Counts, now: float) -> None:
+        self.patience = alarm.patience
+        self.offered = self._first_offered = 0.0
+        self._alarm = alarm
+        self._usual_target = min(TARGET_RATIO * usual + TARGET_GAP, slow_from(usual, alarm.patience))
         self._waited_at = now
         self._latency = 0.0  # of the last round
-        self._backlog_until = now  # after a cut, the attempts of the higher limit still end, and are slow
-        self._cut()
+        self._has_failed = False  # most attempts were wasted above the floor, and the limit has not held since
+        self._cut(now)
         self.begin_round(counts, now)
 
-    def _cut(self) -> None:
-        self.limit = FLOOR
+    @property
+    def served(self) -> float:
+        """0 until the limit has held and met its target. Before, the rate shows the limit and not the backends."""
+        return self._served if self._is_proven else 0.0
+
+    def _cut(self, now: float) -> None:
+        self.limit, self._cut_at = FLOOR, now
         self._target = self._usual_target
-        self._searches = True
-        self._slow_since = math.inf  # the first response at the floor, while rounds there are too slow
+        self._searches, self._is_proven, self._served = True, False, 0.0
+        self._drained_at = math.inf  # when the backlog must be over, while rounds at the floor are too slow
 
     def begin_round(self, counts: Counts, now: float) -> None:
         self._before, self._round_at = counts, now
 
-    def look(self, counts: Counts, now: float, *, backends: int, waits: bool) -> End | None:
-        """`counts` are totals since any time. `waits` says whether requests wait in the queue."""
+    def look(self, counts: Counts, now: float, *, backends: int, waits: bool, known_rate: float = 0.0) -> End | None:
+        """`counts` are totals since any time. `waits` says whether requests wait in the queue. `known_rate` is what one
+        backend served per second before the waste began.
+        """
         if waits:
             self._waited_at = now
         elif now >= self._waited_at + LINGERS:
             return End.RELEASED
         elapsed = now - self._round_at
         new = Counts(*(max(total - before, 0.0) for total, before in zip(counts, self._before, strict=True)))
-        enough = min(ROUND_ATTEMPTS, 2 * self.limit * backends)
-        lag = 0.0 if self.limit == FLOOR else min(self._latency, self.patience)
-        if elapsed < max(ROUND, lag) or new.answered + new.wasted < max(enough, 1):
+        if new.answered and self._drained_at == math.inf and self.limit == FLOOR:
+            # One backend has finished its backlog. The longer that took, the more the others can lag.
+            self._drained_at = now + max(self.patience, (now - self._cut_at) * BACKLOGS_DIFFER)
+        if not self._is_round_over(new, elapsed, backends):
             return None
         was_full = self._waited_at > self._round_at
         self.begin_round(counts, now)
         if was_full:
             self._note_rates(new, elapsed)
         # The time of wasted attempts counts too. Otherwise only the fast requests would be measured.
-        latency = new.seconds / new.answered if new.answered else math.inf
+        latency = self._latency = new.seconds / new.answered if new.answered else math.inf
         rate, fails = new.answered / elapsed / backends, new.wasted > new.answered
-        end = None
         if latency <= self._target and not fails:
-            self._slow_since = math.inf
+            self._drained_at = math.inf
             if was_full:
-                self._grow(rate, latency)
+                self._grow(rate, latency, known_rate)
         elif self.limit == FLOOR:
-            end = self._slow_at_floor(latency, now, fails=fails)
+            return self._slow_at_floor(latency, now)
         elif not fails:
             self._searches = False
             self.limit = max(min(max(rate * self._target, self.limit / STEP_MAX), self.limit / STEP_MIN), FLOOR)
-        elif self._target < self.patience:
-            self._cut()
-            self._backlog_until = now + self.patience
+        elif self._has_failed:
+            return End.USELESS
         else:
-            end = End.USELESS
-        self._latency = latency
-        return end
+            self._cut(now)
+            self._has_failed, self._drained_at = True, now + 2 * self.patience  # the last attempts of the search end
+        return self._judge()
 
-    def _grow(self, rate: float, latency: float) -> None:
-        if self._searches:
-            # Even if the backends are saturated already, they stay within a third of the patience.
-            wanted = self.limit * min(max(self.patience / 3 / max(latency, 1e-6), STEP_MAX), SEARCH_MAX)
-            # But `latency` may still be that of the previous limit. Then `rate` is too low, which is the safe side.
-            most = rate * self.patience * SEARCH_REACH if self._target == self._usual_target else math.inf
-            self.limit = min(wanted, max(most, self.limit * STEP_MIN))
-        else:
+    def _is_round_over(self, new: Counts, elapsed: float, backends: int) -> bool:
+        has_enough = new.answered + new.wasted >= max(min(ROUND_ATTEMPTS, 2 * self.limit * backends), 1)
+        if self.limit == FLOOR:  # slow responses are rare there, and must not prolong the trial
+            return elapsed >= ROUND and (has_enough or elapsed >= self.patience)
+        return has_enough and elapsed >= max(ROUND, min(self._latency, self.patience))
+
+    def _grow(self, rate: float, latency: float, known_rate: float) -> None:
+        if not self._searches:
+            self._has_failed, self._is_proven = False, True
             self.limit = min(max(rate * self._target, self.limit * STEP_MIN), self.limit * STEP_MAX)
+            return
+        # Even if the backends are saturated already, they stay within a third of the patience.
+        wanted = self.limit * min(max(self.patience / 3 / max(latency, 1e-6), STEP_MAX), SEARCH_MAX)
+        if self._target == self._usual_target:
+            # But `latency` may still be that of the previous limit. Then `rate` is too low, which is the safe side.
+            wanted = min(wanted, max(rate * self.patience * SEARCH_REACH, self.limit * STEP_MIN))
+            if not self._has_failed:  # the backends are as fast as ever, so they can serve what they have served
+                wanted = max(wanted, known_rate * self._target)
+        self.limit = wanted
 
-    def _slow_at_floor(self, latency: float, now: float, *, fails: bool) -> End | None:
-        if self._slow_since == math.inf:
-            if latency < math.inf:  # without any response, the limit loses nothing
-                self._slow_since = now
-        elif fails:
-            return End.USELESS if now >= self._slow_since + BACKLOG * self.patience else None
-        elif latency >= FALLING * self._latency and now >= self._backlog_until:
+    def _slow_at_floor(self, latency: float, now: float) -> End | None:
+        if now < self._drained_at:  # without any response, the limit loses nothing
+            return None
+        if RAISED_RATIO * latency <= self._alarm.latency:
             self._target, self._searches = RAISED_RATIO * latency, True
+        elif now >= self._drained_at + TRIAL - self.patience:
+            return End.USELESS
         return None
+
+    def _judge(self) -> End | None:
+        """A later crowd does not raise the bar, because the backends cannot serve more of it."""
+        without_limit = self._alarm.answered * min(self.offered, self._first_offered)
+        return End.USELESS if 0.0 < self._served <= without_limit else None
 
     def _note_rates(self, new: Counts, elapsed: float) -> None:
         weight = min(elapsed / RATES_FOLLOW, 1.0)
         self.offered += (new.arrived / elapsed - self.offered) * (weight if self.offered else 1.0)
+        self._first_offered = self._first_offered or self.offered
         if not self._searches:
-            self.served += (new.answered / elapsed - self.served) * (weight if self.served else 1.0)
+            self._served += (new.answered / elapsed - self._served) * (weight if self._served else 1.0)

@@ -1,7 +1,8 @@
 """The limit of concurrency of one pool, as one worker sees it. Hot path.
 
-The owner reports how each attempt ends, and calls `look` many times per second. While `places` is not None, the limit
-is on: the owner then also reports the requests to which it applies, and the starts of their attempts.
+The owner reports how each attempt ends, also if the pool may have no limit, and calls `look` many times per
+second. While `places` is not None, the limit is on: the owner then also reports the requests to which it applies, and
+the starts of their attempts.
 
 Invariant: without a limit, nothing is written to shared memory.
 """
@@ -15,7 +16,7 @@ from balancer.balancing.overload.board import AWAY, Decision, LimitBoard
 from balancer.balancing.overload.controller import Controller, End
 from balancer.balancing.overload.long_pages import LONG_POLL, OVERTAKEN, LongPages, is_long_poll
 from balancer.balancing.overload.places import Places
-from balancer.balancing.overload.waste import EVERYONE, Waste
+from balancer.balancing.overload.waste import EVERYONE, Waste, slow_from
 from balancer.balancing.queue_tables import QueueTables
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
@@ -39,6 +40,8 @@ WASTED: Final[tuple[Outcome, ...]] = (
 PLACE_KEPT: Final = 2.0
 # Seconds after which an upload loses its place, because the backend waits for the client. Most bodies arrive at once.
 UPLOAD_KEPT: Final = 0.05
+RATE_EVERY: Final = 1.0  # seconds between two samples of the rate of responses
+RATE_FADES: Final = 60.0  # seconds in which the highest sample fades
 
 
 class Overload(NamedTuple):
@@ -57,7 +60,7 @@ class Overload(NamedTuple):
 
 
 class Limiter:
-    """`limit` is the number of places at a backend of average weight, or 0."""
+    """`limit` is the number of places at a backend of average weight, or 0. `waste` is for reports."""
 
     __slots__ = (
         "_backends",
@@ -65,24 +68,29 @@ class Limiter:
         "_client",
         "_controller",
         "_decision",
+        "_known_rate",
         "_pages",
         "_peak",
         "_peak_until",
+        "_sampled_answers",
+        "_sampled_at",
         "_slot",
         "_tables",
-        "_waste",
         "limit",
         "overload",
         "places",
+        "waste",
     )
 
     def __init__(self) -> None:
         self.places: Places | None = None
         self.limit = 0.0
         self.overload: Overload | None = None
-        self._waste = Waste()
+        self.waste = Waste()
         self._pages = LongPages()
         self._peak = self._peak_until = 0.0  # the highest of the recent response times
+        self._known_rate = 0.0  # the most responses per second that this worker has lately got from one backend
+        self._sampled_at = self._sampled_answers = 0.0
         self._tables: QueueTables | None = None  # None if the pool may have no limit
         self._slot = 0
         self._backends: Sequence[BackendState] = ()  # also those that are not in use
@@ -109,17 +117,13 @@ class Limiter:
             self.places.recount(backends)
 
     @property
-    def is_allowed(self) -> bool:
-        return self._tables is not None
-
-    @property
     def leads(self) -> bool:
         return self._controller is not None
 
     @property
     def is_idle(self) -> bool:
         """Whether further looks change nothing until an attempt begins."""
-        return self.places is None and self._waste.is_calm
+        return self.places is None and self.waste.is_calm
 
     # Requests under the limit.
 
@@ -149,7 +153,7 @@ class Limiter:
             self._pages.note_short(method, target)
         elif self._is_long_poll(method, target, seconds, now):
             return
-        self._waste.answered(seconds)
+        self.waste.answered(seconds)
         if self.places is not None and self.places.give_back(holder) and self._board is not None:
             self._board.ended(seconds, is_wasted=False)
 
@@ -158,12 +162,15 @@ class Limiter:
         method, target, client = request
         if self._is_long_poll(method, target, seconds, now):
             return
-        self._waste.wasted(seconds, client, now)
-        if self.places is not None and self.places.give_back(holder) and self._board is not None:
+        decision = self._decision
+        if self.places is None or not self.places.give_back(holder):
+            self.waste.wasted(seconds, client, now)
+        # If the backend had less time, the client has spent its patience in the queue.
+        elif self._board is not None and decision and seconds >= slow_from(self.waste.usual, decision.patience):
             self._board.ended(seconds, is_wasted=True)
 
     def _is_long_poll(self, method: bytes, target: bytes, seconds: float, now: float) -> bool:
-        if is_long_poll(seconds, max(self._waste.latest, self._peak if now < self._peak_until else 0.0)):
+        if is_long_poll(seconds, max(self.waste.latest, self._peak if now < self._peak_until else 0.0)):
             self._pages.add(method, target, now)
         return self._pages.has(method, target, now)
 
@@ -183,8 +190,9 @@ class Limiter:
         `waits` says whether requests wait in the queue of any worker. O(workers).
         """
         tables = self._tables
-        self._waste.configure(usual, self._client)
-        alarm = self._waste.take_alarm(now)
+        alarm = self.waste.look(now, usual, self._client, self._known_rate * len(backends))
+        if now >= self._sampled_at + RATE_EVERY:
+            self._sample_rate(now, len(backends))
         if tables is None or (alarm is None and self.places is None and now >= tables.last_limit() + AWAY):
             return False
         board = self._board = self._board or LimitBoard(tables, self._slot)
@@ -192,7 +200,7 @@ class Limiter:
         is_news = alarm is not None and (self.places is None or (self._client and alarm.client == EVERYONE))
         # A pool whose usual request takes as long as a long poll may have nothing else.
         if alarm is not None and is_news and usual < LONG_POLL and not board.is_paused(alarm.client, now):
-            self._controller = Controller(usual, alarm.patience, board.counts(), now)
+            self._controller = Controller(usual, alarm, board.counts(), now)
             self._client = alarm.client
         if self._controller is not None:
             self._lead(self._controller, board, now, len(backends), waits)
@@ -200,14 +208,21 @@ class Limiter:
         self._note_peak(now)
         return self.limit != before
 
+    def _sample_rate(self, now: float, backends: int) -> None:
+        elapsed, answers = now - self._sampled_at, self.waste.answers - self._sampled_answers
+        self._sampled_at, self._sampled_answers = now, self.waste.answers
+        if self.is_idle and backends:
+            self._known_rate = max(answers / elapsed / backends, self._known_rate * math.exp(-elapsed / RATE_FADES))
+
     def _note_peak(self, now: float) -> None:
         """When a backlog ends, quick responses overtake its last requests. That must not make them long polls."""
-        latest = self._waste.latest
+        latest = self.waste.latest
         if latest > self._peak or now >= self._peak_until:
             self._peak, self._peak_until = latest, now + OVERTAKEN * latest
 
     def _lead(self, controller: Controller, board: LimitBoard, now: float, backends: int, waits: bool) -> None:
-        end = controller.look(board.counts(), now, backends=max(backends, 1), waits=waits)
+        known_rate = 0.0 if self._client else board.known_rate()
+        end = controller.look(board.counts(), now, backends=max(backends, 1), waits=waits, known_rate=known_rate)
         if end is None:
             figures = controller.patience, controller.served, controller.offered
             board.renew(Decision(controller.limit, self._client, *figures), now)
@@ -229,6 +244,8 @@ class Limiter:
         if self.places is None:
             self.places = Places(board.new_table())
             self.places.recount(self._backends)
+            self.waste.forget()
+        board.share_rate(self._known_rate)
         board.update(self.places.table, now)
         self.places.expire(now - PLACE_KEPT * decision.patience)
         self.places.suspend_uploads(now - UPLOAD_KEPT)
@@ -240,6 +257,7 @@ class Limiter:
         if self.places is None:
             return
         self.places.expire(math.inf)
+        self.waste.forget()  # that of the attempts from before the limit
         if self._board is not None:
             self._board.leave()
         self.places = self.overload = self._controller = self._decision = None

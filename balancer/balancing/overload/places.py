@@ -13,11 +13,12 @@ from balancer.balancing.backend import BackendState, LoadTable
 class Places:
     """`table` has the counts by backend slot. A holder is any object that stands for an attempt."""
 
-    __slots__ = ("_held", "_slow_uploads", "_uploads", "table")
+    __slots__ = ("_held", "_overdue", "_slow_uploads", "_uploads", "table")
 
     def __init__(self, table: LoadTable) -> None:
         self.table = table
         self._held: dict[object, tuple[int, float]] = {}  # by holder: the slot and the time, oldest first
+        self._overdue: set[object] = set()  # those whose place has expired; their results still count
         self._uploads: dict[object, float] = {}  # the holders that still send, with their start, oldest first
         self._slow_uploads: dict[object, int] = {}  # those that have lost their place for now, with its slot
 
@@ -26,7 +27,10 @@ class Places:
         self.table.own[slot] += 1
 
     def give_back(self, holder: object) -> bool:
-        """Return whether `holder` had a place."""
+        """Return whether `holder` has a place, or had one until it expired."""
+        if holder in self._overdue:
+            self._overdue.remove(holder)
+            return True
         held = self._held.pop(holder, None)
         if held is not None:
             self.table.own[held[0]] -= 1
@@ -62,6 +66,7 @@ class Places:
             if since >= before:
                 return
             self.give_back(holder)
+            self._overdue.add(holder)
 
     def recount(self, backends: Iterable[BackendState]) -> None:
         """Remove what a crashed worker has left in this worker's row. O(backends + places)."""

@@ -1222,7 +1222,7 @@ class Attempt(ResponseReceiver):
     def _note_waste(self, now: float) -> None:
         pool, requester = self._pool, self.requester
         head, is_tcp = requester.head, self.request is not None and self.request.is_tcp
-        if pool.state.limiter.is_allowed and now >= self.asked and not is_tcp:
+        if now >= self.asked and not is_tcp:
             client = client_number(pool.fair_by, requester.values())
             pool.state.limiter.wasted(self, (head.method, head.target, client), now - self.asked, now)
 

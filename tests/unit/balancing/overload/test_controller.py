@@ -2,21 +2,23 @@
 
 import pytest
 
-from balancer.balancing.overload.controller import FLOOR, RAISED_RATIO, STEP_MIN, Controller, Counts
+from balancer.balancing.overload.controller import FLOOR, RAISED_RATIO, STEP_MIN, Controller, Counts, End
+from balancer.balancing.overload.waste import EVERYONE, Alarm
 
 
 class Rounds:
-    def __init__(self, usual, patience):
-        self.now, self.counts = 0.0, Counts()
-        self.controller = Controller(usual, patience, self.counts, self.now)
+    def __init__(self, usual, patience, *, latency=None, answered=0.0, known_rate=0.0):
+        self.now, self.counts, self.known_rate = 0.0, Counts(), known_rate
+        alarm = Alarm(EVERYONE, patience, latency or patience, answered)
+        self.controller = Controller(usual, alarm, self.counts, self.now)
 
-    def run(self, seconds, answered, latency, wasted=0):
-        """Return the limit after a round in which requests have waited."""
+    def run(self, seconds, answered, latency, wasted=0, arrived=0):
+        """Return the limit after a round in which requests have waited, or its end."""
         self.now += seconds
-        new = Counts(answered + wasted, answered, wasted, answered * latency)
+        new = Counts(arrived or answered + wasted, answered, wasted, answered * latency)
         self.counts = Counts(*(total + more for total, more in zip(self.counts, new, strict=True)))
-        assert self.controller.look(self.counts, self.now, backends=1, waits=True) is None
-        return self.controller.limit
+        end = self.controller.look(self.counts, self.now, backends=1, waits=True, known_rate=self.known_rate)
+        return end or self.controller.limit
 
 
 def test_the_search_slows_down_when_the_rate_stops_growing():
@@ -32,5 +34,37 @@ def test_the_backlog_of_the_search_does_not_raise_the_target():
     assert rounds.run(0.2, answered=20, latency=0.05) > FLOOR
     assert rounds.run(0.2, answered=5, latency=0.3, wasted=20) == FLOOR
     assert [rounds.run(0.2, answered=5, latency=0.5) for _ in range(4)] == [FLOOR] * 4
-    rounds.run(0.5, answered=5, latency=0.5)  # the backlog is over, so the backend has become slower
+    rounds.run(1.5, answered=5, latency=0.5)  # the backlog is over, so the backend has become slower
     assert rounds.run(0.5, answered=5, latency=0.49 * RAISED_RATIO) > FLOOR
+
+
+def test_backends_that_are_as_fast_as_usual_get_their_known_rate_at_once():
+    assert Rounds(usual=0.8, patience=2.0, known_rate=12.0).run(1.6, answered=2, latency=0.8) > 12.0 * 0.8
+
+
+def test_a_limit_that_does_not_make_responses_faster_is_useless():
+    rounds = Rounds(usual=0.1, patience=1.5, latency=2.2)
+    assert rounds.run(2.2, answered=1, latency=2.2) == FLOOR  # this one may have waited behind a backlog
+    assert rounds.run(1.5, answered=0, latency=0.0) is End.USELESS
+
+
+def test_a_limit_stays_while_no_response_comes():
+    rounds = Rounds(usual=0.1, patience=1.0)
+    assert {rounds.run(1.0, answered=0, latency=0.0, wasted=1) for _ in range(60)} == {FLOOR}
+
+
+@pytest.mark.parametrize(("answered_before", "helps"), [(0.1, True), (0.3, False)])
+def test_a_limit_must_serve_more_than_before(answered_before, helps):
+    rounds = Rounds(usual=0.05, patience=1.0, answered=answered_before)
+    rounds.run(1.0, answered=20, latency=0.05, arrived=100)
+    rounds.run(1.0, answered=20, latency=0.2, arrived=100)
+    assert rounds.controller.served == 0, "the limit has not held yet"
+    assert (rounds.run(1.0, answered=20, latency=0.1, arrived=100) is not End.USELESS) == helps
+    assert rounds.controller.served == 20
+
+
+def test_a_second_search_that_ends_in_waste_ends_the_limit():
+    rounds = Rounds(usual=0.05, patience=1.0)
+    for expected in (FLOOR, End.USELESS):
+        assert rounds.run(0.2, answered=20, latency=0.05) > FLOOR
+        assert rounds.run(0.2, answered=5, latency=0.3, wasted=20) == expected

@@ -150,9 +150,35 @@ def test_a_useless_limit_ends_and_no_worker_begins_it_again_soon(workers):
             else:
                 first.limiter.answered(holder, b"GET", b"/", 0.15, now)
         now += 0.15
-    assert now < 2.5
+    assert now < 2.75
     assert not second.overload(now)
+    second.limiter.waste.forget()
     assert second.overload(now + PAUSE_MIN)
+
+
+def test_clients_that_have_spent_their_patience_in_the_queue_are_no_evidence(workers):
+    worker, now = workers[0], 1.0
+    worker.overload(now)
+    for _ in range(5):
+        now += 0.15
+        for turn in range(40):
+            if turn % 4:
+                worker.limiter.wasted(worker.start(now), (b"GET", b"/", turn), PATIENCE / 5, now)
+            else:
+                worker.limiter.answered(worker.start(now), b"GET", b"/", 0.01, now)
+        worker.look(now)
+    assert worker.limiter.limit > 4
+    assert worker.limiter.waste.is_calm
+
+
+def test_responses_count_although_their_place_has_expired(workers):
+    worker = workers[0]
+    worker.overload(1.0)
+    holder = worker.start(1.0)
+    assert worker.look(2.0)
+    worker.limiter.answered(holder, b"GET", b"/", 1.1, 2.1)
+    assert worker.look(2.1)
+    assert not worker.look(3.5)
 
 
 def test_switching_the_limit_off_frees_its_places(workers):
