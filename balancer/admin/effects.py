@@ -35,6 +35,7 @@ _SLOW = _names(kinds.POOL_SLOW, kinds.BACKEND_SLOW)
 _WAITING = _names(kinds.POOL_FULL, kinds.POOL_LIMITED, kinds.CLIENTS_GIVE_UP)
 _LOST = _names(kinds.DATAGRAMS_LOST)
 _OVERLOADED = _names(kinds.POOL_OVERLOADED, kinds.CLIENT_OVERLOADS)
+_WASTED = _names(kinds.ATTEMPTS_WASTED)
 # These symptoms belong to the server. Error statuses and TLS failures may depend on the settings of one pool.
 _OF_SERVER = (Symptom.UNRESOLVED, Symptom.UNREACHABLE, Symptom.LATE, Symptom.BROKEN)
 
@@ -100,8 +101,9 @@ _RULES = (
     _Rule(_RESTS, _names(kinds.POOL_ONLY_REFUSES), _POOL),
     _Rule(_RESTS, ATTEMPTS_FAIL, _POOL, _shows(Symptom.ERROR_STATUS, Symptom.NO_BACKEND)),
     _Rule(_HANGS, _names(kinds.BACKEND_SLOW), _BACKEND),
-    _Rule(_OVERLOADED, _WAITING | _SLOW, _POOL),
-    _Rule(_OVERLOADED, ATTEMPTS_FAIL, _POOL, _shows(Symptom.LATE)),
+    _Rule(_OVERLOADED, _WAITING | _SLOW | _WASTED, _POOL),
+    _Rule(_WASTED, _WAITING | _names(kinds.POOL_SLOW), _POOL),
+    _Rule(_OVERLOADED | _WASTED, ATTEMPTS_FAIL, _POOL, _shows(Symptom.LATE)),
     _Rule(_names(kinds.POOL_SLOW), _names(kinds.POOL_SLOW), _POOL),
     _Rule(_HANGS | _SLOW, _WAITING, _POOL),
     _Rule(_HANGS | _SLOW, ATTEMPTS_FAIL, _POOL, _shows(Symptom.LATE)),

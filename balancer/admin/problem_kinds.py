@@ -309,10 +309,11 @@ BACKEND_REJECTS = _kind(
 POOL_OVERLOADED = _kind(
     "pool_overloaded",
     "pool",
-    "Most attempts were wasted, so `adaptive_concurrency` limits the pool, and for at least 1 s more requests have "
-    "arrived than it can serve. The text has both rates, and the number of missing backends. The problem is listed "
-    "for 75 s after the last event `pool.overload_measured`.",
-    f"{LIMITED.remedy} `priority` and `fair_by` choose which requests are served first.",
+    "Most attempts were wasted, so `adaptive_concurrency` limits the pool. The limit has proven to help, and for at "
+    "least 1 s more requests have arrived than the pool can serve. The text has both rates, and the number of missing "
+    "backends. The problem is listed for 75 s after the last event `pool.overload_measured`.",
+    "Add backends, or look for what slows the application down, such as its database. `priority` and `fair_by` choose "
+    "which requests are served first.",
 )
 CLIENT_OVERLOADS = _kind(
     "client_overloads",
@@ -320,6 +321,15 @@ CLIENT_OVERLOADS = _kind(
     "Like `pool_overloaded`, but all wasted attempts came from one client. Only this client is held back.",
     "`balancer why` shows the client in the requests that were held back. If it is a proxy, add it to "
     "`trusted_proxies`. If its load is wanted, add backends. Otherwise give it a rate limit, or block it with `deny`.",
+)
+ATTEMPTS_WASTED = _kind(
+    "attempts_wasted",
+    "pool",
+    "For at least 5 s, more than half of the attempts were wasted: the client left, or a timeout ended them, before "
+    "the response began. The backends are overloaded, or wait for something slow. The problem ends with the waste. "
+    "If the pool has a limit already, the remedy says so.",
+    "Look for what the application waits for, such as a database. If the backends are overloaded instead, add "
+    "`adaptive_concurrency: true` to the pool, or give them `max_connections`: then they serve what they can in time.",
 )
 POOL_FULL = _kind(
     "pool_full",
@@ -341,7 +351,8 @@ BACKEND_SLOW = _kind(
     "backend_slow",
     "pool",
     "One backend is slow by the rule of `pool_slow`, compared with its own past or with its pool. The problem "
-    "is also reported if outlier detection has reduced the backend's share.",
+    "is also reported if outlier detection has reduced the backend's share. If the pool does not avoid slow backends, "
+    "the remedy names the settings for that.",
     "Check the load and the log of the backend, or drain it (`balancer drain`).",
 )
 CLIENTS_GIVE_UP = _kind(
@@ -354,7 +365,7 @@ POOL_LIMITED = _kind(
     "pool_limited",
     "pool",
     "Like `pool_full`, but the limit is that of `adaptive_concurrency`. Usually this is an effect of "
-    "`pool_overloaded`. It stands alone if the capacity of the pool could not be measured.",
+    "`pool_overloaded`. It stands alone if the limit has not proven to help.",
     LIMITED.remedy,
 )
 MANY_RETRIES = _kind(

@@ -62,6 +62,7 @@ MOST = 0.8  # if one backend has more than this share of its pool's errors, the 
 EXCLUSIVE_ROLES = ("primary", "master", "leader", "writer")  # only one server may have such a role
 _PER_TURN = 300  # after this many backends or problems (about 2 ms), other tasks can run
 
+_AVOID_SLOW = "With `outlier_detection: {latency: true}` or `strategy: adaptive`, slow backends get fewer requests."
 _OF_EVENTS = (BACKEND_HANGS.name, BACKEND_RESTS.name)  # their events outlast a drain or removal of the backend
 _RANKS = {name: rank for rank, name in enumerate(KINDS)}
 
@@ -293,6 +294,7 @@ def _slow(pool: PoolStatus, backends: Sequence[BackendStatus]) -> list[Problem]:
     usual = median_low([backend.last_minute.latency.p50_ms or 0.0 for backend in busy] or [0.0])
     tail = median_low([backend.last_minute.latency.p90_ms or 0.0 for backend in busy] or [0.0])
     found = []
+    remedy = "" if pool.avoids_slow or len(backends) < 2 else f"{BACKEND_SLOW.remedy} {_AVOID_SLOW}"
     for backend in backends:
         faults, lately = backend.faults, backend.last_minute
         own = (lately.latency.p50_ms or 0.0) if lately.requests >= SLOW_REQUESTS else 0.0
@@ -304,5 +306,5 @@ def _slow(pool: PoolStatus, backends: Sequence[BackendStatus]) -> list[Problem]:
             text = f"slow: it answers after {faults.slow_ms:,.0f} ms, and usually after {faults.usual_ms:,.0f} ms"
         else:
             continue
-        found.append(BACKEND_SLOW.problem(text, pool=pool.name, backend=backend.name))
+        found.append(BACKEND_SLOW.problem(text, remedy=remedy, pool=pool.name, backend=backend.name))
     return found

@@ -47,7 +47,8 @@ class Lately(msgspec.Struct, frozen=True, kw_only=True):
     start.
 
     `errors` counts the failed requests of clients or, for a backend, its failed attempts. `client_errors` counts the
-    responses with 4xx. `bytes_in` are those of requests and `bytes_out` those of responses. Routes have None.
+    responses with 4xx. `unanswered` counts those that ended without a response, mostly because the client left.
+    `bytes_in` are those of requests and `bytes_out` those of responses. Routes have None.
     """
 
     seconds: float = 60.0
@@ -55,6 +56,7 @@ class Lately(msgspec.Struct, frozen=True, kw_only=True):
     per_second: float = 0.0
     errors: int = 0
     client_errors: int = 0
+    unanswered: int = 0
     bytes_in: int | None = None
     bytes_out: int | None = None
     latency: Latency = Latency()
@@ -178,8 +180,9 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     `needed` is true if a route or a listener uses the pool without a fallback. `panic` is true if too few backends
     are usable, so that the pool uses failing backends, too. `affinity` is true if sticky sessions or a hash choose the
-    backend, so that the backends get different kinds of requests. `queued` is the number of requests that wait in the
-    queue now. `last_minute` has the requests of clients, or None from an old daemon.
+    backend, so that the backends get different kinds of requests. `avoids_slow` is true if a slow backend gets fewer
+    requests because of its response times. `queued` is the number of requests that wait in the queue now.
+    `last_minute` has the requests of clients, or None from an old daemon.
     """
 
     name: str
@@ -188,6 +191,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     needed: bool = False
     panic: bool = False
     affinity: bool = False
+    avoids_slow: bool = True
     queued: int = 0
     last_minute: Lately | None = None
     backends: tuple[BackendStatus, ...] = ()
@@ -309,6 +313,7 @@ async def pool_statuses(
             done += 1
             if done % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
+        detection = pool.outlier_detection
         statuses.append(
             PoolStatus(
                 name=pool.name,
@@ -317,6 +322,7 @@ async def pool_statuses(
                 needed=pool.name in facts.needed,
                 panic=bool(facts.aggregate.values(metrics.PANIC, (pool.name,))[0]),
                 affinity=pool.sticky is not None or pool.strategy == "consistent_hash",
+                avoids_slow=pool.strategy == "adaptive" or bool(detection and detection.latency),
                 queued=int(facts.aggregate.values(metrics.QUEUE_LENGTH, (pool.name,))[0]),
                 last_minute=facts.clients(pool.name),
                 backends=tuple(backends),
@@ -433,6 +439,7 @@ def _lately(labels: tuple[str, str], cells: list[float] | None, facts: PoolFacts
         per_second=round(requests / seconds, 2),
         errors=failures_of(codes, facts.failed(*labels)),
         client_errors=round(codes[CODES.index("4xx")]),
+        unanswered=round(codes[CODES.index("none")]),
         bytes_in=bytes_in,
         bytes_out=bytes_out,
         latency=facts.idle.latency if cells is None else latency_of(cells[len(CODES) :]),

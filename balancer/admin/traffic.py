@@ -25,6 +25,7 @@ Part = Literal["listener", "route", "pool", "backend"]
 PARTS: tuple[Part, ...] = get_args(Part)
 
 _CLIENT_ERROR = CODES.index("4xx")
+_NO_STATUS = CODES.index("none")
 _NO_CODES = (0.0,) * len(CODES)
 _PER_TURN = 200  # after this many metric series (about 2 ms), other tasks can run
 
@@ -35,10 +36,10 @@ _Failed = Callable[[tuple[str, ...]], Sequence[float] | None]  # returns the cel
 class Tally:
     """The requests, errors and durations of one listener, route, pool or backend in one period of time."""
 
-    __slots__ = ("_durations", "bytes", "client_errors", "errors", "requests")
+    __slots__ = ("_durations", "bytes", "client_errors", "errors", "requests", "unanswered")
 
     def __init__(self) -> None:
-        self.requests = self.errors = self.client_errors = 0.0
+        self.requests = self.errors = self.client_errors = self.unanswered = 0.0
         self.bytes = {"in": 0.0, "out": 0.0}
         self._durations: Sequence[float] = ()
 
@@ -53,6 +54,7 @@ class Tally:
         """Like `add`, for the cells of a counter by status."""
         self.add(sum(codes), errors, durations)
         self.client_errors += codes[_CLIENT_ERROR]
+        self.unanswered += codes[_NO_STATUS]
 
     def add_bytes(self, direction: str, count: float) -> None:
         self.bytes[direction] += count
@@ -67,6 +69,7 @@ class Tally:
             per_second=round(self.requests / seconds, 2),
             errors=round(self.errors),
             client_errors=round(self.client_errors),
+            unanswered=round(self.unanswered),
             bytes_in=round(self.bytes["in"]) if has_bytes else None,
             bytes_out=round(self.bytes["out"]) if has_bytes else None,
             latency=self.latency(),
@@ -78,6 +81,7 @@ def total(tallies: Iterable[Tally]) -> Tally:
     for one in tallies:
         result.add(one.requests, one.errors, one._durations)
         result.client_errors += one.client_errors
+        result.unanswered += one.unanswered
         for direction, count in one.bytes.items():
             result.add_bytes(direction, count)
     return result

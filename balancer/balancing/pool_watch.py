@@ -26,7 +26,7 @@ is one look per second. That is enough, because a backend then gets only a few r
 class PoolWatch:
     """`silent` has the backends that were silent at the last look, whether or not they are held back."""
 
-    __slots__ = ("_after", "_headroom", "_protects", "_sampled_at", "_silences", "_state", "_totals", "is_on", "silent")
+    __slots__ = ("_after", "_headroom", "_protects", "_sampled_at", "_silences", "_state", "_totals", "silent")
 
     def __init__(self, state: PoolState, pool: model.Pool) -> None:
         self._state = state
@@ -42,7 +42,6 @@ class PoolWatch:
         enforces = detection is not None and detection.mode == "enforce"
         self._after = detection.silent_after if detection is not None and enforces else None
         self._protects = enforces or pool.slow_start is not None
-        self.is_on = self._protects or pool.finds_limit
         kept = self._state.backends if self._after is not None else ()
         self._silences = {each: self._silences[each] for each in kept if each in self._silences}
         if self._after is None:

@@ -281,9 +281,21 @@ PROTECTIONS_SUSPENDED = _event(
     "start get their whole share again. Each worker logs this at most every 10 s for a pool.",
     *("pool", "backends"),
 )
+ATTEMPTS_WASTED = _event(
+    "pool.attempts_wasted",
+    "For `duration_ms`, a worker has seen most attempts of the pool wasted: after about `patience_ms`, their clients "
+    "left or a timeout ended them. Responses usually take `usual_ms`, or 0 if that is unknown. Each worker logs this "
+    "every 5 s while it lasts, with or without `adaptive_concurrency`.",
+    *("pool", "wasted_percent", "duration_ms", "patience_ms", "usual_ms"),
+)
+WASTE_ENDED = _event(
+    "pool.waste_ended",
+    "After `pool.attempts_wasted`, most attempts of this worker get a response again, or none come, or a limit began.",
+    "pool",
+)
 OVERLOAD_BEGAN = _event(
     "pool.overload_began",
-    "Most attempts of the pool were wasted, because clients left or timeouts ended them. So `adaptive_concurrency` now "
+    "Most attempts of the pool were wasted, and its backends seem to have a backlog. So `adaptive_concurrency` now "
     "limits the requests in flight. With `one_client`, it limits only the client that caused the waste.",
     *("pool", "one_client"),
 )
@@ -291,7 +303,7 @@ OVERLOAD_MEASURED = _event(
     "pool.overload_measured",
     "The pool gets more requests than it can serve. The rates are means since the previous such event, and this load "
     "would need `missing_backends` more than the `backends` in use. With `one_client`, the rates are those of this "
-    "client. This is logged at most every 10 s for a pool.",
+    "client. This is logged at most every 10 s for a pool, and only if the limit serves more than the pool did before.",
     *("pool", "limit", "served_per_second", "offered_per_second", "backends", "missing_backends", "one_client"),
 )
 OVERLOAD_ENDED = _event(

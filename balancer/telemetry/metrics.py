@@ -189,8 +189,8 @@ CONCURRENCY_LIMIT = _family(
 MISSING_BACKENDS = _family(
     "balancer_missing_backends",
     Kind.GAUGE,
-    "Further backends that an overloaded pool would need for its present load. 0 without an overload, while the "
-    "capacity is unknown, and if only one client is limited.",
+    "Further backends that an overloaded pool would need for its present load. 0 without an overload, until the "
+    "limit has proven to help, and if only one client is limited.",
     "pool",
 )
 LIMITED_SECONDS = _family(

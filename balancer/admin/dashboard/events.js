@@ -12,6 +12,7 @@ const CHANGING = new Set([
 const NO_CHANGES = new Set([
   ...["daemon.runs_as_root", "daemon.user_ignored", "config.reload_unneeded", "backend.ejection_detected"],
   ...["cluster.request_refused", "member.client_refused", "member.api_is_open", "pool.overload_measured"],
+  "pool.attempts_wasted",
 ]);
 // An operator causes these events. They and warnings get their labels first, which is the lowest `rank`.
 const CAUSES = /^(config\.|daemon\.upgrade|backend\.(drain|weight))/;

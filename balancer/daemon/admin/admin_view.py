@@ -20,7 +20,7 @@ from balancer.admin.failing_requests import FailingRequests
 from balancer.admin.full_connections import FullConnections
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.lost_logs import LostLogs
-from balancer.admin.overloads import overloads
+from balancer.admin.overloads import overloads, wasted_attempts
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.refused_clients import RefusedClients
 from balancer.admin.rejected_requests import rejected_requests
@@ -242,6 +242,7 @@ class AdminView:
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)
         found += overloads(RECENT, self._started, wall())
+        found += wasted_attempts(RECENT, self.config.pools, self._started, wall())
         found += [problem_kinds.STOPPING.problem("it is stopping")] if self.draining else []
         found += [] if self._refused is None else [self._refused]
         self._count_lost_events()

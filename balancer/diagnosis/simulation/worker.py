@@ -62,8 +62,6 @@ class Worker:
         self.policy.attach(self.budget, machine.queue if machine.pool.can_be_full or self.state.is_limited else None)
 
     def _look(self, now: float) -> bool:
-        if not self._watch.is_on:
-            return False
         machine, limiter = self.machine, self.state.limiter
         if self._watch.look(now, self._look_every, machine.queue.longest_wait(now), waits=machine.queue.is_busy(now)):
             self._attach_queue()

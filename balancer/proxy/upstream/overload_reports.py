@@ -1,16 +1,17 @@
-"""Reports the adaptive concurrency limit of each pool as events and metrics.
+"""Reports the wasted attempts and the adaptive concurrency limit of each pool as events and metrics.
 
 All workers see the same limit and follow its episodes. An episode lasts from the start of a limit until the pool has
 had none for QUIET seconds.
 
 Invariant: only the worker that leads the limit reports it. So each event is logged once, and the sum of a gauge over
-all workers is the value of the balancer.
+all workers is the value of the balancer. Waste is not shared, so each worker reports its own.
 """
 
 from collections.abc import Collection
 from dataclasses import dataclass
 
 from balancer.balancing.overload.limiter import Overload
+from balancer.balancing.overload.waste import Waste
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
@@ -21,6 +22,7 @@ log = get_logger()
 QUIET = 3.0  # seconds; a limit that returns sooner continues its episode, which bounds the rate of events
 MEASURE_FOR = 1.0  # the logged rates are means over at least this many seconds, because single readings vary much
 LOG_EVERY = 10.0  # seconds between two measurements in the log
+WASTE_EVERY = 5.0  # seconds of waste before each report; a short pause of the backends gets none
 
 
 @dataclass(slots=True)
@@ -63,9 +65,12 @@ class OverloadReports:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._episodes: dict[str, _Episode] = {}  # by pool
+        self._wasting: dict[str, float] = {}  # by pool: the time of the last report of waste
 
     def look(self, plan: PoolPlan, now: float) -> None:
         limiter = plan.state.limiter
+        if self._wasting or limiter.waste.began_at is not None:
+            self._look_at_waste(plan.name, limiter.waste, now)
         overload = limiter.overload
         if overload is not None:
             self._follow(plan.name, overload, now, leads=limiter.leads)
@@ -80,6 +85,27 @@ class OverloadReports:
         for pool in [pool for pool in self._episodes if pool not in pools]:
             self._set_gauges(pool, None)
             self._end(pool)
+        for pool in [pool for pool in self._wasting if pool not in pools]:
+            self._end_waste(pool)
+
+    def _look_at_waste(self, pool: str, waste: Waste, now: float) -> None:
+        if waste.began_at is None:
+            self._end_waste(pool)
+            return
+        if waste.wasted_at >= self._wasting.get(pool, waste.began_at) + WASTE_EVERY:
+            self._wasting[pool] = now
+            log.warning(
+                events.ATTEMPTS_WASTED,
+                pool=pool,
+                wasted_percent=round(100 * waste.share),
+                duration_ms=round((now - waste.began_at) * 1000),
+                patience_ms=round(waste.patience * 1000),
+                usual_ms=round(waste.usual * 1000),
+            )
+
+    def _end_waste(self, pool: str) -> None:
+        if self._wasting.pop(pool, None) is not None:
+            log.info(events.WASTE_ENDED, pool=pool)
 
     def _follow(self, pool: str, overload: Overload, now: float, *, leads: bool) -> None:
         episode = self._episodes.get(pool)

@@ -69,8 +69,7 @@ class SilenceWatch:
             pool.plan, recent = plan, monotonic() - LOG_EVERY
             pool.logged_at = {key: time for key, time in pool.logged_at.items() if time > recent}
             pool.watch.configure(settings)
-            if pool.watch.is_on:
-                self._pools.append(pool)
+            self._pools.append(pool)
         self._overloads.keep_only({pool.plan.name for pool in self._pools})
         count = sum(len(pool.plan.state.backends) for pool in self._pools)
         self._longest = EVERY * (1 + count // BACKENDS_PER_LOOK)

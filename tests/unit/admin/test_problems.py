@@ -95,6 +95,13 @@ def test_a_backend_counts_as_slow_if_it_is_slower_than_its_pool_or_than_before()
     assert kinds(backend(last_minute=taking(900, requests=2)), fast) == []
 
 
+def test_a_slow_backend_names_the_settings_that_avoid_it_unless_they_are_on() -> None:
+    backends = backend(last_minute=taking(900)), backend("b", last_minute=taking(5))
+    for avoids_slow in (False, True):
+        [problem] = current([], [PoolStatus(name="shop", strategy="", avoids_slow=avoids_slow, backends=backends)])
+        assert ("`outlier_detection: {latency: true}` or `strategy: adaptive`" in problem.remedy) != avoids_slow
+
+
 def test_effects_are_details_of_their_cause() -> None:
     own = (
         problem_kinds.FILE_REFUSED.problem("refused"),

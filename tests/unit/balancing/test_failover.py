@@ -331,4 +331,4 @@ def test_an_overload_ends_when_a_reload_switches_the_protections_off() -> None:
     site = Watched()
     site.run(1.0, 1.0, 1.0)
     site.watch.configure(model.Pool(name="p", outlier_detection=None, slow_start=None, adaptive_concurrency=False))
-    assert (site.watch.is_on, site.state.overloaded) == (False, False)
+    assert not site.state.overloaded

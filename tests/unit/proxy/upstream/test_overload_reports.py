@@ -6,6 +6,7 @@ from typing import Any
 from structlog.testing import capture_logs
 
 from balancer.balancing.overload.limiter import Overload
+from balancer.balancing.overload.waste import Waste
 from balancer.proxy.upstream.overload_reports import QUIET, OverloadReports
 from balancer.telemetry import events, metrics
 from balancer.telemetry.registry import Registry
@@ -25,6 +26,7 @@ class Workers:
             self._now += STEP
             for number, reports in enumerate(self.reports):
                 limiter = SimpleNamespace(overload=overload, leads=overload is not None and number == leader)
+                limiter.waste = Waste()
                 plan: Any = SimpleNamespace(name="app", state=SimpleNamespace(limiter=limiter))
                 reports.look(plan, self._now)
 

@@ -271,7 +271,7 @@ def test_silent_backends_are_found_among_many_that_are_checked_in_batches() -> N
 
 def test_a_check_returns_the_number_of_checked_backends() -> None:
     assert World(3).watch.look(100.0) == 3
-    assert World(3, None).watch.look(100.0) == 0
+    assert World(3, None).watch.look(100.0) == 3, "waste is reported with any settings"
 
 
 def test_removed_backends_are_not_watched_any_more() -> None:
