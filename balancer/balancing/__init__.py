@@ -4,4 +4,5 @@
 and `room` decides when a backend is full. `queue_order` and `queue_board` decide which waiting request gets a free
 backend, and `queue_tables` has the memory that workers share for this. `patience` learns when waiting clients give up,
 and `hedge_delay` when a response is late. `overload` finds a limit for pools without `max_connections`.
+`pool_watch` holds back silent backends, on the evidence of `waiters`.
 """

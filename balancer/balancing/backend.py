@@ -102,6 +102,8 @@ class BackendState:
         "counters",
         "doubtful",
         "eligible",
+        "fails_checks",
+        "heard",
         "host",
         "host_field",
         "keeps_sessions",
@@ -118,6 +120,7 @@ class BackendState:
         "slot",
         "start_is_cut",
         "starting",
+        "unanswered",
         "weight",
     )
 
@@ -138,16 +141,19 @@ class BackendState:
         self.slot = slot
         self.weight = weight
         self.max_connections = max_connections
-        self.eligible = True  # the last decision of the supervisor (see resilience.standing)
+        self.eligible = True  # the last decision of the supervisor (see health.standing)
         self.doubtful = False  # ejected, or eligible only because too few backends are usable
+        self.fails_checks = False
         self.backup = False
         self.reserve = False  # a usable backup that is not needed while other backends serve
         self.keeps_sessions = False  # not eligible, but existing sessions may continue
         self.releases_sessions = False  # a backend that answers in its place takes over the session
-        # The backend has stopped answering this worker (see resilience.silence), so it gets only trials.
+        # The backend has stopped answering this worker (see health.silence), so it gets only trials.
         self.silent = False
         self.backoff_until = 0.0  # from Retry-After; 0 means none
         self.answering = 0  # attempts of this worker whose response has begun
+        self.heard = 0  # the response heads and resets that this worker has got from the backend
+        self.unanswered = 0  # attempts of this worker that have begun since the last of these
         self.answered_target = b""  # the target of this worker's last successful request at the backend
         self.share = 1.0  # the part of its weight that the supervisor grants
         self.starting = False  # in slow start
@@ -183,7 +189,7 @@ class BackendState:
         self.keeps_sessions, self.backup = standing.keeps_sessions, standing.backup
         self.releases_sessions = standing.releases_sessions
         self.eligible, self.weight, self.share = standing.eligible, standing.weight, standing.share
-        self.doubtful, self.reserve = standing.doubtful, standing.reserve
+        self.doubtful, self.reserve, self.fails_checks = standing.doubtful, standing.reserve, standing.fails_checks
         self.overflow, self.starting = standing.overflow, standing.starting
         self.start_is_cut = self.start_is_cut and standing.starting
         return before != self._standing()
@@ -203,6 +209,10 @@ class BackendState:
     def is_in_grace(self) -> bool:
         """Whether the backend is ejected, but still serves its sessions."""
         return self.keeps_sessions and self.doubtful
+
+    def note_heard(self) -> None:
+        self.heard += 1
+        self.unanswered = 0
 
     def set_backoff(self, end: float) -> None:
         """0 ends the backoff. The pool must be rebuilt afterwards."""

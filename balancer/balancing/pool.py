@@ -17,6 +17,7 @@ from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.room import Room
 from balancer.balancing.round_robin import RoundRobin
 from balancer.balancing.strategy import NamedStrategy, Strategy
+from balancer.balancing.waiters import Waiters
 from balancer.balancing.weighted import Weighted
 from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
@@ -107,7 +108,7 @@ class PoolState:
     slower.
 
     If a backend has a `max_connections`, then `pick`, `pick_reserve` and `claim` count the attempt in `loads`, and the
-    caller must start this attempt. If a backend has no limit, the caller counts the attempt.
+    caller must start this attempt or call `release`. If a backend has no limit, the attempt counts itself.
 
     - `limiter`: finds a limit while the pool is overloaded. `is_limited` says whether this limit is on. Backends are
       then full when their places are taken, and the caller takes the place.
@@ -149,6 +150,7 @@ class PoolState:
         "recent_failures",
         "strategy",
         "trials",
+        "waiters",
     )
 
     pick: Pick
@@ -163,6 +165,7 @@ class PoolState:
         self.down = False
         self.overloaded = False
         self.limiter = Limiter()
+        self.waiters = Waiters(self.limiter)
         self.trials: dict[BackendState, float] = {}
         self.page_faults: PageFaults[BackendState] = PageFaults(BackendState.last_target)
         self.failed_pages = self.page_faults.pages
@@ -415,6 +418,11 @@ class PoolState:
         if backend.max_connections is None:
             return not self.is_full(backend)
         return self.loads.claim(backend.slot, self._limit(backend), rng)
+
+    def release(self, backend: BackendState) -> None:
+        """Give back the room that `claim` or a pick has just reserved."""
+        if backend.max_connections is not None:
+            self.loads.own[backend.slot] -= 1
 
     def is_full(self, backend: BackendState) -> bool:
         """Whether a backend has reached its limit, or is paused by Retry-After. O(workers)."""

@@ -3,6 +3,8 @@ protections while the other backends are overloaded, and lets the pool's `Limite
 
 The owner calls `look` many times per second. A look uses counters that exist anyway, and costs about a microsecond per
 backend with waiting requests.
+
+Invariant: silence never gives a backend more than twice the share that the weights of the pool give it.
 """
 
 import math
@@ -12,11 +14,12 @@ from balancer.balancing.pool import PoolState
 from balancer.config import model
 from balancer.health.headroom import Headroom, Sample
 from balancer.health.recent_failures import PAUSE
-from balancer.health.silence import Silence
+from balancer.health.silence import NO_EVIDENCE, Silence
 from balancer.health.standing import TRIAL_PATIENCE
 
 EVERY = 0.025  # seconds between two looks
 SAMPLE_EVERY = 0.1  # seconds between two samples for `Headroom`
+EXAMINES = 50e-6  # seconds between two searches for evidence, per waiting request; a search takes 2 us for each
 BACKENDS_PER_LOOK = 250
 """With more backends, the looks are rarer, so that they take at most 1 % of a worker's time. With 10,000 backends there
 is one look per second. That is enough, because a backend then gets only a few requests per second.
@@ -24,16 +27,26 @@ is one look per second. That is enough, because a backend then gets only a few r
 
 
 class PoolWatch:
-    """`silent` has the backends that were silent at the last look, whether or not they are held back."""
+    """`suspects` has the backends that left requests unanswered at the last look, whether or not they are held back."""
 
-    __slots__ = ("_after", "_headroom", "_protects", "_sampled_at", "_silences", "_state", "_totals", "silent")
+    __slots__ = (
+        "_after",
+        "_examine_at",
+        "_headroom",
+        "_protects",
+        "_sampled_at",
+        "_silences",
+        "_state",
+        "_totals",
+        "suspects",
+    )
 
     def __init__(self, state: PoolState, pool: model.Pool) -> None:
         self._state = state
         self._silences: dict[BackendState, Silence] = {}  # backends with waiting requests or a remembered silence
-        self.silent: dict[BackendState, Silence] = {}
+        self.suspects: dict[BackendState, Silence] = {}
         self._headroom = Headroom()
-        self._sampled_at = -math.inf
+        self._sampled_at = self._examine_at = -math.inf
         self._totals: dict[BackendState, tuple[float, float, float]] = {}  # the counters at the last sample
         self.configure(pool)
 
@@ -45,8 +58,13 @@ class PoolWatch:
         kept = self._state.backends if self._after is not None else ()
         self._silences = {each: self._silences[each] for each in kept if each in self._silences}
         if self._after is None:
-            self.silent = {}
+            self.suspects = {}
             self._state.hold_back(set(), overloaded=False)
+
+    @property
+    def usual(self) -> float:
+        """The usual response time in seconds, or 0 before the first response."""
+        return self._headroom.usual
 
     @property
     def is_idle(self) -> bool:
@@ -59,24 +77,20 @@ class PoolWatch:
         `Sample` and `Limiter.look`.
         """
         state = self._state
-        in_use = 0
-        self.silent = {}
+        self.suspects = {}
         for backend in state.backends:
             if backend.eligible and backend.weight > 0:
-                in_use += 1
                 self._look_at(backend, elapsed)
             else:
                 self._silences.pop(backend, None)
-        # If more than half of the backends are silent, the cause is probably elsewhere.
-        # Under a limit, backends are silent while they finish their backlog, and a silent one soon has no free place.
-        held = self.silent if 2 * len(self.silent) <= in_use and not state.is_limited else {}
-        for backend, silence in held.items():
-            if backend not in state.trials and silence.needs_trial(elapsed):
-                state.offer_trial(backend, now, TRIAL_PATIENCE)
+        held = self._judge_suspects(now) if self.suspects else {}
         if now >= self._sampled_at + SAMPLE_EVERY:
             self._sampled_at = now
             self._headroom.add(self._sample(now)._replace(queued=queued), now)
         overloaded = self._protects and len(state.backends) > 1 and self._headroom.is_overloaded(now)
+        for backend, silence in () if overloaded else held.items():
+            if backend not in state.trials and silence.needs_trial(elapsed):
+                state.offer_trial(backend, now, TRIAL_PATIENCE)
         changed = state.hold_back(set(held), overloaded=overloaded)
         if state.limiter.look(now, self._headroom.usual, state.eligible, waits=waits):
             state.apply_limits()
@@ -113,18 +127,42 @@ class PoolWatch:
 
     def _look_at(self, backend: BackendState, elapsed: float) -> None:
         silence = self._silences.get(backend)
-        in_flight = self._state.loads.own[backend.slot]
-        waiting = in_flight - backend.answering  # a download or tunnel can last for hours, but it has its response
-        if self._after is None or (silence is None and not waiting):
+        # A download or tunnel can last for hours, but it has its response.
+        waits = self._state.loads.own[backend.slot] > backend.answering
+        if self._after is None or (silence is None and not waits):
             return
-        begun = in_flight + backend.counters.ended()
-        # A backend that refuses or closes connections is not silent. Its failures are judged at once.
-        answered, waited = backend.connections.answered + backend.counters.rejected, backend.counters.first_byte
+        heard, waited = backend.heard, backend.counters.first_byte
         if silence is None:
-            silence = self._silences[backend] = Silence(begun - waiting, answered, waited)
-        after = max(self._after, self._headroom.usual)  # slow applications are often silent for a while
-        silence.look(begun, answered, waited, in_flight=waiting, elapsed=elapsed, after=after)
-        if silence.silent:
-            self.silent[backend] = silence
-        elif not waiting and silence.is_blank:
+            silence = self._silences[backend] = Silence(heard, waited)
+        silence.look(heard, waited, unanswered=backend.unanswered, waits=waits, elapsed=elapsed, after=self._after)
+        if silence.silent or silence.is_suspect:
+            self.suspects[backend] = silence
+        elif not waits and silence.is_blank:
             del self._silences[backend]
+
+    def _judge_suspects(self, now: float) -> dict[BackendState, Silence]:
+        """Return the backends to hold back."""
+        state = self._state
+        if now >= self._examine_at:
+            evidence, count = state.waiters.examine(self.suspects, now)
+            self._examine_at = now + count * EXAMINES
+            for backend, silence in self.suspects.items():
+                silence.judge(evidence.get(backend, NO_EVIDENCE))
+        silent = {backend: silence for backend, silence in self.suspects.items() if silence.silent}
+        # Under a limit, backends are silent while they finish their backlog, and a silent one soon has no free place.
+        if not silent or state.is_limited:
+            return {}
+        stalled = {each for each, silence in self.suspects.items() if silence.silent or silence.seconds > self.usual}
+        return silent if self._leaves_half(stalled) else {}
+
+    def _leaves_half(self, stalled: set[BackendState]) -> bool:
+        """Whether the backends that answer have half of the weight. The whole includes ejected and unhealthy ones."""
+        state = self._state
+        are_backups = next(iter(stalled)).backup
+        whole = left = 0
+        for each in state.backends:
+            if each.backup == are_backups and each.weight > 0 and (each.eligible or each.doubtful or each.fails_checks):
+                weight = each.weight if state.strategy.honours_weights else 1
+                whole += weight
+                left += weight if each.eligible and not each.backoff_until and each not in stalled else 0
+        return 2 * left >= whole

@@ -1,87 +1,118 @@
-"""Detection of silent backends: several requests wait at the backend, and none of them gets a response.
+"""Detection of silent backends. This is the only guess from response times that is on by default.
 
-Timeouts detect this as well, but only after `first_byte`. Until then, more and more requests would wait. So a silent
-backend gets only single requests, called trials, until it responds to any request. Silence alone does not count as a
-failure: only a timeout does.
+Timeouts find a backend that hangs only after `first_byte`, and until then more and more requests would wait. So a
+backend is *silent* if it has answered none of its last requests, while the others have answered so many of the requests
+of the same time that chance does not explain it. Slow pages and long polls wait at all backends, so they only raise the
+number of requests that this takes. Silence is no failure: only a timeout is.
 
-The first trial follows at once, because a healthy backend also looks silent if it holds several long polls. The pauses
-between further trials grow. So a backend returns soon after a short silence, and a long silence affects only a few
-clients.
+A silent backend gets only single requests, called trials, until it answers any request. The first trial follows at
+once, and the pauses grow. So a wrong guess costs little, and a long hang affects few clients.
 
 Some backends often respond late, for example in bursts. If a silence ends with responses to the waiting requests, its
-length is remembered for some minutes. Meanwhile, a new silence must be three times as long before the backend counts as
-silent.
+length is remembered for some minutes. Meanwhile, a new silence must be three times as long.
 """
 
-WAITING_MIN = 5
-"""A backend is silent only if at least this number of requests is waiting. Fewer requests may all be slow by chance."""
+from typing import NamedTuple
+
+from balancer.health.failure_rate import chance_of
+
+WAITING_MIN = 5  # fewer requests may all be slow by chance
+CHANCE = 0.002  # five unanswered requests beside seven answered ones are less likely than this
+CHANCE_KEPT = 0.02  # for a silent backend, or each request in flight elsewhere could end and begin the silence
 USUAL_RATIO = 3.0
-USUAL_HALVES = 60.0
-"""The remembered length of earlier silences halves in this many seconds."""
-PAUSE_MIN = 1.0
-PAUSE_MAX = 60.0
-"""Seconds between two trials. Each pause is twice as long as the one before, from PAUSE_MIN to PAUSE_MAX."""
+USUAL_HALVES = 60.0  # seconds in which the remembered length of earlier silences halves
+PAUSE_MIN, PAUSE_MAX = 1.0, 60.0  # seconds between two trials; each pause is twice as long as the one before
+
+
+class Evidence(NamedTuple):
+    """A backend has left `unanswered` requests without a response since it was last heard, the first `seconds` ago.
+    `waiting` of them still wait. Meanwhile, the rest of the pool got `others` requests. Known long polls, streams and
+    running uploads are in none of these numbers.
+    """
+
+    unanswered: int = 0
+    waiting: int = 0
+    seconds: float = 0.0
+    others: int = 0
+    others_unanswered: int = 0
+
+
+NO_EVIDENCE = Evidence()
 
 
 class Silence:
     """One backend as one worker sees it. All methods cost O(1).
 
-    - `silent`: the backend should get only trials.
-    - `waiting`: the number of requests since the last response, or 0 if none of them waits any more. It includes
-      requests that have timed out, and those whose clients have given up.
-    - `seconds`: the time for which requests have waited without a response.
+    - `is_suspect`: so many requests have waited for so long that `judge` must see the evidence.
+    - `seconds`: the time for which the backend has left at least WAITING_MIN requests unanswered, from the first one.
+    - `silent`: the other backends do better, so this one should get only trials.
     """
 
-    __slots__ = ("_answered", "_begun", "_pause", "_trial_in", "_usual", "_waited", "seconds", "silent", "waiting")
+    __slots__ = (
+        "_heard",
+        "_limit",
+        "_pause",
+        "_trial_in",
+        "_unanswered",
+        "_usual",
+        "_waited",
+        "_watched",
+        "evidence",
+        "seconds",
+        "silent",
+    )
 
-    def __init__(self, begun: int, answered: int, waited: float) -> None:
-        """`begun`, `answered` and `waited` are totals as in `look`, taken before the oldest waiting request began."""
-        self._begun = begun
-        self._answered = answered
+    def __init__(self, heard: int, waited: float) -> None:
+        """The arguments are totals, as in `look`."""
+        self._heard = heard
         self._waited = waited
-        self._usual = 0.0  # the longest remembered silence
-        self._restart(0)
+        self._unanswered = 0
+        self._usual = self._limit = 0.0  # `_usual` is the longest remembered silence
+        self._restart()
 
-    def _restart(self, waiting: int) -> None:
-        self.waiting = waiting
-        self.seconds = 0.0
+    def _restart(self) -> None:
+        self.evidence = NO_EVIDENCE
         self.silent = False
-        self._pause = self._trial_in = 0.0
+        self.seconds = self._watched = self._pause = self._trial_in = 0.0
 
-    def look(self, begun: int, answered: int, waited: float, *, in_flight: int, elapsed: float, after: float) -> None:
-        """Judge the backend. `in_flight` is the number of requests without a response head.
+    def look(self, heard: int, waited: float, *, unanswered: int, waits: bool, elapsed: float, after: float) -> None:
+        """Follow the counters of the backend. `waits` says whether any request waits for its response now.
 
-        Three arguments are totals: `begun` counts requests, `answered` counts response heads and resets, and
-        `waited` is the sum of the waiting times in seconds. `elapsed` has the seconds since the last check. The caller
-        caps it at the usual interval, so that a blocked worker does not blame the backend. `after` is the limit in
-        seconds.
+        `heard` is the total of its response heads and resets, and `waited` that of its response times. It got
+        `unanswered` requests since it was last heard. `elapsed` has the seconds since the last call. The caller caps it
+        at the usual interval, so that a blocked worker does not blame the backend. `after` is the limit in seconds.
         """
-        new, responses, response_time = begun - self._begun, answered - self._answered, waited - self._waited
-        self._begun, self._answered, self._waited = begun, answered, waited
         self._usual *= 0.5 ** (elapsed / USUAL_HALVES)
-        limit = USUAL_RATIO * self._usual
-        if limit <= after:
-            limit, self._usual = after, 0.0
-        if responses:
-            if self.waiting >= WAITING_MIN:
-                # Remember at most the response time as the length of the silence. If only a trial was answered, this
-                # time is short. That is intended, because the other requests may never be answered.
-                self._usual = max(self._usual, min(self.seconds, response_time))
-            # Assume that the number of waiting requests is the new requests minus the responses. This is not exact, but
-            # good enough, because the time between checks is much shorter than `after`.
-            self._restart(max(min(new - responses, in_flight), 0))
-        elif in_flight or self.silent:
-            if self.waiting and (in_flight or new):
-                self.seconds += elapsed
-            self.waiting += new
-            self.silent = self.waiting >= WAITING_MIN and self.seconds >= limit
-        else:
-            self._restart(0)
+        if heard != self._heard:
+            if self._unanswered >= WAITING_MIN:
+                # If only a trial was answered, its time is short. The other requests may never be answered.
+                self._usual = max(self._usual, min(self._watched, waited - self._waited))
+            self._restart()
+        elif waits:
+            self._watched += elapsed if self._unanswered else 0.0
+        elif not self.silent:
+            self._restart()
+        self._heard, self._waited, self._unanswered = heard, waited, unanswered
+        if USUAL_RATIO * self._usual <= after:
+            self._usual = 0.0
+        self._limit = max(USUAL_RATIO * self._usual, after)
+
+    @property
+    def is_suspect(self) -> bool:
+        return self._unanswered >= WAITING_MIN and self._watched >= self._limit
+
+    def judge(self, evidence: Evidence) -> None:
+        seconds = min(self._watched, evidence.seconds)
+        self.evidence = evidence
+        self.seconds = seconds if evidence.unanswered >= WAITING_MIN and seconds >= self._limit else 0.0
+        count = evidence.unanswered
+        chance = chance_of(count, count, evidence.others_unanswered, evidence.others)
+        self.silent = self.seconds > 0 and chance <= (CHANCE_KEPT if self.silent else CHANCE)
 
     @property
     def is_blank(self) -> bool:
-        """Whether this object can be dropped, because no request waits and no silence is remembered."""
-        return not self.waiting and not self._usual
+        """Whether this object can be dropped if no request waits."""
+        return not self.silent and not self._usual
 
     def needs_trial(self, elapsed: float) -> bool:
         """Whether the silent backend should get a trial now. `elapsed` has the seconds since the last call. Do not call

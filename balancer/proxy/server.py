@@ -86,7 +86,7 @@ class ProxyServer(ConnectionServer):
         self.udp = UdpPorts(self)
         self.retired = RetiredGenerations(self, self.listeners.listening, self.udp.uses)
         self.live = LiveStates(retry_tokens or LoadTable([0] * len(loads.own)), self.deadlines, queue_tables)
-        self.silence_watch = SilenceWatch(registry, self._attempts_at, self.live.limit_changed)
+        self.silence_watch = SilenceWatch(registry, self.live.limit_changed)
         self.challenges = Challenges()
         self.tickets = TicketSecret()
         # The times at which the worker ends all remaining exchanges, and all remaining tunnels.
@@ -268,9 +268,6 @@ class ProxyServer(ConnectionServer):
             return 0
         backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
         return sum(self.loads.own[slot] for slot in {backend.slot for backend in backends})
-
-    def _attempts_at(self, slots: Collection[int]) -> Iterator[Attempt]:
-        return (exchange.attempt for exchange in _under_way(list(self.downstreams), slots))
 
     def end_tunnels(self, slots: Collection[int]) -> None:
         """End all tunnels, UDP sessions and streams of gRPC to these backends, because an operator wants no more

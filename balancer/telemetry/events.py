@@ -267,8 +267,8 @@ BACKEND_RESTS = _event(
 )
 BACKEND_SILENT = _event(
     "backend.fell_silent",
-    "The backend answers none of several requests of a worker. `waiting` of them still wait. Until it answers, the "
-    "worker only sends it single requests as a trial.",
+    "The backend answers none of several requests of a worker, while the others answer theirs. `waiting` of them still "
+    "wait. Until it answers, the worker only sends it single requests as a trial.",
     "pool",
     "backend",
     "address",

@@ -12,14 +12,11 @@ FREED = "two objects refer to each other: without this they would stay until the
 SUPERVISED = "the supervisor's decisions and this worker's findings about a backend, each changed by one class only"
 ALLOWED_CHANGES = {
     ("attempt", "budget.requests"): COUNTED,
-    ("attempt", "counters.succeeded_at"): COUNTED,
-    ("attempt", "backend.answering"): COUNTED,
-    ("attempt", "self.backend.answering"): COUNTED,
+    ("accounting", "counters.succeeded_at"): COUNTED,
+    ("accounting", "backend.answering"): COUNTED,
+    ("accounting", "self._backend.answering"): COUNTED,
     ("attempt", "connections.answered"): COUNTED,
     ("choice", "budget.requests"): COUNTED,
-    ("udp_attempt", "backend.answering"): COUNTED,
-    ("udp_attempt", "counters.succeeded_at"): COUNTED,
-    ("udp_attempt", "self.backend.connections.answered"): COUNTED,
     ("fastcgi", "self.connections.bytes_out"): COUNTED,
     ("http1", "self.connections.bytes_out"): COUNTED,
     ("http2", "self._pool.bytes_in"): COUNTED,

@@ -148,7 +148,7 @@ def test_the_simulation_finds_an_attempt_whose_end_is_not_counted(
 
     def forgets(attempt: Attempt, ended: Outcome, *arguments: float, **more: bool) -> None:
         if ended is outcome and attempt.backend is not None:
-            attempt._loads[attempt.backend.slot] += attempt.running
+            attempt._context.loads.own[attempt.backend.slot] += attempt.running
         right(attempt, ended, *arguments, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(Attempt, "end", forgets)
@@ -160,7 +160,7 @@ def test_the_simulation_finds_an_attempt_whose_end_is_counted_twice(monkeypatch:
 
     def twice(attempt: Attempt, ended: Outcome, *arguments: float, **more: bool) -> None:
         if ended is CLIENT_GONE and attempt.backend is not None:
-            attempt._loads[attempt.backend.slot] -= attempt.running
+            attempt._context.loads.own[attempt.backend.slot] -= attempt.running
         right(attempt, ended, *arguments, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(Attempt, "end", twice)

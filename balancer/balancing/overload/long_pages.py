@@ -1,4 +1,4 @@
-"""Remembers the pages of a pool that are streams or long polls, so that a limit does not hold them back.
+"""Remembers the pages of a pool that are streams or long polls, which no limit holds back and silence ignores.
 
 A long poll looks like any other request. It shows only afterwards: it waited for seconds, while other requests were
 answered much sooner. In an overload, all requests are slow.
@@ -6,6 +6,7 @@ answered much sooner. In an overload, all requests are slow.
 An ordinary page can be that slow once. So a page is forgotten after many short responses without a long one.
 """
 
+import re
 from typing import Final
 
 from balancer.health.page_faults import page_of
@@ -16,6 +17,13 @@ KEPT: Final = 600.0  # seconds; a backend that has paused once makes ordinary pa
 PAGES_MAX: Final = 1000  # clients choose the pages; applications have a handful with long polls
 SAMPLED: Final = 15  # one of so many short responses is examined, because finding the page takes time
 SHORT_MAX: Final = 8  # examined responses of a page in a row, which stand for about 120
+
+_accepts_events: Final = re.compile(rb"\r\naccept:[ \t]*text/event-stream", re.IGNORECASE)
+
+
+def asks_for_events(fields: bytes) -> bool:
+    """Whether the field lines of a request ask for an event stream and nothing else, as browsers do."""
+    return _accepts_events.search(fields) is not None
 
 
 def is_long_poll(seconds: float, latest: float) -> bool:

@@ -261,11 +261,10 @@ class OutlierDetection(Base):
     )
     silent_after: Annotated[float | None, duration_or_off("10ms", "1h")] = key(
         "100ms",
-        description="If five or more requests wait at a backend for this time without any response, it gets only "
-        "single requests until it responds; or off. For a backend that recently responded after a "
-        "longer silence, the time is longer. This affects at most half of a pool. 100ms: it is unusual "
-        "that none of five requests is answered within this time, and it is much shorter than any "
-        "timeout.",
+        description="If five or more requests wait at a backend for this time without any response, while the other "
+        "backends answer theirs, it gets only single requests until it responds; or off. This affects at most half of "
+        "the weight of a pool. 100ms: it is unusual that none of five requests is answered within this time, and it "
+        "is much shorter than any timeout.",
     )
     window: Annotated[float, duration("100ms", "1h")] = key(
         "10s",

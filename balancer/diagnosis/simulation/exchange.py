@@ -18,10 +18,8 @@ from balancer.diagnosis.simulation.clients import Clients
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.errors import CLIENT_GONE, COMPLETED, OVERTAKEN, POOL_FULL, Outcome
 from balancer.health.retry import IDEMPOTENT, SAFE
-from balancer.proxy.upstream.judging import judge, note_listed_status
-from balancer.proxy.upstream.stopwatch import Stopwatch
+from balancer.proxy.upstream.accounting import Account
 from balancer.proxy.upstream.wait_queue import RETRIES
-from balancer.telemetry.cells import count_status
 
 if TYPE_CHECKING:
     from balancer.diagnosis.simulation.worker import Worker
@@ -189,10 +187,10 @@ class Exchange:
         worker.machine.queue.wake()
 
     def _after_status(self, attempt: "Attempt", status: int, now: float) -> None:
-        worker, rule = self.worker, self.worker.policy.retry
+        rule = self.worker.policy.retry
         if status < 500 and rule is not None and status in rule.statuses:
-            note_listed_status(worker, worker.state, attempt.backend, self.request.target, now)
-        decision = self._decisions().after_status(status, now, kept=True, trial=attempt.trial)
+            attempt.account.note_listed_status(now)
+        decision = self._decisions().after_status(status, now, kept=True, trial=attempt.account.trial)
         if isinstance(decision, failover.GiveUp):
             self._pass_on(attempt, status, now)
         else:
@@ -247,8 +245,8 @@ class Attempt:
     __slots__ = (
         "_first_byte",
         "_heads_before",
-        "_stopwatch",
         "_worker",
+        "account",
         "backend",
         "delay",
         "exchange",
@@ -256,7 +254,6 @@ class Attempt:
         "over",
         "request",
         "started",
-        "trial",
     )
 
     def __init__(self, exchange: Exchange, backend: BackendState, now: float, *, trial: bool) -> None:
@@ -264,24 +261,22 @@ class Attempt:
         self.exchange = exchange
         self.request = request = exchange.request
         self.backend = backend
-        self.trial = trial
         # A retry has its own luck, but the same one for all settings.
         self.luck = request.luck * _SCRAMBLE ** min(exchange.attempts - 1, 3) % 1.0
         self.over = False
         self.delay: HedgeDelay | None = None
         self.started = now
         self._first_byte = -1.0
-        self._heads_before = backend.connections.answered
-        self._stopwatch = None if worker.times is None else Stopwatch(worker.times, backend, request.route)
-        if self._stopwatch is not None:
-            self._stopwatch.start(now)
+        self._heads_before = backend.heard
         exchange.running.append(self)
-        if backend.max_connections is None:  # otherwise the pick has counted the attempt
-            worker.state.loads.own[backend.slot] += 1
+        self.account = account = Account(worker)
+        account.set_trial(trial)
+        account.enter(worker.state, backend, now)
+        account.ask(request.method, request.target, b"", now)
         if exchange.is_under_limit(now):
-            worker.state.limiter.started(self, backend, now)
-        if worker.state.counts_attempts:
-            worker.state.strategy.started(backend, now)
+            account.take_limited_place(now)
+        if worker.times is not None:
+            account.measure(worker.times, request.route, now, is_sent=True)
         worker.looks.wake()
         worker.machine.head_timeouts.start(self)
         worker.machine.servers[backend.slot].receive(self)
@@ -292,7 +287,7 @@ class Attempt:
         now = self._worker.machine.timeline.now
         if status:
             self._first_byte = now - self.started
-            self.backend.connections.answered += 1
+            self.account.head_arrived()
         self.exchange.replied(self, outcome, status, now)
 
     def expire(self) -> None:
@@ -303,55 +298,33 @@ class Attempt:
         """Keep the backend occupied while the response body is transferred."""
         timeline = self._worker.machine.timeline
         self._stop_waiting(COMPLETED, status, timeline.now)
-        self.backend.answering += 1
+        self.account.stop_waiting(status, timeline.now)
         timeline.at(until, self._transferred, status)
 
     def _transferred(self, status: int) -> None:
         machine = self._worker.machine
-        self.backend.answering -= 1
         self.end(COMPLETED, status, machine.timeline.now)
         machine.queue.wake()
 
     def _stop_waiting(self, outcome: Outcome, status: int, now: float) -> None:
         self.over = True
         self.exchange.running.remove(self)
-        limiter, request = self._worker.state.limiter, self.request
-        if 0 < status < 500:
-            limiter.answered(self, request.method, request.target, now - self.started, now)
-        elif not status and outcome in WASTED:
-            limiter.wasted(self, (request.method, request.target, self.exchange.client_number), now - self.started, now)
-        limiter.ended(self)
+        if status:
+            self.account.answered(status, self._first_byte, now)
+        elif outcome in WASTED:
+            self.account.wasted(self.exchange.client_number, now - self.started, now)
         # Use the time for the hedge delay only if the backend has answered other requests. A hanging backend would
         # distort the delay.
-        if (
-            self.delay is not None
-            and (status or outcome is OVERTAKEN)
-            and self.backend.connections.answered > self._heads_before
-        ):
+        if self.delay is not None and (status or outcome is OVERTAKEN) and self.backend.heard > self._heads_before:
             self.delay.observe(now - self.started)
-        if self._stopwatch is not None:
-            self._stopwatch.stop(outcome, status, now)
 
     def end(self, outcome: Outcome, status: int, now: float) -> None:
-        worker, backend, request = self._worker, self.backend, self.request
-        worker.state.loads.own[backend.slot] -= 1
+        worker, account = self._worker, self.account
         if not self.over:
             self._stop_waiting(outcome, status, now)
-        if worker.state.counts_attempts:
-            worker.state.strategy.finished(backend, outcome, now - self.started, self._first_byte, now)
-        count_status(backend.counters.codes, status)
-        worker.used(backend)
-        judge(
-            worker,
-            worker.state,
-            backend,
-            outcome,
-            status,
-            method=request.method,
-            target=request.target,
-            first_byte=self._first_byte,
-            excused=status == 503 and self.exchange.fell_back,
-            trial=self.trial,
-            now=now,
-        )
+        if status == 503 and self.exchange.fell_back:
+            account.excuse()
+        worker.used(self.backend)
+        account.settle(outcome, status, now - self.started, self._first_byte, now)
+        account.leave(outcome, now - self.started, self._first_byte, now)
         worker.machine.queue.attempt_ended(self, outcome, status, now)

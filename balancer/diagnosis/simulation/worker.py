@@ -117,12 +117,6 @@ class Worker:
                 )
 
 
-class _Connections:
-    """Counts the response heads of a backend, as its connections do in the daemon."""
-
-    answered = 0
-
-
 def _backends(pool: model.Pool) -> list[BackendState]:
     registry = Registry()
     backends = []
@@ -136,6 +130,5 @@ def _backends(pool: model.Pool) -> list[BackendState]:
             max_connections=entry.max_connections,
         )
         backend.counters = BackendCounters(registry, pool.name, entry.name)
-        backend.connections = _Connections()
         backends.append(backend)
     return backends

@@ -27,7 +27,7 @@ from balancer.protocols import grpc
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.report import count_request, report
 from balancer.proxy.exchange.tunnel import Tunnel
-from balancer.proxy.upstream.attempt import TUNNEL
+from balancer.proxy.upstream.accounting import TUNNEL
 from balancer.proxy.upstream.connections.login_connections import LoginConnections
 from balancer.proxy.upstream.requester import Requester
 from balancer.routing.rate_limits.shared_counts import take

@@ -14,7 +14,7 @@ TARGET: Final = b"-"
 
 
 class Choice:
-    """Each returned backend counts one more request in flight. The caller must lower this number again.
+    """Room is reserved at each returned backend, until the caller calls `release`.
 
     `is_trial` means that the result decides about the last backend. `last` is set if the datagram went there before.
     """
@@ -53,9 +53,10 @@ class Choice:
         self._context.count_retry(self._pool.name, decision.reason)
         return self._take(decision.backend)
 
+    def release(self, backend: BackendState) -> None:
+        self._pool.state.release(backend)
+
     def _take(self, backend: BackendState) -> BackendState:
-        if backend.max_connections is None:  # otherwise the pick has counted it
-            self._context.loads.own[backend.slot] += 1
         self._last = backend
         self.is_trial = self._failover is not None and self._failover.began(backend)
         return backend

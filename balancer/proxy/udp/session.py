@@ -101,7 +101,7 @@ class Session(Watched):
         """Send a datagram to `backend`, or else to the next ones of `choice`."""
         while backend is not None:
             attempt = self.attempts.get(backend) or self._connect(backend, choice, now)
-            self.port.server.loads.own[backend.slot] -= 1  # the attempt counts itself
+            choice.release(backend)  # the attempt counts itself
             if attempt is None:
                 if self._failure is NOT_CONNECTED:
                     return

@@ -10,7 +10,7 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.report import append_chosen, count_failure, count_termination
 from balancer.proxy.udp.choice import METHOD, TARGET
 from balancer.proxy.udp.plan import UdpPlan
-from balancer.proxy.upstream.attempt import TUNNEL
+from balancer.proxy.upstream.accounting import TUNNEL
 from balancer.routing.values import RequestValues
 from balancer.telemetry.access_line import ENDINGS, format_line
 from balancer.telemetry.cells import count_status, observe

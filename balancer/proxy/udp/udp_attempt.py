@@ -5,6 +5,7 @@ comes later than its datagram, so the attempt keeps the last one for another bac
 """
 
 import errno
+import math
 import socket
 from typing import TYPE_CHECKING, Final
 
@@ -12,12 +13,9 @@ from balancer.balancing.backend import BackendState
 from balancer.errors import COMPLETED, OVERTAKEN, Outcome
 from balancer.proxy.udp.choice import METHOD, TARGET, Choice
 from balancer.proxy.udp.plan import UdpPlan
-from balancer.proxy.upstream.attempt import TUNNEL
-from balancer.proxy.upstream.backend_counters import BackendCounters
-from balancer.proxy.upstream.judging import judge
-from balancer.proxy.upstream.stopwatch import Stopwatch
+from balancer.proxy.upstream.accounting import TUNNEL, Account
 from balancer.telemetry import metrics
-from balancer.telemetry.cells import Cells, count_status, observe
+from balancer.telemetry.cells import Cells
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, ReceiveQueue, kernel_drops
 
@@ -36,16 +34,15 @@ class UdpAttempt(Reader):
     """
 
     __slots__ = (
+        "_account",
         "_bytes_in",
         "_bytes_out",
         "_context",
         "_datagrams_in",
         "_datagrams_out",
         "_drops",
-        "_is_trial",
         "_plan",
         "_queue",
-        "_stopwatch",
         "backend",
         "choice",
         "is_open",
@@ -68,11 +65,12 @@ class UdpAttempt(Reader):
         self.started = now
         self.kept: bytes | None = None
         self.choice: Choice | None = None
-        self.is_open = self._is_trial = False
+        self.is_open = False
         self._drops = 0
         self._queue: ReceiveQueue | None = None  # most queries never need it
         self._context = session.port.server.upstream
-        self._stopwatch: Stopwatch | None = None
+        self._account = Account(self._context.reports)
+        self._account.describe(METHOD, TARGET, b"", math.inf)
         self._enter(backend, now)
 
     def _enter(self, backend: BackendState, now: float) -> None:
@@ -84,21 +82,18 @@ class UdpAttempt(Reader):
         self._datagrams_in = cells(metrics.UDP_DATAGRAMS, pool, name, "in")
         self._datagrams_out = cells(metrics.UDP_DATAGRAMS, pool, name, "out")
         if plan.spreads:
+            self._account.bind(plan.pool.state, backend)
             return
-        self._context.loads.own[backend.slot] += 1
-        if not plan.has_queries:
-            backend.answering += 1  # otherwise a backend that owes no answer would count as silent
-        plan.pool.strategy.started(backend, now)
+        self._account.enter(plan.pool.state, backend, now, False)
+        if not plan.has_queries:  # the backend owes no answer
+            self._account.stop_waiting(TUNNEL, now)
 
     def leave(self, now: float) -> None:
         """Stop counting as a request in flight."""
-        plan, backend = self._plan, self.backend
+        plan = self._plan
         if plan.spreads:
             return
-        self._context.loads.own[backend.slot] -= 1
-        if not plan.has_queries:
-            backend.answering -= 1
-        plan.pool.strategy.finished(backend, COMPLETED, now - self.started, -1.0, now)
+        self._account.leave(COMPLETED, now - self.started, -1.0, now)
         queue = plan.pool.queue
         if queue is not None and queue.is_busy(now):  # TCP connections may share the pool
             queue.wake(now)
@@ -166,52 +161,33 @@ class UdpAttempt(Reader):
 
     def expect_result(self, now: float, *, is_trial: bool) -> None:
         self.withdraw(now)
-        self.is_open, self._is_trial, self.started = True, is_trial, now
-        times = self._plan.pool.times
-        if times is not None and not self._plan.spreads:
-            self._stopwatch = Stopwatch(times, self.backend, self._plan.route.name)
-            self._stopwatch.start(now)
+        plan, account = self._plan, self._account
+        self.is_open, self.started = True, now
+        account.set_trial(is_trial)
+        if plan.has_queries:
+            account.ask(METHOD, TARGET, b"", now)
+        if plan.pool.times is not None and not plan.spreads:
+            account.measure(plan.pool.times, plan.route.name, now, is_sent=True)
 
     def withdraw(self, now: float) -> None:
         """Give the backend no result, because it had no chance to show one."""
         if self.is_open:
-            self.is_open = False
-            self._stop_watch(OVERTAKEN, 0, now)
-            self.backend.counters.count_overtaken()
+            self._account.set_trial(False)
+            self._settle(OVERTAKEN, 0, 0.0, now)
 
     def succeed(self, now: float, *, has_answer: bool) -> None:
-        counters: BackendCounters = self.backend.counters
-        self._stop_watch(COMPLETED if has_answer else OVERTAKEN, TUNNEL, now)
-        self.choice, counters.succeeded_at = None, now
-        self.backend.connections.answered += 1
-        self._judge(COMPLETED, TUNNEL, now - self.started if has_answer else 0.0, now, False)
+        self.choice = None
+        if has_answer:
+            self._account.head_arrived()
+        else:
+            self._account.stop_measuring(OVERTAKEN, TUNNEL, now)
+        self._settle(COMPLETED, TUNNEL, now - self.started if has_answer else 0.0, now)
 
     def fail(self, outcome: Outcome, now: float, *, excused: bool = False) -> None:
-        counters: BackendCounters = self.backend.counters
-        self._stop_watch(OVERTAKEN if excused else outcome, 0, now)
-        counters.count_unusual(outcome, 0, now, now, excused=excused)
-        self._judge(outcome, 0, now - self.started if self.is_open else 0.0, now, excused)
+        if excused:
+            self._account.excuse()
+        self._settle(outcome, 0, now - self.started if self.is_open else 0.0, now)
 
-    def _stop_watch(self, outcome: Outcome, status: int, now: float) -> None:
-        if self._stopwatch is not None:
-            self._stopwatch.stop(outcome, status, now)
-            self._stopwatch = None
-
-    def _judge(self, outcome: Outcome, status: int, seconds: float, now: float, excused: bool) -> None:
-        counters: BackendCounters = self.backend.counters
-        count_status(counters.codes, status)
-        observe(counters.duration, seconds)
-        judge(
-            self._context.reports,
-            self._plan.pool.state,
-            self.backend,
-            outcome,
-            status,
-            method=METHOD,
-            target=TARGET,
-            first_byte=seconds,
-            excused=excused,
-            trial=self._is_trial,
-            now=now,
-        )
-        self.is_open = self._is_trial = False
+    def _settle(self, outcome: Outcome, status: int, seconds: float, now: float) -> None:
+        self.is_open = False
+        self._account.settle(outcome, status, seconds, seconds, now)

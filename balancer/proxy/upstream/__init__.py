@@ -7,7 +7,8 @@ Read `stream`, `requester` and `attempt` first. `request` is what they send, and
 - Other requesters: `hedge` sends a copy of a late request, and `own_request` asks a login service.
 - Before the pick: `buffered_upload` collects a body in a `body_buffer`. `affinity` and `session_cookies` find the
   backend of a client. `wait_queue` has the requests that wait for a free backend, ordered by their `queue_keys`.
-- After an attempt: `judging` decides what it shows about its backend, and `outcome_reports` informs the supervisor.
-  `stopwatch` informs the strategy, `backend_counters` and `long_responses` the metrics, and `journal` `balancer why`.
+- `accounting` tells the pool about each attempt. `judging` decides what it shows about its backend, and
+  `outcome_reports` informs the supervisor. `stopwatch` informs the strategy, `backend_counters` and `long_responses`
+  the metrics, and `journal` `balancer why`.
 - Protections: `backoffs` obeys Retry-After, and `silence_watch` notices backends that stop answering.
 """

@@ -10,8 +10,7 @@ is paused. One object serves all attempts of a requester, and then its next requ
 
 Invariants:
 
-- Only `end` lowers the number of a backend's requests in flight, and a second call does nothing. `PoolState.claim`
-  raises it at the pick if the backend has a `max_connections`, and `_start` otherwise.
+- Only `_start` opens the `Account` of an attempt. Only `end` closes it, and a second call does nothing.
 - `_failover` is None, or it knows all attempts of the present request. A usual request never needs one.
 """
 
@@ -25,6 +24,7 @@ from balancer import errors
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, GiveUp, Next, Request, Retry, WaitFor, takes_any_backend
 from balancer.balancing.overload.limiter import WASTED
+from balancer.balancing.overload.long_pages import asks_for_events
 from balancer.clock import monotonic
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
@@ -35,7 +35,6 @@ from balancer.errors import (
     DEADLINE_EXCEEDED,
     DEADLINE_IN_RESPONSE,
     EXCHANGE_TIMEOUT,
-    OVERTAKEN,
     POOL_DOWN,
     POOL_EMPTY,
     POOL_FULL,
@@ -56,22 +55,19 @@ from balancer.errors import (
 from balancer.health.retry import IDEMPOTENT, SAFE
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.accounting import TUNNEL, Account
 from balancer.proxy.upstream.affinity import client_key
-from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.buffered_upload import BufferedUpload, needs_buffer
 from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError
 from balancer.proxy.upstream.connections.upstream import CUT_HEAD
 from balancer.proxy.upstream.context import UpstreamContext
-from balancer.proxy.upstream.judging import judge, note_listed_status
-from balancer.proxy.upstream.long_responses import asks_for_events
 from balancer.proxy.upstream.pool_plan import LOCAL, AttemptTimeouts, Destination, PoolPlan
 from balancer.proxy.upstream.queue_keys import client_number, client_of, priority_in
 from balancer.proxy.upstream.request import BackendRequest, ScriptClient
-from balancer.proxy.upstream.stopwatch import Stopwatch
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver, deadline_after
 from balancer.proxy.upstream.wait_queue import RETRIES, WaitQueue
 from balancer.telemetry import metrics
-from balancer.telemetry.cells import count_status, observe
+from balancer.telemetry.cells import observe
 from balancer.telemetry.request_record import QUEUE, UPLOAD
 
 if TYPE_CHECKING:
@@ -86,7 +82,6 @@ REPLAY_BYTES: Final = 64 * 1024  # of a body are kept for a retry; Pingora and L
 RESENDS_MAX: Final = 2  # of a refused request to the same backend, which may only be replacing its connection
 INTERIM_MAX: Final = 20  # interim responses that one request may have
 HASTY: Final = 0.1  # a deadline of fewer seconds says nothing about a backend
-TUNNEL: Final = 101  # the status of all tunnels, also of TCP
 _NUMBER_LINE: Final = re.compile(rb"\r\nX-Balancer-Attempt:[^\r]*", re.IGNORECASE)
 _FORMER_ROLE: Final = "the backend has lost the role that its pool requires"
 _UNHEALTHY: Final = "its health checks fail"
@@ -107,7 +102,7 @@ class Attempt(ResponseReceiver):
     """
 
     __slots__ = (
-        "_answering",
+        "_account",
         "_client_was_away",
         "_context",
         "_dropped",
@@ -115,15 +110,10 @@ class Attempt(ResponseReceiver):
         "_has_length",
         "_idle_limit",
         "_interims",
-        "_is_counted",
-        "_keeps_place",
-        "_loads",
         "_pool",
         "_queued_at",
         "_retry_reason",
         "_sending",
-        "_skips_health_report",
-        "_stopwatch",
         "_task",
         "_to_wake",
         "_unsent",
@@ -140,13 +130,11 @@ class Attempt(ResponseReceiver):
         "requester",
         "resent",
         "reset_code",
-        "running",
         "session",
         "slow_since",
         "started",
         "stream",
         "timeouts",
-        "trial",
     )
 
     _pool: PoolPlan
@@ -154,13 +142,11 @@ class Attempt(ResponseReceiver):
     def __init__(self, requester: "Requester", context: UpstreamContext) -> None:
         self.requester = requester
         self._context = context
-        self._loads = context.loads.own
+        self._account = Account(context.reports)
         self.request: BackendRequest | None = None
         self.stream: BackendStream | None = None
         self.backend: BackendState | None = None
         self.timeouts: AttemptTimeouts = LOCAL
-        self.running = False  # a backend counts this attempt as in flight
-        self.trial = False  # the result decides whether the backend is used again
         self.number = 0
         self.resent = 0  # attempts that only replaced a stale connection or a refused stream, and are no retries
         self.reset_code = -1
@@ -177,16 +163,20 @@ class Attempt(ResponseReceiver):
         self._upload: BufferedUpload | None = None
         self._sending: asyncio.Task[None] | None = None  # sends `_upload`
         self._unsent = 0  # bytes of the request that the backend had not read when the deadline was set
-        self._stopwatch: Stopwatch | None = None  # set while the strategy waits for the response time
         self._interims = 0
         self._idle_limit: float | None = None  # seconds without data, in the body or the tunnel
         self._has_length = True  # of the response
-        self._answering = False  # `backend.answering` counts this attempt
-        self._is_counted = False  # the response is a long one, which is already in the metrics
-        self._skips_health_report = False
         self._client_was_away = False  # the client once read nothing of the response for AWAY seconds
         self._dropped = False  # the backend had got the request on a stale connection, and it is sent again
-        self._keeps_place = False  # until the resend, for `max_connections`
+
+    @property
+    def running(self) -> bool:
+        """Whether a backend counts this attempt as in flight."""
+        return self._account.running
+
+    @property
+    def trial(self) -> bool:
+        return self._account.trial
 
     # Beginning.
 
@@ -429,18 +419,14 @@ class Attempt(ResponseReceiver):
         self.backend = backend
         self.started = self.asked = now
         self.number += 1
-        self.running = True
-        if self._keeps_place:
-            self._keeps_place = False
-        else:
-            if backend.max_connections is None:
-                self._loads[backend.slot] += 1
-            if self._failover is not None:
-                self.trial = self._failover.began(backend)
+        account = self._account
+        if self._failover is not None and not account.keeps_place:
+            account.set_trial(self._failover.began(backend))
+        account.enter(pool.state, backend, now)
+        head = requester.head
+        account.ask(head.method, head.target, request.fields, math.inf if self._may_stay_quiet() else now)
         if pool.state.is_limited and self._is_under_limit(now):
-            pool.state.limiter.started(self, backend, now)
-        if pool.counts_attempts:
-            pool.strategy.started(backend, now)
+            account.take_limited_place(now)
         if pool.watches_times:
             self._watch_time(backend, now)
         if requester.journal is not None:
@@ -467,14 +453,17 @@ class Attempt(ResponseReceiver):
         else:
             self._send(stream, connections, request, now, now + self.timeouts.head)
 
+    def _may_stay_quiet(self) -> bool:
+        """A call without a deadline may be a stream, whose head comes only with its first message."""
+        call = self.requester.call
+        return call is not None and call.timeout == math.inf
+
     def _watch_time(self, backend: BackendState, now: float) -> None:
         requester, times = self.requester, self._pool.times
         destination = requester.destination
         assert destination is not None
         if times is not None:
-            self._stopwatch = Stopwatch(times, backend, destination.route)
-            if not requester.uploading:
-                self._stopwatch.start(now)
+            self._account.measure(times, destination.route, now, is_sent=not requester.uploading)
         # A trial request to an ejected backend is not hedged: if the hedge won, the trial would have no result.
         if destination.hedge is not None and self.number == 1 and backend.eligible:
             self.hedge = destination.hedge.watch(requester, now)
@@ -541,9 +530,8 @@ class Attempt(ResponseReceiver):
         if len(request.body) > REPLAY_BYTES:
             self.request = None
         if requester.uploading:
-            places = self._pool.state.limiter.places
-            if places is not None:
-                places.upload_began(self, now)
+            self._account.owe_from(math.inf)
+            self._account.upload_began(now)
         if connections.fastcgi is not None and not request.is_tcp:
             own_address, peer_port = requester.socket_ends()
             request.set_client(ScriptClient(requester.values(), own_address, peer_port))
@@ -574,8 +562,8 @@ class Attempt(ResponseReceiver):
 
     def send_body(self, content: bytes, last: bool, trailers: bytes) -> None:
         """Send more of the request's body."""
-        if last and self._stopwatch is not None:
-            self._stopwatch.start(monotonic())
+        if last:
+            self._account.upload_arrived(monotonic())
         if self._upload is not None:
             self._upload.add(content, last=last)
             return
@@ -599,17 +587,19 @@ class Attempt(ResponseReceiver):
     def _request_sent(self) -> None:
         if self.requester.status == 0:
             self.asked = monotonic()
-            places = self._pool.state.limiter.places if self.running else None
-            if places is not None:
-                places.upload_ended(self, self.asked)
+            if self.running:
+                self._account.upload_sent(self.asked)
             self._await_head()
 
     def _await_head(self) -> None:
         """Start the timeout for the response head. It starts again while the backend is still reading the request."""
         stream = self.stream
         if stream is not None and self.requester.status == 0:
+            now = monotonic()
             self._unsent = stream.unsent()
-            stream.watch_until(self._head_deadline(monotonic()))
+            stream.watch_until(self._head_deadline(now))
+            if not self._may_stay_quiet():
+                self._account.owe_from(now)
 
     def _head_deadline(self, now: float) -> float:
         """`now` is the time of the last progress: the request was sent or read on, or an interim response arrived."""
@@ -641,7 +631,7 @@ class Attempt(ResponseReceiver):
         if call is not None:
             call.read_head(head, last, trailers)
             if call.status == grpc.LATE and call.timeout < HASTY:
-                self._skips_health_report = True
+                self._account.excuse()
         requester.on_head(head, content, last, trailers)
 
     def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
@@ -653,6 +643,7 @@ class Attempt(ResponseReceiver):
         if self.running and backend is not None:
             connections: BackendConnections = backend.connections
             connections.answered += 1
+            self._account.head_arrived()
 
     def on_data(self, content: bytes) -> None:
         self.reset_idle_timer()
@@ -723,6 +714,7 @@ class Attempt(ResponseReceiver):
         requester.resume_upload()
         if self.stream is not None and requester.status == 0 and requester.uploading:
             self.stream.watch_until(math.inf)
+            self._account.owe_from(math.inf)
         if self._upload is not None:
             self._upload.backend_caught_up()
 
@@ -764,38 +756,24 @@ class Attempt(ResponseReceiver):
     def accept(self, now: float) -> None:
         """The response that began at `now` is passed on, and its body or tunnel follows. No retry can follow."""
         self._note_head(now)
-        self._note_answer(now)
+        if self.running:
+            self._account.answered(self.requester.status, self.first_byte_s, now)
+            self._account.stop_waiting(self.requester.status, now)
         self.request = None
         if self.hedge is not None:
             self.hedge.answered(now)
-        if self._stopwatch is not None:
-            self._stopwatch.stop(COMPLETED, self.requester.status, now)
-            self._stopwatch = None
-        if self.running and not self._answering and self.backend is not None:
-            self._answering = True
-            self.backend.answering += 1
 
     def _note_head(self, now: float) -> None:
         waited = now - self.asked  # negative if the head arrived before the end of the request
         self.first_byte_s = waited if waited > 0.0 else 0.0
 
-    def _note_answer(self, now: float) -> None:
-        requester = self.requester
-        if self.running and TUNNEL < requester.status < 500:
-            head = requester.head
-            self._pool.state.limiter.answered(self, head.method, head.target, self.first_byte_s, now)
-
     def note_stream(self, now: float) -> None:
-        """The response is a stream, so the limit of an overloaded pool lets later requests for its page pass."""
         if self.running:
-            head = self.requester.head
-            self._pool.state.limiter.streams(head.method, head.target, now)
+            self._account.note_stream(now)
 
     def count_long(self, status: int, answered_at: float) -> None:
-        """Count the running attempt in the metrics of its backend. The backend is still judged at the end."""
-        if self.running and self.backend is not None:
-            self._is_counted = True
-            self.backend.counters.count_stream(status, answered_at - self.started, answered_at)
+        if self.running:
+            self._account.count_long(status, answered_at - self.started, answered_at)
 
     def complete(self, now: float, whole: bool = False) -> None:
         """End the attempt, because the requester has its response. `whole` means that all of it came with `on_head` at
@@ -803,13 +781,14 @@ class Attempt(ResponseReceiver):
         """
         requester = self.requester
         if requester.uploading and self._client_is_away(now):
-            self._skips_health_report = True
+            self._account.excuse()
         self._release(now)
         if self._upload is not None:
             self._free_upload()
         if whole:
             self._note_head(now)
-            self._note_answer(now)
+            if self.running:
+                self._account.answered(requester.status, self.first_byte_s, now)
             self.request = None
             if self.hedge is not None:
                 self.hedge.answered(now)
@@ -851,14 +830,8 @@ class Attempt(ResponseReceiver):
             self.forget()
             return False
         rule = destination.pool.policy.retry
-        if (
-            status < 500
-            and not in_backoff
-            and rule is not None
-            and status in rule.statuses
-            and self.backend is not None
-        ):
-            note_listed_status(self._context.reports, self._pool.state, self.backend, requester.head.target, now)
+        if status < 500 and not in_backoff and rule is not None and status in rule.statuses and self.running:
+            self._account.note_listed_status(now)
         action = self.failover().after_status(
             status, now, kept=self.request is not None, trial=self.trial, in_backoff=in_backoff
         )
@@ -885,7 +858,7 @@ class Attempt(ResponseReceiver):
         backoffs = None if destination is None else destination.pool.backoffs
         if backoffs is None or backend is None or not backoffs.obey(backend, head, self._context.registry, now):
             return False
-        self._skips_health_report = True  # an ejection would last longer than the pause that the backend has asked for
+        self._account.excuse()  # an ejection would last longer than the pause that the backend has asked for
         return True
 
     def is_maintenance(self, status: int) -> bool:
@@ -900,7 +873,7 @@ class Attempt(ResponseReceiver):
 
     def _drop(self, status: int, now: float) -> None:
         if self._client_is_away(now):
-            self._skips_health_report = True
+            self._account.excuse()
         self._note_head(now)
         self._release(now)
         self.end(COMPLETED, status, now, hold=True)
@@ -945,7 +918,7 @@ class Attempt(ResponseReceiver):
         blame = outcome if status else self._blamed(outcome, now - requester.started, now)
         self.give_up()
         if not self._shows_fault(blame, now):
-            self._skips_health_report = True
+            self._account.excuse()
         if blame is UPSTREAM_RESET:  # also if no retry follows, because a hedge still runs
             self.failover().note_drop()
         self.end(blame, status, now, hold=hold)
@@ -986,12 +959,11 @@ class Attempt(ResponseReceiver):
             return False
         failover = self.failover()
         if outcome is STALE_CONNECTION:
-            action = failover.after_stale(now, kept=self._keeps_place, dropped=self._dropped)
+            action = failover.after_stale(now, kept=self._account.keeps_place, dropped=self._dropped)
             self._dropped = False
-            if action is not Next.RESEND and self._keeps_place and backend is not None:
-                self._keeps_place = False
-                self._loads[backend.slot] -= 1
-        elif self._keeps_place:  # a refused stream
+            if action is not Next.RESEND:
+                self._account.free_place()
+        elif self._account.keeps_place:  # a refused stream
             action = Next.RESEND
         else:
             action = failover.after_failure(
@@ -1174,45 +1146,20 @@ class Attempt(ResponseReceiver):
         With `hold`, the queue is not woken before `_wake_queue`, because the next attempt of this request may need the
         place that becomes free.
         """
-        backend = self.backend
-        if not self.running or backend is None:
-            self._skips_health_report = False
+        account = self._account
+        if not account.running:
             return
-        self.running = False
-        if self._answering:
-            self._answering = False
-            backend.answering -= 1
         if hold and self._is_resent(outcome):
-            self._keeps_place = True
-        else:
-            self._loads[backend.slot] -= 1
-        pool, head = self._pool, self.requester.head
-        self.latency = latency = now - self.started
-        if pool.counts_attempts:
-            pool.strategy.finished(backend, outcome, latency, self.first_byte_s, now)
-        if self._stopwatch is not None:
-            self._stopwatch.stop(OVERTAKEN if self._skips_health_report else outcome, status, now)
-            self._stopwatch = None
-        self._count(backend.counters, outcome, status, now)
-        judge(
-            self._context.reports,
-            pool.state,
-            backend,
-            outcome,
-            status,
-            method=head.method,
-            target=head.target,
-            first_byte=self.first_byte_s,
-            excused=self._skips_health_report,
-            trial=self.trial,
-            now=now,
-        )
-        self._skips_health_report = self.trial = False
-        if not status and outcome in WASTED:
+            account.keep_place()
+        if status >= 500:
+            if outcome is COMPLETED and (self._client_is_away(now) or self.is_maintenance(status)):
+                account.excuse()
+        elif not status and outcome in WASTED:
             self._note_waste(now)
-        if pool.state.is_limited:
-            pool.state.limiter.ended(self)
-        queue = pool.queue
+        self.latency = latency = now - self.started
+        account.settle(outcome, status, latency, self.first_byte_s, now)
+        account.leave(outcome, latency, self.first_byte_s, now)
+        queue = self._pool.queue
         if queue is not None and queue.attempt_ended(self, outcome, status, now):
             if hold:
                 self._to_wake = queue
@@ -1221,10 +1168,10 @@ class Attempt(ResponseReceiver):
 
     def _note_waste(self, now: float) -> None:
         pool, requester = self._pool, self.requester
-        head, is_tcp = requester.head, self.request is not None and self.request.is_tcp
+        is_tcp = self.request is not None and self.request.is_tcp
         if now >= self.asked and not is_tcp:
             client = client_number(pool.fair_by, requester.values())
-            pool.state.limiter.wasted(self, (head.method, head.target, client), now - self.asked, now)
+            self._account.wasted(client, now - self.asked, now)
 
     def _is_resent(self, outcome: Outcome) -> bool:
         if self._dropped:
@@ -1232,24 +1179,6 @@ class Attempt(ResponseReceiver):
         if outcome is STREAM_REFUSED:
             return self.request is not None and self.resent < RESENDS_MAX and not self.requester.is_gone()
         return outcome is STALE_CONNECTION and self.request is not None and self.requester.is_repeatable()
-
-    def _count(self, counters: BackendCounters, outcome: Outcome, status: int, now: float) -> None:
-        if self._is_counted:
-            self._is_counted = False
-            counters.stream_ended(status)
-        elif status or outcome is not OVERTAKEN:
-            count_status(counters.codes, status)
-            observe(counters.duration, self.latency)
-        else:
-            counters.count_overtaken()
-        if status < 500 and outcome is COMPLETED:
-            counters.succeeded_at = now
-            return
-        if outcome is COMPLETED and (self._client_is_away(now) or self.is_maintenance(status)):
-            self._skips_health_report = True
-        head_at = min(self.asked + self.first_byte_s, now)
-        was_stale = self._keeps_place and (outcome is STALE_CONNECTION or outcome is STREAM_REFUSED)
-        counters.count_unusual(outcome, status, head_at, now, excused=self._skips_health_report or was_stale)
 
     def _wake_queue(self, now: float) -> None:
         queue, self._to_wake = self._to_wake, None

@@ -18,12 +18,9 @@ class BackendCounters:
 
     Two sums cover only responses with a status below 300: `first_byte` adds up the times to the first byte, and
     `first_byte_logs` the logarithms of these times. `spoiled` counts attempts that failed although their status was
-    good. `answered_at` is the time when `take_successes` last found a success. `overtaken` counts attempts that were
-    cancelled because another backend answered first. They are not in `codes`, where they would look like errors.
+    good. `answered_at` is the time when `take_successes` last found a success.
     `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
-
-    `succeeded_at` is the time of the last success. `rejected` counts the attempts that the backend ended without a
-    response, for example with a reset.
+    `succeeded_at` is the time of the last success.
     """
 
     __slots__ = (
@@ -42,8 +39,6 @@ class BackendCounters:
         "first_byte_logs",
         "last_first_byte",
         "open_streams",
-        "overtaken",
-        "rejected",
         "spoiled",
         "succeeded_at",
     )
@@ -53,7 +48,7 @@ class BackendCounters:
         self.duration: Cells = registry.cells(metrics.BACKEND_DURATION, pool, backend)
         self.first_byte = self.last_first_byte = 0.0
         self.first_byte_logs = 0.0
-        self.spoiled = self.overtaken = self.open_streams = 0
+        self.spoiled = self.open_streams = 0
         self.answered_at = -math.inf
         self._reported = self.successes()
         self._reported_timed = self.timed()
@@ -61,21 +56,25 @@ class BackendCounters:
         self._reported_logs = 0.0
         self._registry = registry
         self._labels = pool, backend
-        self.rejected = 0
         self.succeeded_at = self._reported_success = 0.0
         self._failures = NO_STREAK  # those that were not reported yet
 
-    def count_unusual(self, outcome: Outcome, status: int, head_at: float, now: float, *, excused: bool) -> None:
-        """Count an attempt that did not end with a whole response below 500. Its head arrived at `head_at`."""
+    def count(self, status: int, seconds: float) -> None:
+        count_status(self.codes, status)
+        observe(self.duration, seconds)
+
+    def count_unusual(self, outcome: Outcome, status: int, head_at: float, now: float, *, excused: bool) -> bool:
+        """Count an attempt that did not end with a whole response below 500. Its head arrived at `head_at`. Return
+        whether the backend has ended it without a response, for example with a reset.
+        """
         reason = attempt_failure(outcome, status, excused=excused)
         if reason:
             self._registry.cells(metrics.FAILED_ATTEMPTS, *self._labels)[0] += 1
-            if not status and reason not in TIMEOUTS:
-                self.rejected += 1
         if reason and shows_trouble(outcome, status, excused=excused):
             self._failures = self._failures.after(self.succeeded_at).merged(one_failure(reason, now))
         elif status:
             self.succeeded_at = max(self.succeeded_at, head_at)
+        return bool(reason) and not status and reason not in TIMEOUTS
 
     def take_results(self) -> tuple[float, Streak] | None:
         """Return the time of the last success and the new failures, or None if nothing has changed."""
@@ -91,22 +90,15 @@ class BackendCounters:
         """
         return self.successes() > self._reported or self.answered_at >= time
 
-    def count_overtaken(self) -> None:
-        self.overtaken += 1
-
     def count_stream(self, status: int, seconds: float, answered_at: float) -> None:
         self.succeeded_at = max(self.succeeded_at, answered_at)  # the stream may last for days
-        count_status(self.codes, status)
-        observe(self.duration, seconds)
+        self.count(status, seconds)
         self.open_streams += 1
 
     def stream_ended(self, status: int) -> None:
         self.open_streams -= 1
         if status >= 500:  # a call of gRPC has its status at the end
             self.spoiled += 1
-
-    def ended(self) -> int:
-        return int(sum(self.codes)) + self.overtaken - self.open_streams
 
     def take_successes(self, now: float) -> tuple[int, AnswerTimes]:
         """Return the number of successful attempts since the last call, and their response times. The times include

@@ -375,6 +375,6 @@ def _overtake(requester: Requester, now: float) -> None:
 
 
 def _answers_of(attempt: Attempt) -> int:
-    """Return the number of response heads that the backend of `attempt` has sent to this worker."""
+    """Return how often this worker has heard from the backend of `attempt`."""
     assert attempt.backend is not None
-    return int(attempt.backend.connections.answered)
+    return attempt.backend.heard

@@ -23,7 +23,6 @@ _live: Final = re.compile(rb"\r\ncontent-type:[ \t]*(?:text/event-stream|multipa
 _messages: Final = re.compile(
     rb"\r\ncontent-type:[ \t]*application/(?:grpc|connect\+|(?:x-)?ndjson|jsonl)", re.IGNORECASE
 )
-_accepts_events: Final = re.compile(rb"\r\naccept:[ \t]*text/event-stream", re.IGNORECASE)
 _page: Final = re.compile(rb"\r\ncontent-type:[ \t]*(?:text/html|application/xhtml)", re.IGNORECASE)
 
 
@@ -34,11 +33,6 @@ def may_be_long(head: ResponseHead) -> bool:
 def is_live(head: ResponseHead) -> bool:
     """Whether the type of the content makes the response a long one, even if it ends soon."""
     return _live.search(head.raw) is not None
-
-
-def asks_for_events(fields: bytes) -> bool:
-    """Whether the field lines of a request ask for an event stream and nothing else, as browsers do."""
-    return _accepts_events.search(fields) is not None
 
 
 def is_open_ended(head: ResponseHead) -> bool:

@@ -80,7 +80,6 @@ class PoolPlan:
         "backoff_max",
         "backoffs",
         "buffer_max",
-        "counts_attempts",
         "fair_by",
         "hedge",
         "host",
@@ -113,7 +112,6 @@ class PoolPlan:
         self.backoff_max = pool.respect_retry_after or 0.0
         self.timeouts = pool.timeouts
         self.strategy = strategy
-        self.counts_attempts = strategy.counts_attempts
         self.times = times_of(strategy)
         self.hedge = pool.hedge
         self.watches_times = self.times is not None or pool.hedge is not None

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
 from balancer.clock import monotonic
+from balancer.health.silence import USUAL_RATIO, Silence
 from balancer.proxy.upstream.overload_reports import OverloadReports
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
@@ -16,7 +17,6 @@ from balancer.telemetry.registry import Registry
 
 if TYPE_CHECKING:
     from balancer.config import model
-    from balancer.proxy.upstream.attempt import Attempt
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 log = get_logger()
@@ -24,8 +24,6 @@ log = get_logger()
 LOG_EVERY = 10.0  # seconds between two equal events about the same backend
 NAMES_LOGGED = 10
 HANGS_AFTER = 5.0  # seconds of silence after which a backend is reported as a problem; shorter pauses are common
-SLOW_UPLOAD = 1.0  # an upload of this many seconds may be the reason for a silence
-UPLOADS_EVERY = 1.0  # seconds between two searches for uploads, which cost O(clients)
 
 
 @dataclass(slots=True)
@@ -39,22 +37,12 @@ class _Pool:
 
 
 class SilenceWatch:
-    """`attempts(slots)` returns the running attempts of clients at these backends. `limit_changed` is called when the
-    limit of an overloaded pool has begun or ended.
-    """
+    """`limit_changed` is called when the limit of an overloaded pool has begun or ended."""
 
-    def __init__(
-        self,
-        registry: Registry,
-        attempts: "Callable[[set[int]], Iterable[Attempt]]" = lambda _: (),
-        limit_changed: "Callable[[PoolPlan], None]" = lambda _: None,
-    ) -> None:
+    def __init__(self, registry: Registry, limit_changed: "Callable[[PoolPlan], None]" = lambda _: None) -> None:
         self._registry = registry
         self._overloads = OverloadReports(registry)
         self._limit_changed = limit_changed
-        self._attempts = attempts
-        self._searched_at = -math.inf
-        self._suspects: dict[int, tuple[_Pool, BackendState]] = {}  # by slot: the backends that may hang
         self._pools: list[_Pool] = []
         self._next = 0
         self._longest = EVERY  # the longest time between two looks at the same pool
@@ -90,26 +78,7 @@ class SilenceWatch:
             looked += len(pool.plan.state.backends)
             if looked >= BACKENDS_PER_LOOK:
                 break
-        if self._suspects and now >= self._searched_at + UPLOADS_EVERY:
-            self._log_hangs(now)
         return looked
-
-    def _log_hangs(self, now: float) -> None:
-        """Log the suspects at which requests wait. While a client still sends its request, the backend waits."""
-        suspects, self._suspects, self._searched_at = self._suspects, {}, now
-        by_slot: dict[int, list[Attempt]] = {slot: [] for slot in suspects}
-        for attempt in self._attempts(set(suspects)):
-            if attempt.backend is not None and not attempt.requester.status:
-                by_slot[attempt.backend.slot].append(attempt)
-        for slot, (pool, backend) in suspects.items():
-            silence, attempts = pool.watch.silent.get(backend), by_slot[slot]
-            asked = [each.started if each.will_resume() else each.asked for each in attempts]
-            waiting = _waiting(pool, backend) - asked.count(math.inf)
-            seconds = 0.0 if silence is None else silence.seconds
-            if any(each.asked - each.started >= SLOW_UPLOAD for each in attempts):
-                seconds = min(seconds, now - min(asked))
-            if waiting > 0 and seconds >= HANGS_AFTER:
-                _log_hang(pool, backend, waiting, seconds, now)
 
     def _look_at(self, pool: _Pool, now: float) -> None:
         elapsed = min(now - pool.looked_at, self._longest)
@@ -122,19 +91,16 @@ class SilenceWatch:
         if pool.plan.state.is_limited != was_limited:
             self._limit_changed(pool.plan)
         self._overloads.look(pool.plan, now)
-        for backend, silence in pool.watch.silent.items():
+        for backend, silence in pool.watch.suspects.items():
             if backend.silent and backend not in pool.held:
                 self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1
-                if _is_due(pool, events.BACKEND_SILENT, backend, now):
-                    _log_silent(pool, backend, _waiting(pool, backend), silence.seconds, now)
-            # A backend without waiting requests may have recovered.
-            is_due = _is_due(pool, events.BACKEND_HANGS, backend, now)
-            if silence.seconds >= HANGS_AFTER and is_due and _waiting(pool, backend):
-                self._suspects[backend.slot] = pool, backend
+                _log_silence(events.BACKEND_SILENT, pool, backend, silence, now)
+            if _hangs(silence, pool.watch.usual):
+                _log_silence(events.BACKEND_HANGS, pool, backend, silence, now)
         if pool.plan.state.overloaded and now >= pool.suspension_logged_at + LOG_EVERY:
             _log_suspension(pool, now)
         if changed:
-            pool.held = {backend for backend in pool.watch.silent if backend.silent}
+            pool.held = {backend for backend in pool.watch.suspects if backend.silent}
             if queue is not None and len(queue):
                 queue.wake(now)
 
@@ -146,34 +112,24 @@ def _log_suspension(pool: _Pool, now: float) -> None:
         log.warning(events.PROTECTIONS_SUSPENDED, pool=pool.plan.name, backends=", ".join(names[:NAMES_LOGGED]))
 
 
-def _waiting(pool: _Pool, backend: BackendState) -> int:
-    """Return the number of attempts in flight that have no response head."""
-    return pool.plan.state.loads.own[backend.slot] - backend.answering
+def _hangs(silence: Silence, usual: float) -> bool:
+    """Without other backends that answer, only the pool's usual time or lost requests show that the wait is a fault."""
+    evidence = silence.evidence
+    if silence.seconds < HANGS_AFTER or not evidence.waiting:  # without waiting requests, it may have recovered
+        return False
+    is_fault = silence.seconds > USUAL_RATIO * usual if usual else evidence.unanswered > evidence.waiting
+    return silence.silent or is_fault
 
 
-def _is_due(pool: _Pool, event: str, backend: BackendState, now: float) -> bool:
-    return now >= pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY
-
-
-def _log_silent(pool: _Pool, backend: BackendState, waiting: int, seconds: float, now: float) -> None:
-    pool.logged_at[events.BACKEND_SILENT, backend] = now
+def _log_silence(event: str, pool: _Pool, backend: BackendState, silence: Silence, now: float) -> None:
+    if now < pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY:
+        return
+    pool.logged_at[event, backend] = now
     log.warning(
-        events.BACKEND_SILENT,
+        event,
         pool=backend.pool,
         backend=backend.name,
         address=str(backend.address),
-        waiting=waiting,
-        silent_ms=round(seconds * 1000),
-    )
-
-
-def _log_hang(pool: _Pool, backend: BackendState, waiting: int, seconds: float, now: float) -> None:
-    pool.logged_at[events.BACKEND_HANGS, backend] = now
-    log.warning(
-        events.BACKEND_HANGS,
-        pool=backend.pool,
-        backend=backend.name,
-        address=str(backend.address),
-        waiting=waiting,
-        silent_ms=round(seconds * 1000),
+        waiting=silence.evidence.waiting,
+        silent_ms=round(silence.seconds * 1000),
     )

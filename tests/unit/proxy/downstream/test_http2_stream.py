@@ -9,7 +9,7 @@ from balancer.proxy.downstream.http2_stream import Http2Stream
 
 def test_a_freed_stream_leaves_no_garbage() -> None:
     """Workers hardly ever search for reference cycles."""
-    server: Any = SimpleNamespace(upstream=SimpleNamespace(loads=SimpleNamespace(own=[0])))
+    server: Any = SimpleNamespace(upstream=SimpleNamespace(reports=None))
     gc.collect()
     gc.disable()
     try:

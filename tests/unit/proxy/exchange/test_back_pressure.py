@@ -53,7 +53,7 @@ def make_downstream(left: int = 0) -> tuple[Downstream, FakeTransport]:
     """A client's connection as after `connection_made`, without a loop."""
     server: Any = SimpleNamespace(
         wheel=TimerWheel(monotonic()),
-        upstream=SimpleNamespace(loads=SimpleNamespace(own=[0])),
+        upstream=SimpleNamespace(reports=None),
         closing=False,
         released=lambda _: None,
         spare_exchanges=[],

@@ -1,0 +1,225 @@
+"""The accounting of an attempt: all that a pool must know about it. Hot path. HTTP, TCP, UDP and the simulator use it.
+
+    enter -> ask -> [heard -> answered] -> settle -> leave
+
+From `enter` to `leave`, an attempt counts as in flight. From `ask` to `settle`, its backend is being tested. For a
+request, both spans are the same. A UDP session stays in flight, and tests its backend only at times.
+
+Invariant: apart from `PoolState.claim` and `release`, only this class changes the counts of requests in flight. Only it
+tells the strategy, the limiter, the list of waiters and `judge` about an attempt.
+"""
+
+import math
+from typing import Final
+
+from balancer import errors
+from balancer.balancing.backend import BackendState
+from balancer.balancing.pool import PoolState
+from balancer.balancing.response_times import ResponseTimes
+from balancer.balancing.waiters import Waiter
+from balancer.errors import OVERTAKEN, STALE_CONNECTION, STREAM_REFUSED, Outcome
+from balancer.proxy.upstream.backend_counters import BackendCounters
+from balancer.proxy.upstream.judging import Reports, judge, note_listed_status
+from balancer.proxy.upstream.stopwatch import Stopwatch
+
+COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
+TUNNEL: Final = 101  # the status of all tunnels, also of TCP and UDP
+
+
+class Account(Waiter):
+    """One attempt at a time. The object can be used again after `leave`.
+
+    - `running`: the attempt is in flight.
+    - `trial`: its result decides whether the backend is used again.
+    - `excused`: its result says nothing about the backend.
+    - `keeps_place`: it has left, but keeps its place under `max_connections` for a resend to the same backend.
+    """
+
+    __slots__ = (
+        "_answered_at",
+        "_answering",
+        "_backend",
+        "_is_counted",
+        "_reports",
+        "_state",
+        "_stopwatch",
+        "excused",
+        "keeps_place",
+        "running",
+        "trial",
+    )
+
+    _backend: BackendState
+    _state: PoolState
+
+    def __init__(self, reports: Reports) -> None:
+        super().__init__()
+        self._reports = reports
+        self.running = self.trial = self.excused = self.keeps_place = False
+        self._answering = False  # `backend.answering` counts this attempt
+        self._answered_at = 0.0
+        self._is_counted = False  # the response is a long one, which is already in the metrics
+        self._stopwatch: Stopwatch | None = None  # set while the strategy waits for the response time
+
+    # In flight.
+
+    def bind(self, state: PoolState, backend: BackendState) -> None:
+        """Use a backend without counting as in flight."""
+        self._state, self._backend = state, backend
+
+    def enter(self, state: PoolState, backend: BackendState, now: float, is_picked: bool = True) -> None:
+        """If the backend `is_picked` for this attempt, it takes over the room that the pick has reserved."""
+        self._state, self._backend = state, backend
+        self.running, self.excused = True, False
+        if self.keeps_place:
+            self.keeps_place = False
+        elif backend.max_connections is None or not is_picked:
+            state.loads.own[backend.slot] += 1
+        if state.counts_attempts:
+            state.strategy.started(backend, now)
+
+    def leave(self, outcome: Outcome, seconds: float, first_byte: float, now: float) -> None:
+        state, backend = self._state, self._backend
+        self.running = False
+        if self._answering:
+            self._answering = False
+            backend.answering -= 1
+        if not self.keeps_place:
+            state.loads.own[backend.slot] -= 1
+        if state.counts_attempts:
+            state.strategy.finished(backend, outcome, seconds, first_byte, now)
+
+    def keep_place(self) -> None:
+        """Call this before `settle`. Afterwards, `enter` or `free_place` must follow."""
+        self.keeps_place = True
+
+    def free_place(self) -> None:
+        if self.keeps_place:
+            self.keeps_place = False
+            self._state.loads.own[self._backend.slot] -= 1
+
+    # The request.
+
+    def ask(self, method: bytes, target: bytes, fields: bytes, since: float) -> None:
+        """The backend gets a request. `since` is now, or math.inf if it owes no prompt response."""
+        self.describe(method, target, fields, since)
+        self._state.waiters.add(self, self._backend)
+
+    def owe_from(self, since: float) -> None:
+        """Change `since` of `ask`. The earlier time stays, unless the backend waits for the client again."""
+        self.since = since if since == math.inf else min(self.since, since)
+
+    def set_trial(self, trial: bool) -> None:
+        self.trial = trial
+
+    def excuse(self) -> None:
+        self.excused = True
+
+    def take_limited_place(self, now: float) -> None:
+        """The limit of the overloaded pool applies to this request."""
+        self._state.limiter.started(self, self._backend, now)
+
+    def measure(self, times: ResponseTimes, route: str, now: float, *, is_sent: bool) -> None:
+        """The strategy wants the response time. Unless the whole request `is_sent`, it begins with `upload_arrived`."""
+        self._stopwatch = Stopwatch(times, self._backend, route)
+        if is_sent:
+            self._stopwatch.start(now)
+
+    def upload_began(self, now: float) -> None:
+        places = self._state.limiter.places
+        if places is not None:
+            places.upload_began(self, now)
+
+    def upload_arrived(self, now: float) -> None:
+        if self._stopwatch is not None:
+            self._stopwatch.start(now)
+
+    def upload_sent(self, now: float) -> None:
+        places = self._state.limiter.places
+        if places is not None:
+            places.upload_ended(self, now)
+
+    # The response.
+
+    def head_arrived(self) -> None:
+        """A response head has arrived, even if it is an interim one or will be dropped."""
+        self._backend.note_heard()
+        if self.is_listed:
+            self._state.waiters.remove(self)
+
+    def answered(self, status: int, first_byte: float, now: float) -> None:
+        """The response goes to the client."""
+        if TUNNEL < status < 500:
+            self._state.limiter.answered(self, self.method, self.target, first_byte, now)
+
+    def stop_waiting(self, status: int, now: float) -> None:
+        """The attempt stays in flight for a body or tunnel, and so is no sign of a slow backend."""
+        self.stop_measuring(COMPLETED, status, now)
+        if not self._answering:
+            self._answering, self._answered_at = True, now
+            self._backend.answering += 1
+
+    def stop_measuring(self, outcome: Outcome, status: int, now: float) -> None:
+        if self._stopwatch is not None:
+            self._stopwatch.stop(outcome, status, now)
+            self._stopwatch = None
+
+    def note_stream(self, now: float) -> None:
+        """The response is a stream, so later requests for its page are neither limited nor a sign of silence."""
+        self._state.limiter.streams(self.method, self.target, now)
+
+    def count_long(self, status: int, seconds: float, answered_at: float) -> None:
+        """Count the attempt in the metrics of its backend. The backend is still judged at the end."""
+        self._is_counted = True
+        self._backend.counters.count_stream(status, seconds, answered_at)
+
+    def note_listed_status(self, now: float) -> None:
+        """The response has a status below 500 that `retry.when` lists."""
+        note_listed_status(self._reports, self._state, self._backend, self.target, now)
+
+    # The result.
+
+    def wasted(self, client: int, seconds: float, now: float) -> None:
+        """The attempt ends as in WASTED, after the backend had it for `seconds`. Call this before `settle`."""
+        if self.is_listed:
+            self._state.waiters.lose(self, now)
+        self._state.limiter.wasted(self, (self.method, self.target, client), seconds, now)
+
+    def settle(self, outcome: Outcome, status: int, seconds: float, first_byte: float, now: float) -> None:
+        """Count the attempt, which took `seconds`, and judge its backend. `status` is that of the response, or 0."""
+        state, backend = self._state, self._backend
+        if self.is_listed:
+            state.waiters.lose(self, now)
+        if self._stopwatch is not None:
+            self.stop_measuring(OVERTAKEN if self.excused else outcome, status, now)
+        self._count(backend.counters, outcome, status, seconds, now)
+        judge(
+            self._reports,
+            state,
+            backend,
+            outcome,
+            status,
+            method=self.method,
+            target=self.target,
+            first_byte=first_byte,
+            excused=self.excused,
+            trial=self.trial,
+            now=now,
+        )
+        self.excused = self.trial = False
+        if state.is_limited:
+            state.limiter.ended(self)
+
+    def _count(self, counters: BackendCounters, outcome: Outcome, status: int, seconds: float, now: float) -> None:
+        if self._is_counted:
+            self._is_counted = False
+            counters.stream_ended(status)
+        elif status or outcome is not OVERTAKEN:  # in the metrics, an overtaken attempt would look like an error
+            counters.count(status, seconds)
+        if status < 500 and outcome is COMPLETED:
+            counters.succeeded_at = now
+            return
+        head_at = self._answered_at if self._answering else now
+        was_stale = self.keeps_place and (outcome is STALE_CONNECTION or outcome is STREAM_REFUSED)
+        if counters.count_unusual(outcome, status, head_at, now, excused=self.excused or was_stale):
+            self._backend.note_heard()  # a backend that refuses or closes connections is not silent
