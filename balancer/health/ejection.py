@@ -33,7 +33,8 @@ class Verdict(StrEnum):
     HALF_OPEN = "half_open"
     RETURNED = "returned"
     SLOWED = "slowed"  # its share was reduced
-    SPED_UP = "sped_up"  # its share was raised
+    SPED_UP = "sped_up"  # it is faster again, and its share was raised
+    RETESTED = "retested"  # its share was raised only because it got too few requests to be judged
 
 
 class Decision(msgspec.Struct, frozen=True):

@@ -26,6 +26,7 @@ class What(StrEnum):
     RETURNED = "returned"
     SLOWED = "slowed"
     SPED_UP = "sped_up"
+    RETESTED = "retested"
     PANIC_BEGAN = "panic_began"
     PANIC_ENDED = "panic_ended"
     WENT_DOWN = "went_down"

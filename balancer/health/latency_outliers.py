@@ -6,9 +6,13 @@ whole buckets of the window, and at least ten requests. Its mean is compared wit
 latest lots. The lot is slow if its mean is more than three times that median, and also more than 20 ms above it.
 
 Three slow lots in a row reduce the share to median / mean, but not below 1 %. One slow lot has no effect, because a
-single long request may dominate it. A lot that is clearly not slow doubles the share. A window without enough data
-doubles the share as well. Otherwise a low share would never grow again, because the backend gets too few requests to be
-judged. Larger steps would flood a backend that is fast only because its share is low.
+single long request may dominate it. A lot that is clearly not slow doubles the share. Larger steps would flood a
+backend that is fast only because its share is low. A window without any data doubles the share as well, but only to
+test the backend again: it is not reported as faster.
+
+A backend that has lately carried clearly more than its part of the load is never slow. The balancer has sent it that
+load, because others were ejected, silent, slow or starting, or because of a hash. A lower share would only move the
+queue on.
 
 With three or more backends, the median represents a majority. With two backends, the conditions are stricter, and they
 use a typical time that a few long requests hardly change. The slower backend is an outlier only if its typical time
@@ -18,6 +22,7 @@ pages at once would make the good backend look slow. At most one of the two back
 """
 
 from bisect import bisect_left
+from collections.abc import Callable
 from math import exp, inf, log
 from typing import NamedTuple
 
@@ -36,6 +41,7 @@ OWN_RATIO = 3.0  # in a pool of two, a slow backend must also be this many times
 USUAL_FALLS, USUAL_RISES = 0.2, 0.01
 FRESH = 3.0  # a lot (batch of requests) stays valid for comparisons for this many windows
 FLOOR = 0.01
+SURPLUS = 1.25  # of the mean load of the other backends; smaller differences are chance
 STEP = 1.5  # a reduced share is lowered further only if it would fall by at least this factor
 
 INSTANT = 1e-4  # seconds; shorter times are rounded up to this, because they say nothing about a backend
@@ -63,7 +69,10 @@ NO_TIMES = AnswerTimes(0, 0.0, 0.0)
 class _Pace:
     __slots__ = (
         "count",
+        "is_overworked",
+        "is_slowed",
         "judged_at",
+        "load",
         "logs",
         "mean",
         "mean_at",
@@ -88,6 +97,9 @@ class _Pace:
         self.judged_at = -inf
         self.slow_lots = 0
         self.share = 1.0
+        self.load = 0.0  # its responses per unit of weight; they fade within a window
+        self.is_overworked = False
+        self.is_slowed = False  # it was reported as slow, and not as recovered since
         self.noticed = False  # in the mode `observe`: whether the backend was already reported as slow
         self.usual: float | None = None  # the backend's typical time before it became slow
 
@@ -95,16 +107,20 @@ class _Pace:
 class LatencyOutliers:
     """The times to the first byte of a pool's backends, and the resulting shares. O(1) per report."""
 
-    __slots__ = ("_paces",)
+    __slots__ = ("_looked_at", "_paces", "_weight_of")
 
-    def __init__(self) -> None:
+    def __init__(self, weight_of: Callable[[int], int] = lambda _: 1) -> None:
+        """`weight_of(slot)` returns the weight by which the strategy divides the requests."""
         self._paces: dict[int, _Pace] = {}
+        self._weight_of = weight_of
+        self._looked_at = -inf
 
     def add(self, slot: int, times: AnswerTimes) -> None:
         pace = self._paces.get(slot)
         if pace is None:
             pace = self._paces[slot] = _Pace()
         pace.count += times.answers
+        pace.load += times.answers / max(self._weight_of(slot), 1)
         pace.total += times.seconds
         pace.logs += times.logs
 
@@ -119,7 +135,7 @@ class LatencyOutliers:
 
     def release(self, evidence: str) -> list[Decision]:
         """Forget all backends, and return a decision for each backend whose share was reduced."""
-        lowered = [slot for slot, pace in self._paces.items() if pace.share < 1.0]
+        lowered = [slot for slot, pace in self._paces.items() if pace.is_slowed]
         self._paces = {}
         return [Decision(slot, Verdict.SPED_UP, "latency", f"{evidence}; share 100%") for slot in lowered]
 
@@ -135,6 +151,7 @@ class LatencyOutliers:
         oldest = now - FRESH * window
         fresh = [pace for pace in self._paces.values() if pace.mean_at >= oldest]
         means = sorted(pace.mean for pace in fresh)
+        self._find_overworked(now, window)
         decisions = []
         for slot, pace in self._paces.items():
             whole = pace.count >= LOT
@@ -149,11 +166,21 @@ class LatencyOutliers:
                 decision = _judge(slot, pace, median, observe=observe)
             if decision is not None:
                 decisions.append(decision)
-            if whole and not pace.slow_lots and pace.share == 1.0:
+            if whole and not pace.slow_lots and pace.share == 1.0 and not pace.is_overworked:
                 _learn_usual(pace)
             pace.judged_at = now
             pace.count, pace.total, pace.logs = 0, 0.0, 0.0
         return decisions
+
+    def _find_overworked(self, now: float, window: float) -> None:
+        # Idle backups and drained backends have no part of the load.
+        paces = self._paces.values()
+        loads = [pace.load for pace in paces if pace.share < 1.0 or pace.count or pace.mean_at >= now - window]
+        whole, fades = sum(loads), exp((self._looked_at - now) / window) if self._looked_at > -inf else 1.0
+        self._looked_at = now
+        for pace in paces:
+            pace.is_overworked = pace.load * (len(loads) - 1) > SURPLUS * (whole - pace.load)
+            pace.load *= fades
 
 
 def _median_without(means: list[float], own: float | None) -> float | None:
@@ -176,7 +203,10 @@ def _learn_usual(pace: _Pace) -> None:
 def _judge(slot: int, pace: _Pace, others: float | None, *, observe: bool) -> Decision | None:
     if others is None or not pace.count:
         pace.slow_lots = 0
-        return _raise_share(slot, pace, "too few requests to judge it")
+        if pace.share == 1.0:
+            return None
+        pace.share = min(1.0, 2.0 * pace.share)
+        return Decision(slot, Verdict.RETESTED, "latency", f"too few requests to judge it; share {pace.share:.0%}")
     mean = pace.total / pace.count
     figures = f"first byte after {mean * 1000:.0f} ms on average, {others * 1000:.0f} ms at the other backends"
     return _compare(slot, pace, mean, others, (SLOW_RATIO, SLOW_GAP), figures=figures, observe=observe)
@@ -204,7 +234,7 @@ def _compare(
         pace.slow_lots = 0
         pace.noticed = False
         return _raise_share(slot, pace, figures)
-    if own <= slow[0] * others or own <= others + slow[1]:
+    if own <= slow[0] * others or own <= others + slow[1] or pace.is_overworked:
         pace.slow_lots = 0
         return None
     if pace.count < LOT:
@@ -218,12 +248,13 @@ def _compare(
     share = max(FLOOR, others / own)
     if share * STEP > pace.share:
         return None
-    pace.share = share
+    pace.share, pace.is_slowed = share, True
     return Decision(slot, Verdict.SLOWED, "latency", f"{figures}; share {share:.0%}")
 
 
 def _raise_share(slot: int, pace: _Pace, evidence: str) -> Decision | None:
-    if pace.share == 1.0:
+    if not pace.is_slowed:
         return None
     pace.share = min(1.0, 2.0 * pace.share)
+    pace.is_slowed = pace.share < 1.0
     return Decision(slot, Verdict.SPED_UP, "latency", f"{evidence}; share {pace.share:.0%}")

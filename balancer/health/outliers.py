@@ -55,6 +55,7 @@ class OutlierDetector:
         rng: "Random",
         is_usable: Callable[[int], bool] = lambda _: True,
         is_backup: Callable[[int], bool] = lambda _: False,
+        weight_of: Callable[[int], int] = lambda _: 1,
     ) -> None:
         """`is_usable(slot)` returns whether health checks and operators allow a backend to serve."""
         self._settings = settings
@@ -64,7 +65,7 @@ class OutlierDetector:
         self._ejections = Ejections(settings, rng)
         self._reasons: dict[int, str] = {}  # of the last failure, by slot
         self._rates = FailureRates(settings.window)
-        self._latencies = LatencyOutliers()
+        self._latencies = LatencyOutliers(weight_of)
         # failures in a row, by slot; a backend whose last attempt succeeded has no entry
         self._streaks: dict[int, int] = {}
         self._unproven: dict[int, int] = {}  # by slot: the answers in a row since all backends failed, below PROOF

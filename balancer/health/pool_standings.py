@@ -62,6 +62,7 @@ class PoolStandings:
         self._trials: set[int] = set()
         self._retry: RetryRule | None = None
         self._sticky: model.Sticky | None = None
+        self._uses_weights = False
         self._quiet_from = 0.0
 
     # ---- queries
@@ -155,6 +156,7 @@ class PoolStandings:
         self.name = pool.name
         self._threshold = pool.panic_threshold
         self._sticky = pool.sticky
+        self._uses_weights = pool.strategy not in model.IGNORE_WEIGHTS
         self._retry = None if pool.retry is None else RetryRule(pool.retry)
         self._role = None if pool.health_check is None else pool.health_check.role
         former = {one.name: self._known[one.slot].name for one in backends if one.slot in self._known}
@@ -204,7 +206,7 @@ class PoolStandings:
             self._detector = None
             return
         if self._detector is None:
-            self._detector = OutlierDetector(settings, self._rng, self._is_usable, self._is_backup)
+            self._detector = OutlierDetector(settings, self._rng, self._is_usable, self._is_backup, self._weight_of)
         else:
             # First keep only the backends that stay. Otherwise a new backend in an old slot would inherit the history
             # of this slot.
@@ -406,6 +408,9 @@ class PoolStandings:
 
     def _is_backup(self, slot: int) -> bool:
         return self._known[slot].backup
+
+    def _weight_of(self, slot: int) -> int:
+        return self._known[slot].wanted.weight if self._uses_weights else 1
 
     def _is_usable(self, slot: int) -> bool:
         return self._known[slot].use is Use.USABLE

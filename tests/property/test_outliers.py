@@ -129,8 +129,8 @@ class Watched:
                 case Verdict.SLOWED:
                     assert self.detector.share(slot) < self.shares.get(slot, 1.0)
                     self.shares[slot] = self.detector.share(slot)
-                case Verdict.SPED_UP:
-                    assert self.detector.share(slot) > self.shares[slot]
+                case Verdict.SPED_UP | Verdict.RETESTED:
+                    assert self.detector.share(slot) > self.shares[slot] or self.shares[slot] == 1.0
                     self.shares[slot] = self.detector.share(slot)
 
     def ejected(self, decision: Decision) -> None:
@@ -206,13 +206,15 @@ def test_the_generated_events_cause_every_kind_of_verdict() -> None:
             super().follow(decisions)
 
     for mode in ("enforce", "observe"):
-        watched = Counting(OutlierDetection(mode=mode))
-        for _ in range(400):
+        watched = Counting(OutlierDetection(mode=mode, latency=True))
+        for second in range(400):
             for slot in range(SLOTS):
                 watched.step("succeeded", slot, 20, 1.0 if slot == 0 and rng.random() < 0.9 else 0.01)
-            watched.step("failed", rng.randrange(1, SLOTS), rng.randint(1, 8), 0)
+            if second % 100 < 40:  # while others are ejected, no backend counts as slow
+                watched.step("failed", rng.randrange(1, SLOTS), rng.randint(1, 8), 0)
             watched.step("tick", 1.0)
-        watched.step("tick", 2 * watched.settings.window)
+        for _ in range(5):
+            watched.step("tick", 2 * watched.settings.window)
         for slot in range(SLOTS):  # now all backends fail
             watched.step("failed", slot, 8, 0)
     assert seen == set(Verdict)

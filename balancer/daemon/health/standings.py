@@ -587,3 +587,5 @@ def _log_backend(place: _Place, happening: Happening) -> None:
             about.warning(events.BACKEND_SLOWED, evidence=evidence)
         case What.SPED_UP:
             about.info(events.BACKEND_SPED_UP, evidence=evidence)
+        case What.RETESTED:
+            pass  # nothing new is known about the backend

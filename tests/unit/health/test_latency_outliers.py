@@ -70,6 +70,8 @@ def test_the_share_is_lowered_only_if_a_backend_is_slow_several_times_in_a_row(
         pool.outliers.forget(1)
         pool.outliers.forget(2)
         pool.second(0.4)
+        pool.outliers.add(1, AnswerTimes.alike(60, 6.0))  # the others have carried their part of the load
+        pool.outliers.add(2, AnswerTimes.alike(60, 6.0))
     else:
         pool.second(*between)
     assert pool.seconds(2, 0.4, 0.1, 0.1) == []
@@ -261,12 +263,27 @@ def test_a_few_slow_requests_do_not_lower_a_share_further() -> None:
     assert pool.outliers.share(0) == pytest.approx(1 / 8)
 
 
-def test_a_low_share_without_any_requests_recovers_step_by_step() -> None:
+def test_a_backend_without_requests_is_tested_again_but_called_faster_only_on_evidence() -> None:
     pool = Pool()
     pool.seconds(3, 1.0, 0.001, 0.001)
     decisions = pool.seconds(7 * int(WINDOW), None, 0.001, 0.001)
-    assert verdicts(decisions) == [(0, Verdict.SPED_UP)] * 7
+    assert verdicts(decisions) == [(0, Verdict.RETESTED)] * 7
     assert pool.outliers.share(0) == 1.0
+    assert verdicts(pool.seconds(3, 0.001, 0.001, 0.001)) == [(0, Verdict.SPED_UP)]
+
+
+@pytest.mark.parametrize("others", [1, 3])
+def test_a_backend_is_not_blamed_for_more_than_its_part_of_the_load_or_for_the_backlog(others: int) -> None:
+    pool, times = Pool(), (0.3, *[0.01] * others)
+    assert pool.seconds(20, *times, counts={0: 40}) == []
+    assert pool.seconds(10, *times) == []
+    assert verdicts(pool.seconds(10, *times)) == [(0, Verdict.SLOWED)]
+
+
+def test_the_part_of_the_load_follows_the_weight() -> None:
+    pool = Pool()
+    pool.outliers = LatencyOutliers(lambda slot: 1 if slot else 3)
+    assert verdicts(pool.seconds(3, 0.3, 0.01, 0.01, counts={0: 60})) == [(0, Verdict.SLOWED)]
 
 
 def test_a_low_share_recovers_if_the_pool_is_too_small_for_a_comparison() -> None:
