@@ -10,7 +10,7 @@ single long request may dominate it. A lot that is clearly not slow doubles the 
 backend that is fast only because its share is low. A window without any data doubles the share as well, but only to
 test the backend again: it is not reported as faster.
 
-A backend that has lately carried clearly more than its part of the load is never slow. The balancer has sent it that
+A backend that has lately carried clearly more load than most others is never slow. The balancer has sent it that
 load, because others were ejected, silent, slow or starting, or because of a hash. A lower share would only move the
 queue on.
 
@@ -41,7 +41,7 @@ OWN_RATIO = 3.0  # in a pool of two, a slow backend must also be this many times
 USUAL_FALLS, USUAL_RISES = 0.2, 0.01
 FRESH = 3.0  # a lot (batch of requests) stays valid for comparisons for this many windows
 FLOOR = 0.01
-SURPLUS = 1.25  # of the mean load of the other backends; smaller differences are chance
+SURPLUS = 1.25  # of the median load of the other backends; smaller differences are chance
 STEP = 1.5  # a reduced share is lowered further only if it would fall by at least this factor
 
 INSTANT = 1e-4  # seconds; shorter times are rounded up to this, because they say nothing about a backend
@@ -174,12 +174,16 @@ class LatencyOutliers:
 
     def _find_overworked(self, now: float, window: float) -> None:
         # Idle backups and drained backends have no part of the load.
-        paces = self._paces.values()
-        loads = [pace.load for pace in paces if pace.share < 1.0 or pace.count or pace.mean_at >= now - window]
-        whole, fades = sum(loads), exp((self._looked_at - now) / window) if self._looked_at > -inf else 1.0
-        self._looked_at = now
+        paces = [
+            each for each in self._paces.values() if each.share < 1.0 or each.count or each.mean_at >= now - window
+        ]
+        loads = sorted(pace.load for pace in paces)
         for pace in paces:
-            pace.is_overworked = pace.load * (len(loads) - 1) > SURPLUS * (whole - pace.load)
+            others = _median_without(loads, pace.load)
+            pace.is_overworked = pace.load > SURPLUS * (loads[0] if others is None else others)
+        fades = exp((self._looked_at - now) / window) if self._looked_at > -inf else 1.0
+        self._looked_at = now
+        for pace in self._paces.values():
             pace.load *= fades
 
 

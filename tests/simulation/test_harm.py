@@ -5,13 +5,13 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from balancer.config.model import OutlierDetection, Pool
+from balancer.config.model import OutlierDetection
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
 from loadtest.balancing.ablation import WORKLOADS
-from loadtest.resilience.harm.campaign import HARM, compare
-from loadtest.resilience.harm.draws import described, draw
+from loadtest.resilience.harm.campaign import HARM, compare, guessing
+from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES
 
 # Release 776e46a served 3 to 71 points fewer requests of these sites than plain settings.
@@ -24,8 +24,8 @@ ONCE_HARMED = {
 
 @pytest.mark.parametrize(("trouble", "seed"), [(name, seed) for name, seeds in ONCE_HARMED.items() for seed in seeds])
 def test_troubles_of_all_backends_do_no_harm(trouble: str, seed: int) -> None:
-    result = compare(seed)
-    assert (result.trouble, result.is_harm) == (trouble, False), f"{result}: {described(draw(seed))}"
+    result = compare(seed, ordinary_site(seed))
+    assert (result.trouble, result.is_harm) == (trouble, False), f"{result}: {described(ordinary_site(seed))}"
 
 
 @pytest.mark.ci
@@ -37,7 +37,7 @@ def test_the_defaults_do_no_harm_in_small_random_sites() -> None:
 
 @pytest.mark.parametrize(("trouble", "seed"), [("outage, one", 30), ("hang, one", 37)])
 def test_the_defaults_help_if_one_backend_is_in_trouble(trouble: str, seed: int) -> None:
-    result = compare(seed)
+    result = compare(seed, ordinary_site(seed))
     assert (result.trouble, result.gain > HARM) == (trouble, True), result
 
 
@@ -47,22 +47,18 @@ def test_lower_shares_relieve_backends_that_are_too_small_for_their_weights() ->
     assert simulate(scenario_of(load), pool).in_time > 0.84
 
 
-def guessing_pool(pool: Pool) -> Pool:
-    return replace(pool, slow_start=30.0, outlier_detection=OutlierDetection(latency=True), adaptive_concurrency=True)
-
-
 def test_the_campaign_finds_harm_if_protections_ignore_room_and_evidence() -> None:
     with ExitStack() as stack:
         for rule in ("headroom", "early trials", "others do better", "ramp lift"):
             stack.enter_context(RULES[rule].patch())
-        site = draw(100085)
+        site = ordinary_site(100085)
         plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)
-        guessing, without = (100 * site.run(pool, 100085).in_time for pool in (guessing_pool(site.pool), plain))
-        assert guessing - without < -HARM
+        guessed, without = (100 * site.run(pool, 100085).in_time for pool in (guessing(site.pool), plain))
+        assert guessed - without < -HARM
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_each_rule_can_be_switched_off(rule: str) -> None:
-    pool, switch = guessing_pool(draw(1).pool), RULES[rule]
+    pool, switch = guessing(draw(1).pool), RULES[rule]
     with switch.patch() as patched:
         assert patched is not None or switch.settings(pool) != pool

@@ -2,10 +2,13 @@
 
 import math
 from collections import defaultdict
+from dataclasses import replace
 from random import Random
 
+from msgspec import structs
+
 from balancer.config import model
-from loadtest.resilience.harm.site import END, MAINTENANCE, START, Extra, Fault, Site, target_of
+from loadtest.resilience.harm.site import CANARY, END, MAINTENANCE, POLL, START, Extra, Fault, Site, target_of
 
 STRATEGIES: tuple[model.StrategyName, ...] = (
     *("round_robin",) * 5,
@@ -18,6 +21,53 @@ SCOPES = ("one", "some", "all")
 
 
 def draw(seed: int) -> Site:
+    """Half of the sites have one of the conditions that mislead a guess from response times."""
+    site, rng = ordinary_site(seed), Random(f"condition {seed}")
+    if rng.random() < 0.5:
+        return site
+    return rng.choice((_with_long_polls, _with_slow_dependency, _with_canary, _near_patience))(site, rng)
+
+
+def _with_long_polls(site: Site, rng: Random) -> Site:
+    """Polls need a pool without limits or short timeouts, and almost no work."""
+    seconds, backends = (
+        rng.uniform(8.0, 25.0),
+        [structs.replace(one, max_connections=None) for one in site.pool.backends],
+    )
+    pool = structs.replace(site.pool, backends=tuple(backends), timeouts=model.PoolTimeouts())
+    polls = Extra(0.0, END, site.rate * rng.uniform(0.5, 4.0), (POLL,), cost=0.01, patience=seconds + site.deadline)
+    return replace(site, pool=pool, extras=[*site.extras, polls], poll_time=seconds)
+
+
+def _with_slow_dependency(site: Site, rng: Random) -> Site:
+    """This replaces the trouble. It delays all pages, or only the first four fifths. Some clients wait longer."""
+    start, seconds = START + rng.uniform(2.0, 8.0), site.deadline * rng.choice((0.3, 0.7, 1.5, 3.0))
+    some = tuple(target_of(number, site.pages) for number in range(round(0.8 * site.pages))) or (b"/",)
+    fault = Fault(start, start + rng.uniform(5.0, 35.0), "waits", 1.0, rng.choice((some, (b"/",))), False, seconds)
+    faults = {each.name: [fault] for each in site.pool.backends}
+    return replace(site, trouble="slow dependency, all", faults=faults, extras=[], patient=rng.choice((0.0, 0.2, 0.5)))
+
+
+def _with_canary(site: Site, rng: Random) -> Site:
+    """The canary is small, and the trouble spares it. In half of the sites, it stands beside a single large backend."""
+    backends = site.pool.backends
+    regular = sum(not each.backup for each in backends)
+    if rng.random() < 0.5 and regular <= 8:
+        backends, site = backends[:1], replace(site, slots=site.slots * regular)
+    limit = backends[0].max_connections and 2 * site.slots
+    backends = tuple(structs.replace(each, weight=10 * site.slots, max_connections=limit) for each in backends)
+    pool = structs.replace(site.pool, strategy="weighted", backends=(*backends, model.Backend(name=CANARY)))
+    return replace(site, pool=pool)
+
+
+def _near_patience(site: Site, rng: Random) -> Site:
+    """A usual response takes a quarter to two fifths of the time that clients wait. The backends have much room."""
+    backends = tuple(structs.replace(each, max_connections=None) for each in site.pool.backends)
+    pool, deadline = structs.replace(site.pool, backends=backends), site.mean_time * rng.uniform(2.5, 4.0)
+    return replace(site, pool=pool, slots=3 * site.slots, load=site.load / 3, deadline=deadline)
+
+
+def ordinary_site(seed: int) -> Site:
     rng = Random(f"site {seed}")
     count = round(2 * 100 ** (rng.random() ** 2.5))  # 2 to 200; half of the pools have at most four backends
     slots, load = rng.choice((2, 4, 8)) if count <= 8 else 2, rng.uniform(0.20, 0.85)
@@ -160,7 +210,7 @@ def described(site: Site) -> str:
     faults = next(iter(site.faults.values()), [])
     parts = {
         f"{regular} backends {site.load:.0%} busy": True,
-        f"{site.mean_time * 1000:.0f} ms, deadline {site.deadline:.0f} s": True,
+        f"{site.mean_time * 1000:.0f} ms, deadline {site.deadline:.2g} s": True,
         pool.strategy: True,
         f"{site.workers} workers": site.workers > 1,
         f"{site.pages} pages": site.pages,
@@ -168,6 +218,9 @@ def described(site: Site) -> str:
         "backups": regular < len(pool.backends),
         f"fallback {site.fallback.backends[0].name}" if site.fallback else "": site.fallback,
         f"sticky {pool.sticky.by}" if pool.sticky else "": pool.sticky,
+        f"polls of {site.poll_time:.0f} s": site.poll_time,
+        f"{site.patient:.0%} patient": site.patient,
+        "canary": pool.backends[-1].name == CANARY,
         "checks": pool.health_check,
         "limits": pool.can_be_full,
         "timeout": pool.timeouts != model.PoolTimeouts(),

@@ -28,7 +28,7 @@ class Switch(NamedTuple):
 
 
 def _detection(**keys: object) -> Switch:
-    return Switch(settings=lambda pool: replace(pool, outlier_detection=replace(model.OutlierDetection(), **keys)))
+    return Switch(settings=lambda pool: replace(pool, outlier_detection=replace(pool.outlier_detection, **keys)))
 
 
 def _returns(owner: object, name: str, value: object) -> Switch:
@@ -62,3 +62,5 @@ RULES: dict[str, Switch] = {
     "ramp lift": _patched(pools, "lifted", list),
     "session grace": _patched(pool_standings, "SESSION_GRACE", 0.0),
 }
+GUESSES = frozenset({"latency", "latency in a pair", "slow start", "ramp lift", "adaptive concurrency"})
+"""These rules are off by default."""

@@ -18,9 +18,12 @@ from balancer.errors import COMPLETED, CONNECT_FAILED, UPSTREAM_RESET, Outcome
 START, END = 5.0, 60.0  # earlier requests only warm the balancer up
 SESSION = 60.0  # then another client takes the place
 SIGMA = 0.5  # of the logarithm of a request's work, so p99 is 3.2 times the median
+PATIENT = 6
 ERROR_TIME = 0.002
 COLD_REQUESTS, COLD_SECONDS = 50, 10.0  # a restarted server is warm after both
 MAINTENANCE = "maintenance"
+CANARY = "canary"  # this server has a single slot
+POLL = b"/poll"
 _score = NormalDist().inv_cdf
 
 
@@ -28,8 +31,9 @@ _score = NormalDist().inv_cdf
 class Fault:
     """What a server does from `start` until `end`.
 
-    `does` is a status, or one of: refuses (new requests), crashes, resets, hangs, crawls (by `factor`). The fault hits
-    the share `share` of the requests whose target begins with one of `targets`, and health checks if `in_checks`.
+    `does` is a status, or one of: refuses (new requests), crashes, resets, hangs, crawls (by `factor`), waits (for
+    `factor` seconds, without occupying a slot). The fault hits the share `share` of the requests whose target begins
+    with one of `targets`, and health checks if `in_checks`.
     """
 
     start: float
@@ -52,12 +56,14 @@ class Extra:
     targets: tuple[bytes, ...] = ()
     cost: float = 1.0
     clients: int | None = None
+    patience: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Site:
     """Each server works on `slots` requests at once, each for `mean_time`. After a restart, it needs `cold` times as
-    long at first. A site with 0 `pages` has a single page for many records.
+    long at first. A site with 0 `pages` has a single page for many records. It holds a request for POLL for
+    `poll_time`. The share `patient` of its clients waits PATIENT times as long as `deadline`.
     """
 
     pool: model.Pool
@@ -75,6 +81,8 @@ class Site:
     trouble: str
     faults: dict[str, list[Fault]]
     extras: list[Extra]
+    poll_time: float = 0.0
+    patient: float = 0.0
 
     def run(self, pool: model.Pool, seed: int) -> Result:
         """Simulate the site with the settings `pool`."""
@@ -101,7 +109,8 @@ class Site:
             method = b"POST" if rng.random() < self.posts else b"GET"
             place = int(rng.random() * (stream.clients or self.clients))
             client = b"%d %d" % (place, time / SESSION + place / self.clients)
-            yield Request(time, "all", stream.cost, rng.random(), client, method, target)
+            patience = stream.patience or (PATIENT * self.deadline if place < self.patient * self.clients else None)
+            yield Request(time, "all", stream.cost, rng.random(), client, method, target, patience=patience)
 
 
 def target_of(number: int, pages: int) -> bytes:
@@ -115,7 +124,9 @@ class Server:
         self._site = site
         self._timeline = timeline
         self._rng = rng
-        self._slots = Slots(timeline, site.slots, self._work)
+        self._count = 1 if name == CANARY else site.slots
+        self._slots = Slots(timeline, self._count, self._work)
+        self._waiting: dict[Job, None] = {}  # for an event or another service
         self._faults = [Fault(0.0, math.inf, 503)] if name == MAINTENANCE else site.faults.get(name, [])
         self._active: list[Fault] = []
         self._started_at = -math.inf
@@ -129,6 +140,9 @@ class Server:
         self._active.append(fault)
         if fault.does == "crashes":
             self._slots.reset()
+            waiting, self._waiting = self._waiting, {}
+            for job in waiting:
+                job.reply(UPSTREAM_RESET, 0)
         self._set_pause()
 
     def _end(self, fault: Fault) -> None:
@@ -138,15 +152,28 @@ class Server:
         self._set_pause()
 
     def _set_pause(self) -> None:
-        self._slots.change(self._site.slots, paused=any(fault.does == "hangs" for fault in self._active))
+        self._slots.change(self._count, paused=any(fault.does == "hangs" for fault in self._active))
 
     def receive(self, job: Job) -> None:
+        wait = self._site.poll_time if job.request.target == POLL else 0.0
         for fault in self._active:
-            if fault.does not in ("hangs", "crawls") and self._hits(fault, job):
+            if fault.does in ("hangs", "crawls") or not self._hits(fault, job):
+                continue
+            if fault.does != "waits":
                 outcome, status = _ending(fault.does)
                 self._timeline.at(self._timeline.now + ERROR_TIME, partial(job.reply, outcome), status)
                 return
-        self._slots.receive(job)
+            wait += fault.factor * (0.5 + job.luck)
+        if wait:
+            self._waiting[job] = None
+            self._timeline.at(self._timeline.now + wait, self._waited, job)
+        else:
+            self._slots.receive(job)
+
+    def _waited(self, job: Job) -> None:
+        if job in self._waiting:
+            del self._waiting[job]
+            self._slots.receive(job)
 
     def _hits(self, fault: Fault, job: Job) -> bool:
         """The luck of a request decides, so that the same requests fail with all settings."""
@@ -158,7 +185,7 @@ class Server:
         site = self._site
         seconds = site.mean_time * job.request.cost * math.exp(SIGMA * _score(job.luck or 0.5) - SIGMA**2 / 2)
         for fault in self._active:
-            seconds *= fault.factor
+            seconds *= fault.factor if fault.does == "crawls" else 1.0
         self._served += job.request is not CHECK
         warmth = min(self._served / COLD_REQUESTS, (self._timeline.now - self._started_at) / COLD_SECONDS, 1.0)
         return seconds * (site.cold + (1.0 - site.cold) * warmth), COMPLETED, 200
