@@ -10,9 +10,9 @@ single long request may dominate it. A lot that is clearly not slow doubles the 
 backend that is fast only because its share is low. A window without any data doubles the share as well, but only to
 test the backend again: it is not reported as faster.
 
-A backend that has lately carried clearly more load than most others is never slow. The balancer has sent it that
-load, because others were ejected, silent, slow or starting, or because of a hash. A lower share would only move the
-queue on.
+A backend is slow only if another one that has lately carried as much load is three times as fast. Otherwise the cause
+may be load that the balancer has sent there, because others were ejected, silent, slow or starting, or because of a
+hash. A lower share would only move the queue on.
 
 With three or more backends, the median represents a majority. With two backends, the conditions are stricter, and they
 use a typical time that a few long requests hardly change. The slower backend is an outlier only if its typical time
@@ -41,7 +41,7 @@ OWN_RATIO = 3.0  # in a pool of two, a slow backend must also be this many times
 USUAL_FALLS, USUAL_RISES = 0.2, 0.01
 FRESH = 3.0  # a lot (batch of requests) stays valid for comparisons for this many windows
 FLOOR = 0.01
-SURPLUS = 1.25  # of the median load of the other backends; smaller differences are chance
+SURPLUS = 1.25  # loads that differ by less than this factor count as equal
 STEP = 1.5  # a reduced share is lowered further only if it would fall by at least this factor
 
 INSTANT = 1e-4  # seconds; shorter times are rounded up to this, because they say nothing about a backend
@@ -69,7 +69,6 @@ NO_TIMES = AnswerTimes(0, 0.0, 0.0)
 class _Pace:
     __slots__ = (
         "count",
-        "is_overworked",
         "is_slowed",
         "judged_at",
         "load",
@@ -77,6 +76,7 @@ class _Pace:
         "mean",
         "mean_at",
         "noticed",
+        "rival",
         "share",
         "slow_lots",
         "total",
@@ -98,7 +98,7 @@ class _Pace:
         self.slow_lots = 0
         self.share = 1.0
         self.load = 0.0  # its responses per unit of weight; they fade within a window
-        self.is_overworked = False
+        self.rival = inf  # the best mean time of the other backends that carry as much load
         self.is_slowed = False  # it was reported as slow, and not as recovered since
         self.noticed = False  # in the mode `observe`: whether the backend was already reported as slow
         self.usual: float | None = None  # the backend's typical time before it became slow
@@ -151,7 +151,8 @@ class LatencyOutliers:
         oldest = now - FRESH * window
         fresh = [pace for pace in self._paces.values() if pace.mean_at >= oldest]
         means = sorted(pace.mean for pace in fresh)
-        self._find_overworked(now, window)
+        _find_rivals(fresh)
+        self._fade_loads(now, window)
         decisions = []
         for slot, pace in self._paces.items():
             whole = pace.count >= LOT
@@ -166,25 +167,28 @@ class LatencyOutliers:
                 decision = _judge(slot, pace, median, observe=observe)
             if decision is not None:
                 decisions.append(decision)
-            if whole and not pace.slow_lots and pace.share == 1.0 and not pace.is_overworked:
+            if whole and not pace.slow_lots and pace.share == 1.0 and pace.rival < inf:
                 _learn_usual(pace)
             pace.judged_at = now
             pace.count, pace.total, pace.logs = 0, 0.0, 0.0
         return decisions
 
-    def _find_overworked(self, now: float, window: float) -> None:
-        # Idle backups and drained backends have no part of the load.
-        paces = [
-            each for each in self._paces.values() if each.share < 1.0 or each.count or each.mean_at >= now - window
-        ]
-        loads = sorted(pace.load for pace in paces)
-        for pace in paces:
-            others = _median_without(loads, pace.load)
-            pace.is_overworked = pace.load > SURPLUS * (loads[0] if others is None else others)
-        fades = exp((self._looked_at - now) / window) if self._looked_at > -inf else 1.0
+    def _fade_loads(self, now: float, window: float) -> None:
+        kept = exp((self._looked_at - now) / window) if self._looked_at > -inf else 1.0
         self._looked_at = now
         for pace in self._paces.values():
-            pace.load *= fades
+            pace.load *= kept
+
+
+def _find_rivals(fresh: list[_Pace]) -> None:
+    ranked = sorted(fresh, key=lambda pace: -pace.load)
+    fastest: list[_Pace] = []  # the two fastest among the first `count`; one of them may be the backend itself
+    count = 0
+    for pace in ranked:
+        while count < len(ranked) and SURPLUS * ranked[count].load >= pace.load:
+            fastest = sorted([*fastest, ranked[count]], key=lambda each: each.mean)[:2]
+            count += 1
+        pace.rival = next((each.mean for each in fastest if each is not pace), inf)
 
 
 def _median_without(means: list[float], own: float | None) -> float | None:
@@ -213,7 +217,7 @@ def _judge(slot: int, pace: _Pace, others: float | None, *, observe: bool) -> De
         return Decision(slot, Verdict.RETESTED, "latency", f"too few requests to judge it; share {pace.share:.0%}")
     mean = pace.total / pace.count
     figures = f"first byte after {mean * 1000:.0f} ms on average, {others * 1000:.0f} ms at the other backends"
-    return _compare(slot, pace, mean, others, (SLOW_RATIO, SLOW_GAP), figures=figures, observe=observe)
+    return _compare(slot, pace, mean, (others, pace.rival), (SLOW_RATIO, SLOW_GAP), figures=figures, observe=observe)
 
 
 def _judge_of_two(slot: int, pace: _Pace, other: _Pace, *, observe: bool) -> Decision | None:
@@ -224,21 +228,32 @@ def _judge_of_two(slot: int, pace: _Pace, other: _Pace, *, observe: bool) -> Dec
         pace.slow_lots = 0
         pace.noticed = False
         return _raise_share(slot, pace, "the other backend is slower" if other.share < 1.0 else "as fast as it was")
+    rival = other.typical if pace.rival < inf else inf
     figures = f"first byte after {typical * 1000:.0f} ms typically, {other.typical * 1000:.0f} ms at the other backend"
-    return _compare(slot, pace, typical, other.typical, (PAIR_RATIO, PAIR_GAP), figures=figures, observe=observe)
+    return _compare(
+        slot, pace, typical, (other.typical, rival), (PAIR_RATIO, PAIR_GAP), figures=figures, observe=observe
+    )
 
 
 def _compare(
-    slot: int, pace: _Pace, own: float, others: float, slow: tuple[float, float], *, figures: str, observe: bool
+    slot: int,
+    pace: _Pace,
+    own: float,
+    times: tuple[float, float],
+    slow: tuple[float, float],
+    *,
+    figures: str,
+    observe: bool,
 ) -> Decision | None:
-    """Compare a backend's time (`own`) with the time of the other backends (`others`). `slow` has two limits: a ratio,
-    and a difference in seconds. The backend is slow if it exceeds both.
+    """Compare a backend's time (`own`) with the `times` of the other backends and of its rival. `slow` has two limits:
+    a ratio, and a difference in seconds. The backend is slow if it exceeds both.
     """
+    others, rival = times
     if own <= FINE_RATIO * others or own <= others + FINE_GAP:
         pace.slow_lots = 0
         pace.noticed = False
         return _raise_share(slot, pace, figures)
-    if own <= slow[0] * others or own <= others + slow[1] or pace.is_overworked:
+    if own <= slow[0] * others or own <= others + slow[1] or own <= SLOW_RATIO * rival:
         pace.slow_lots = 0
         return None
     if pace.count < LOT:

@@ -30,7 +30,7 @@ def test_troubles_of_all_backends_do_no_harm(trouble: str, seed: int) -> None:
 
 @pytest.mark.ci
 def test_the_defaults_do_no_harm_in_small_random_sites() -> None:
-    results = [compare(seed) for seed in range(24) if len(draw(seed).pool.backends) <= 8]
+    results = [compare(seed, site) for seed in range(24) if len((site := ordinary_site(seed)).pool.backends) <= 8]
     assert len(results) >= 8
     assert [each for each in results if each.is_harm] == []
 

@@ -298,7 +298,7 @@ def test_a_low_share_recovers_if_the_pool_is_too_small_for_a_comparison() -> Non
 @pytest.mark.parametrize(("silent", "slowed"), [(27, True), (28, False)])
 def test_times_of_other_backends_count_for_three_windows(silent: int, slowed: bool) -> None:
     pool = Pool()
-    pool.second(None, 0.01, 0.01, 0.01)
+    pool.second(None, 0.01, 0.01, 0.01, counts={1: 2000})
     pool.seconds(silent, None)
     assert (verdicts(pool.seconds(3, 0.3)) == [(0, Verdict.SLOWED)]) is slowed
 
