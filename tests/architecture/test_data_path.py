@@ -1,6 +1,7 @@
 """Checks `balancer/proxy`: only the methods of an object change its fields, and compiled modules stay fast."""
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -88,6 +89,16 @@ def test_only_the_object_that_owns_a_field_changes_this_field(sources: dict[str,
     changes = {(module, target) for module, source in sources.items() for target in foreign_changes(source)}
     assert changes - ALLOWED_CHANGES.keys() == set(), "let the owner change it: call a method, or return a decision"
     assert ALLOWED_CHANGES.keys() - changes == set(), "exceptions that are not needed any more"
+
+
+def test_only_the_account_tells_a_pool_about_an_attempt(project: Path) -> None:
+    tells = re.compile(
+        r"loads\.own\[.*\] [-+]=|\.answering [-+]=|strategy\.(started|finished)\(|waiters\.(add|remove|lose)\("
+        r"|limiter\.(started|answered|wasted|ended|streams)\(| (judge|Stopwatch)\("
+    )
+    files = [file for folder in ("proxy", "diagnosis") for file in (project / "balancer" / folder).rglob("*.py")]
+    lines = ((file.name, line) for file in files for line in file.read_text(encoding="utf-8").splitlines())
+    assert {name for name, line in lines if tells.search(line) and not line.startswith("def ")} == {"accounting.py"}
 
 
 def test_the_check_finds_changes_to_fields_of_other_objects() -> None:
