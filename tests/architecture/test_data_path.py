@@ -94,11 +94,11 @@ def test_only_the_object_that_owns_a_field_changes_this_field(sources: dict[str,
 def test_only_the_account_tells_a_pool_about_an_attempt(project: Path) -> None:
     tells = re.compile(
         r"loads\.own\[.*\] [-+]=|\.answering [-+]=|strategy\.(started|finished)\(|waiters\.(add|remove|lose)\("
-        r"|limiter\.(started|answered|wasted|ended|streams)\(| (judge|Stopwatch)\("
+        r"|limiter\.(started|answered|wasted|ended|streams)\(|judging import|stopwatch import"
     )
     files = [file for folder in ("proxy", "diagnosis") for file in (project / "balancer" / folder).rglob("*.py")]
     lines = ((file.name, line) for file in files for line in file.read_text(encoding="utf-8").splitlines())
-    assert {name for name, line in lines if tells.search(line) and not line.startswith("def ")} == {"accounting.py"}
+    assert {name for name, line in lines if tells.search(line)} == {"accounting.py"}
 
 
 def test_the_check_finds_changes_to_fields_of_other_objects() -> None:
