@@ -144,6 +144,15 @@ def test_the_client_gets_the_last_failure_if_both_attempts_fail(virtual: Virtual
     assert call.wait().body == b"first"
 
 
+def test_a_500_of_the_copy_is_not_held(virtual: VirtualDaemon, pool: Pool) -> None:
+    pool.start("retry: {attempts: 2}")
+    call = virtual.begin()
+    first, copy = pool.race()
+    copy.answer(Reply(500))
+    first.reset()
+    assert call.wait().status == 502
+
+
 @pytest.mark.parametrize("status", [302, 403])
 @EITHER
 def test_a_4xx_does_not_win_and_does_not_count_against_its_backend(
