@@ -377,10 +377,11 @@ POOL_RESTING = _row(
     cause="all backends have asked for a rest (Retry-After)",
     remedy="Look why the backend refuses requests: raise its quota, set its `max_connections`, or add backends.",
 )
-NOT_CONNECTED = _row(  # we could not connect to the backend, because the balancer was late or its machine is full
+NOT_CONNECTED = _row(  # we could not connect to the backend, because the balancer was late or its machine refused
     "not_connected", _I, Phase.CONNECT, 503, Retryable.ALWAYS, proxy_status="proxy_internal_error",
     cause="this machine cannot open connections to the backend",
-    remedy="Check the free file descriptors, local ports and memory of this machine, and its load.",
+    remedy="Check the free file descriptors, local ports and memory of this machine, its load, and whether its "
+    "firewall or security policy forbids the connection.",
 )
 STREAM_REFUSED = _row(  # the backend states that it has not processed the request (RFC 9113 section 8.7)
     "stream_refused", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="destination_unavailable",
@@ -472,6 +473,18 @@ TLS_NAME_REFUSED = _row(  # the client chose the name, so the backend is not to 
     cause="the backend has no site or no valid TLS certificate for the requested host",
     remedy="Add the host to the backend's certificate, or set `server_name` in `tls` of the pool.",
 )
+TLS_REFUSED = _row(  # the backend may serve other clients well, so the pool's settings are to blame
+    "tls_refused", _U, Phase.CONNECT, 502, Retryable.ALWAYS, proxy_status="tls_protocol_error",
+    cause="the backend accepts none of the ciphers or versions of TLS that the balancer offers",
+    remedy="For older ciphers, set `ciphers: DEFAULT` in `tls` of the pool; versions before TLS 1.2 are not supported. "
+    "Some backends answer the same if they miss a client certificate (`cert`) or do not know the `server_name`.",
+)
+TLS_RENEGOTIATION = _row(
+    "tls_renegotiation", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="tls_protocol_error",
+    cause="the backend ends the connection in a second TLS handshake, which the balancer refuses by default",
+    remedy="Set `renegotiation: true` in `tls` of the pool. Backends usually renegotiate to get a client certificate "
+    "(`cert`).",
+)
 STALE_CONNECTION = _row(
     "stale_connection", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, proxy_status="connection_terminated",
     cause="the backend closes reused connections without an answer",
@@ -483,7 +496,7 @@ UPSTREAM_RESET = _row(
     proxy_status="connection_terminated",
     cause="the backend closes connections without an answer",
     remedy="Look into the log of the application for crashes, and for timeouts of its own. If no request works, check "
-    "whether the backend expects TLS: the pool then needs `tls`.",
+    "whether the backend expects TLS: the pool then needs `tls`. With TLS 1.2, it may need `tls.renegotiation`.",
 )
 FIRST_BYTE_TIMEOUT = _row(
     "first_byte_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, counts=True,

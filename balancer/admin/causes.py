@@ -54,7 +54,7 @@ class Symptom(StrEnum):
 
 _OUTCOMES_OF = {
     Symptom.UNREACHABLE: (errors.CONNECT_FAILED, errors.CONNECT_TIMEOUT),
-    Symptom.TLS: (errors.TLS_FAILED, errors.TLS_NAME_REFUSED),
+    Symptom.TLS: (errors.TLS_FAILED, errors.TLS_NAME_REFUSED, errors.TLS_REFUSED, errors.TLS_RENEGOTIATION),
     Symptom.LATE: (
         *(errors.FIRST_BYTE_TIMEOUT, errors.ATTEMPT_TIMEOUT, errors.BODY_IDLE_TIMEOUT),
         *(errors.EXCHANGE_TIMEOUT, errors.BACKEND_UNHEALTHY),
@@ -74,6 +74,7 @@ _BY_EVIDENCE = {
     "no such file": errors.CONNECT_FAILED,
     "no route to host": errors.CONNECT_TIMEOUT,
     "no connection": errors.CONNECT_TIMEOUT,
+    "TLS: no shared cipher": errors.TLS_REFUSED,
     "TLS": errors.TLS_FAILED,
     "not HTTP/2": errors.WRONG_PROTOCOL,
     "not HTTP": errors.BAD_RESPONSE,

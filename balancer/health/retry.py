@@ -24,6 +24,8 @@ WORDS = {
     "wrong_protocol": "connect_failure",
     "tls_failed": "connect_failure",
     "tls_name_refused": "connect_failure",
+    "tls_refused": "connect_failure",
+    "tls_renegotiation": "reset",
     "upstream_reset": "reset",
     "role_lost_in_connect": "connect_failure",
     "role_lost": "reset",

@@ -68,6 +68,7 @@ NGINX = {
     "ssl_ciphers": "not needed: OpenSSL's own choice applies, from tls.min_version of a listener on",
     "ssl_prefer_server_ciphers": "not needed: clients choose among safe ciphers",
     "ssl_session_cache": "not needed: sessions are resumed by tickets",
+    "proxy_ssl_ciphers": "tls.ciphers of a pool",
     "proxy_ssl_verify": "tls.verify of a pool",
     **dict.fromkeys(("proxy_ssl_name", "proxy_ssl_server_name"), "tls.server_name of a pool"),
     "proxy_ssl_trusted_certificate": "tls.ca of a pool",
@@ -467,7 +468,9 @@ IN_SECTION = {
             ("alpn", "alpn_protocols", "alpnprotocols", "http2", "h2"),
             "write http2 of the listener for clients, or protocol: http2 in the pool for backends",
         ),
-        **dict.fromkeys(("ciphers", "cipher_suites"), "OpenSSL's own choice of ciphers applies"),
+        **dict.fromkeys(
+            ("ciphers", "cipher_suites"), "listeners have fixed ciphers; for backends, write ciphers in tls of the pool"
+        ),
         **dict.fromkeys(("hsts", "strict_transport_security"), "write headers.response.set of the listener"),
         **dict.fromkeys(("insecure", "skip_verify", "insecure_skip_verify"), "write verify: false"),
         "sni": "write server_name",

@@ -30,7 +30,7 @@ from balancer.config.model.listeners import (
     ListenerTls,
 )
 from balancer.config.model.match import Match
-from balancer.config.model.pool_tls import REQUESTED_HOST, PoolTls
+from balancer.config.model.pool_tls import NEVER_OFFERED, REQUESTED_HOST, PoolTls
 from balancer.config.model.pools import (
     IGNORE_WEIGHTS,
     SERVICE,
@@ -54,6 +54,7 @@ from balancer.config.model.udp import Udp
 
 __all__ = [
     "IGNORE_WEIGHTS",
+    "NEVER_OFFERED",
     "REQUESTED_HOST",
     "SERVICE",
     "SET_ONLY_FIELDS",

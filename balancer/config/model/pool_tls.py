@@ -7,6 +7,8 @@ from balancer.config.model.base import Struct
 
 REQUESTED_HOST: Final = "{host}"
 """This value of `server_name` means that the TLS server name is taken from the Host field sent to the backend."""
+NEVER_OFFERED: Final = "!aNULL:!eNULL"
+"""Lists such as ALL have ciphers without a certificate, with which a backend would escape `verify`."""
 
 
 class PoolTls(Struct, frozen=True, kw_only=True):
@@ -17,6 +19,8 @@ class PoolTls(Struct, frozen=True, kw_only=True):
     verify: bool = True
     cert: str | None = None
     key: str | None = None
+    ciphers: str | None = None
+    renegotiation: bool = False
     http: bool = True  # whether TLS handshakes announce HTTP/1.1; False for pools that get TCP connections
     http2: bool = False  # whether they announce HTTP/2 instead
 

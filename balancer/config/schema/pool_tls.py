@@ -1,8 +1,9 @@
 """The schema of TLS for connections to backends. Pools and their health checks have this section."""
 
+import ssl
 from typing import Annotated
 
-from balancer.config.model import REQUESTED_HOST
+from balancer.config.model import NEVER_OFFERED, REQUESTED_HOST
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
 from balancer.config.schema.fields import Boolean, FilePath, of
@@ -10,6 +11,14 @@ from balancer.config.schema.fields import Boolean, FilePath, of
 
 def _server_name(text: str) -> str:
     return text if text == REQUESTED_HOST else addresses.server_name(text)
+
+
+def _ciphers(text: str) -> str:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers(f"{text}:{NEVER_OFFERED}")
+    except (ssl.SSLError, ValueError):
+        raise ValueError("selects no cipher of TLS 1.2; write DEFAULT, or names that `openssl ciphers` lists") from None
+    return text
 
 
 class PoolTls(Base):
@@ -30,6 +39,17 @@ class PoolTls(Base):
         True,
         description="Check the certificate and the name of the backend. true: otherwise any machine in between "
         "could impersonate the backend.",
+    )
+    ciphers: Annotated[str, of("cipher list of OpenSSL", _ciphers)] | None = key(
+        None,
+        description="Ciphers for TLS 1.2, such as DEFAULT for older backends. Those without a certificate or without "
+        "encryption are never offered. Unset: only those with forward secrecy "
+        "and authenticated encryption.",
+    )
+    renegotiation: Boolean = key(
+        False,
+        description="Let backends renegotiate TLS 1.2, as IIS does to ask for a client certificate. false: few "
+        "backends need it, and it has caused flaws of security.",
     )
     cert: FilePath | None = key(
         None,

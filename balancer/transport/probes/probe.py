@@ -29,7 +29,8 @@ from balancer.transport.probes.farewell import close, farewells
 from balancer.transport.probes.question import FailedError, TextSearch, cut, fields_of, host_of, judge_status
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
-from balancer.transport.sockets.socket_state import RESET, machine_is_full
+from balancer.transport.sockets.socket_state import RESET, is_local_failure
+from balancer.transport.tls.contexts import lacks_agreement
 
 if TYPE_CHECKING:
     from balancer.transport.probes.http2_check import Http2Check
@@ -218,7 +219,7 @@ class _Probe:
         self._finish(True, f"{what} in {_shown(max(0.001, monotonic() - self._began))}", answered=True)
 
     def _fail_by(self, error: OSError) -> None:
-        ours = machine_is_full(error, self._target.address[0])
+        ours = is_local_failure(error, self._target.address[0])
         if error.errno == errno.EAGAIN:
             text = "its queue of connections is full"  # only a Unix socket causes this error
         elif error.errno is not None and error.errno > 0:
@@ -445,7 +446,8 @@ def _request_of(check: HealthCheck, host: str) -> bytes:
 def _tls_evidence(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS: certificate verify failed: {cut(error.verify_message.rstrip('.'))}"
-    return f"TLS: {(error.reason or str(error)).replace('_', ' ').lower()}"
+    words = (error.reason or str(error)).replace("_", " ").lower()
+    return f"TLS: no shared cipher or version: {words}" if lacks_agreement(error) else f"TLS: {words}"
 
 
 def _shown(seconds: float) -> str:

@@ -20,8 +20,12 @@ _FULL: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOME
 _poll = select.poll()
 
 
-def machine_is_full(error: OSError, host: str) -> bool:
-    """Whether connecting to `host` failed because this machine has no descriptors, memory or ports left."""
+def is_local_failure(error: OSError, host: str) -> bool:
+    """Whether connecting to `host` failed because this machine has no descriptors, memory or ports left, or forbids it
+    (connect(2)). The rights of a Unix socket, whose `host` is "", are the backend's matter.
+    """
+    if error.errno in (errno.EPERM, errno.EACCES):
+        return bool(host)
     if error.errno == errno.EADDRNOTAVAIL:
         return ":" not in host  # with IPv6, the reason may be that this machine has no IPv6 address
     return error.errno in _FULL

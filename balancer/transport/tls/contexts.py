@@ -24,6 +24,10 @@ if TYPE_CHECKING:  # the process that checks the configuration uses this module 
 # Only ciphers with forward secrecy and authenticated encryption, which all browsers have supported since 2014. All
 # ciphers of TLS 1.3 have these properties.
 _CIPHERS_TLS12: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
+_DISAGREEMENTS: Final = (
+    *("ALERT_HANDSHAKE_FAILURE", "ALERT_INSUFFICIENT_SECURITY", "ALERT_PROTOCOL_VERSION"),
+    *("UNSUPPORTED_PROTOCOL", "DH_KEY_TOO_SMALL", "WRONG_SIGNATURE_TYPE"),
+)
 _PROTOCOLS: Final = ["http/1.1"]
 # A name of the DNS: at most 253 characters, and at most 63 in each label. Python refuses longer names.
 _dns_name: Final = re.compile(r"(?=.{1,253}\Z)(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}").fullmatch
@@ -161,6 +165,10 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     """
     context = _ClientContext(ssl.PROTOCOL_TLS_CLIENT)
     _set_up(context, "1.2", ("h2",) if tls.http2 else _PROTOCOLS if tls.http else ())
+    if tls.ciphers is not None:
+        context.set_ciphers(f"{tls.ciphers}:{model.NEVER_OFFERED}")
+    if tls.renegotiation:
+        context.options &= ~ssl.OP_NO_RENEGOTIATION
     if tls.ca is not None:
         load_authorities(context, tls.ca, files)
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
@@ -172,6 +180,11 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     if tls.cert is not None:
         load_pair(context, tls.cert, tls.key or tls.cert, files)
     return context
+
+
+def lacks_agreement(error: ssl.SSLError) -> bool:
+    """Whether a backend and our context share no cipher or version (RFC 5246 section 7.2.2)."""
+    return (error.reason or "").endswith(_DISAGREEMENTS)
 
 
 def load_authorities(context: ssl.SSLContext, path: str, files: Files) -> None:

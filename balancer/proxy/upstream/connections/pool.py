@@ -15,6 +15,7 @@ from balancer.errors import (
     NOT_CONNECTED,
     TLS_FAILED,
     TLS_NAME_REFUSED,
+    TLS_REFUSED,
     UPSTREAM_RESET,
     Outcome,
 )
@@ -28,9 +29,9 @@ from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import LATE, TimerWheel
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
-from balancer.transport.sockets.socket_state import machine_is_full
+from balancer.transport.sockets.socket_state import is_local_failure
 from balancer.transport.sockets.transports import transports
-from balancer.transport.tls.contexts import requested_name
+from balancer.transport.tls.contexts import lacks_agreement, requested_name
 
 P = TypeVar("P")
 Tls = tuple[ssl.SSLContext, str, bool]
@@ -319,11 +320,14 @@ class BackendConnections:
             raise ConnectError(outcome, f"no connection to {address} within {limit:g} s") from None
         except ssl.SSLError as error:
             self.connects["failed"][0] += 1
-            outcome = TLS_NAME_REFUSED if self.follows_host and refuses_name(error) else TLS_FAILED
+            if lacks_agreement(error):
+                outcome = TLS_REFUSED
+            else:
+                outcome = TLS_NAME_REFUSED if self.follows_host and refuses_name(error) else TLS_FAILED
             raise ConnectError(outcome, f"TLS with {address} for the name {name}: {error}") from None
         except OSError as error:
             self.connects["failed"][0] += 1
-            outcome = NOT_CONNECTED if machine_is_full(error, address.host) else CONNECT_FAILED
+            outcome = NOT_CONNECTED if is_local_failure(error, address.host) else CONNECT_FAILED
             raise ConnectError(outcome, f"cannot connect to {address}: {error}") from None
         self.connects["ok"][0] += 1
         return cast(P, made)

@@ -19,6 +19,7 @@ from balancer.errors import (
     RESET_BY_BACKEND,
     STALE_CONNECTION,
     TLS_FAILED,
+    TLS_RENEGOTIATION,
     TUNNEL_CLOSED,
     UPSTREAM_RESET,
     UPSTREAM_TRUNCATED,
@@ -53,6 +54,7 @@ FLUSH_SECONDS: Final = 5.0
 CUT_BODY: Final = "the backend closed the connection inside the body"
 CUT_HEAD: Final = "the backend closed the connection before a response"
 # With TLS 1.3, a server checks our certificate after our side of the handshake is complete (RFC 8446 section 4.4.2.4).
+_IN_RENEGOTIATION: Final = ("ALERT_HANDSHAKE_FAILURE", "NO_RENEGOTIATION")  # the first handshake is over by then
 _CERTIFICATE_REFUSED: Final = re.compile("ALERT_.*(CERTIFICATE|UNKNOWN_CA)")
 
 
@@ -170,6 +172,8 @@ class Upstream(BackendStream):
             return UPSTREAM_TRUNCATED, "the backend closed or reset the connection inside the body"
         if refusal := certificate_refusal(error):
             return TLS_FAILED, refusal
+        if isinstance(error, ssl.SSLError) and (error.reason or "").endswith(_IN_RENEGOTIATION):
+            return TLS_RENEGOTIATION, f"the backend has ended TLS: {error.reason}"
         if not self._may_be_stale:
             return UPSTREAM_RESET, CUT_HEAD
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
