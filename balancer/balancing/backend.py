@@ -103,6 +103,7 @@ class BackendState:
         "doubtful",
         "eligible",
         "fails_checks",
+        "first_unanswered",
         "heard",
         "host",
         "host_field",
@@ -154,6 +155,7 @@ class BackendState:
         self.answering = 0  # attempts of this worker whose response has begun
         self.heard = 0  # the response heads and resets that this worker has got from the backend
         self.unanswered = 0  # attempts of this worker that have begun since the last of these
+        self.first_unanswered = 0  # the number that `Waiters` has given to the first of them
         self.answered_target = b""  # the target of this worker's last successful request at the backend
         self.share = 1.0  # the part of its weight that the supervisor grants
         self.starting = False  # in slow start
@@ -209,6 +211,11 @@ class BackendState:
     def is_in_grace(self) -> bool:
         """Whether the backend is ejected, but still serves its sessions."""
         return self.keeps_sessions and self.doubtful
+
+    def note_asked(self, number: int) -> None:
+        if not self.unanswered:
+            self.first_unanswered = number
+        self.unanswered += 1
 
     def note_heard(self) -> None:
         self.heard += 1

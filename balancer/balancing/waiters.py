@@ -11,7 +11,7 @@ lost ones, or has been answered.
 import math
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from balancer.balancing.backend import BackendState
@@ -81,7 +81,7 @@ class Waiters:
 
     def add(self, waiter: Waiter, backend: BackendState) -> None:
         self._begun += 1
-        backend.unanswered += 1
+        backend.note_asked(self._begun)
         waiter.number, waiter.slot, waiter.heard = self._begun, backend.slot, backend.heard
         waiter.is_listed = True
         older = waiter.older = self._newest
@@ -108,11 +108,12 @@ class Waiters:
         if len(self._lost) > LOST_MAX:
             self._horizon = max(self._horizon, self._lost.popleft().number)
 
-    def examine(self, suspects: Iterable[BackendState], now: float) -> tuple[dict[BackendState, Evidence], int]:
+    def examine(self, suspects: Collection[BackendState], now: float) -> tuple[dict[BackendState, Evidence], int]:
         """Return the evidence against each suspect, and the number n of examined attempts. O(n log n)."""
-        found = [each for each in self._lost if each.number > self._horizon]
+        start = max(self._horizon + 1, min([backend.first_unanswered for backend in suspects]))
+        found = [each for each in self._lost if each.number >= start]
         waiter = self._newest
-        while waiter is not None and waiter.number > self._horizon:
+        while waiter is not None and waiter.number >= start:
             found.append(waiter.as_unanswered(self._limiter, now))
             waiter = waiter.older
         found.sort()
