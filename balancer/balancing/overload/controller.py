@@ -121,6 +121,9 @@ class Controller:
         rate, fails = new.answered / elapsed / backends, new.wasted > new.answered
         if latency <= self._target and not fails:
             self._drained_at = math.inf
+            if self.limit == FLOOR and self._target == self._usual_target:
+                # A usual time that was learned in the overload is too long. The floor shows the time without a backlog.
+                self._target = self._usual_target = min(self._target, slow_from(latency, self.patience))
             if was_full:
                 self._grow(rate, latency, known_rate)
         elif self.limit == FLOOR:

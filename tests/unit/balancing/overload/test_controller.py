@@ -68,3 +68,9 @@ def test_a_second_search_that_ends_in_waste_ends_the_limit():
     for expected in (FLOOR, End.USELESS):
         assert rounds.run(0.2, answered=20, latency=0.05) > FLOOR
         assert rounds.run(0.2, answered=5, latency=0.3, wasted=20) == expected
+
+
+def test_the_floor_corrects_a_usual_time_that_was_learned_in_the_overload():
+    rounds = Rounds(usual=0.3, patience=0.5)
+    limit = rounds.run(0.2, answered=4, latency=0.05)
+    assert FLOOR < rounds.run(0.5, answered=10, latency=0.3) < limit
