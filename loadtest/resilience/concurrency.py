@@ -101,6 +101,7 @@ OVERLOADS = {
     "some are patient": _SMALL_SITE._replace(slots=2, deadline="1s", crowd=120, patient=0.2),
     "many are patient": _SMALL_SITE._replace(slots=2, deadline="1s", crowd=120, patient=0.45),
     "small crowd": _SMALL_SITE._replace(slots=1, deadline="1s", rate=8, work=200, crowd=60),
+    "small and slower": _SMALL_SITE._replace(slots=2, deadline="1s", slower=500),
     "slow crowd": _SMALL_SITE._replace(slots=16, work=800, crowd=120, lasts=60),
 }
 HARMLESS = {
@@ -123,6 +124,7 @@ LONG = OVERLOADS["w7"]._replace(lasts=600)
 PARTS: dict[str, tuple[object, str, float]] = {
     "risen responses": (waste, "RISEN", math.inf),
     "ceased responses": (waste, "CEASED", math.inf),
+    "crowds": (waste, "CROWD", math.inf),
     "outages": (waste, "OUTAGE", math.inf),
     "growing responses": (waste, "GROWN", math.inf),
     "search": (controller, "SEARCH_MAX", 1.1),

@@ -30,7 +30,7 @@ SEARCH_REACH: Final = 2 / 3  # of the patience; the most work that the search gi
 STEP_MIN: Final = 1.1  # the smallest change, so that a limit without an effect reaches the floor or its end
 STEP_MAX: Final = 2.0
 BACKLOGS_DIFFER: Final = 1 / 3  # of the time in which the first backend finishes its backlog
-TRIAL: Final = 1.0  # the least seconds from the first response at the floor until the limit can be useless
+TRIAL: Final = 2.0  # the least seconds from the first response at the floor until the limit can be useless
 LINGERS: Final = 2.0  # seconds without a waiting request after which the limit ends
 RATES_FOLLOW: Final = 1.0  # seconds over which `served` and `offered` are averaged
 

@@ -68,6 +68,7 @@ class Limiter:
         "_client",
         "_controller",
         "_decision",
+        "_known_backends",
         "_known_rate",
         "_pages",
         "_peak",
@@ -89,7 +90,8 @@ class Limiter:
         self.waste = Waste()
         self._pages = LongPages()
         self._peak = self._peak_until = 0.0  # the highest of the recent response times
-        self._known_rate = 0.0  # the most responses per second that this worker has lately got from one backend
+        self._known_rate = 0.0  # the most responses per second that this worker has lately got
+        self._known_backends = 1  # those in use at that time; in a trouble, some may be ejected
         self._sampled_at = self._sampled_answers = 0.0
         self._tables: QueueTables | None = None  # None if the pool may have no limit
         self._slot = 0
@@ -190,7 +192,7 @@ class Limiter:
         `waits` says whether requests wait in the queue of any worker. O(workers).
         """
         tables = self._tables
-        alarm = self.waste.look(now, usual, self._client, self._known_rate * len(backends))
+        alarm = self.waste.look(now, usual, self._client, self._known_rate)
         if now >= self._sampled_at + RATE_EVERY:
             self._sample_rate(now, len(backends))
         if tables is None or (alarm is None and self.places is None and now >= tables.last_limit() + AWAY):
@@ -212,7 +214,8 @@ class Limiter:
         elapsed, answers = now - self._sampled_at, self.waste.answers - self._sampled_answers
         self._sampled_at, self._sampled_answers = now, self.waste.answers
         if self.is_idle and backends:
-            self._known_rate = max(answers / elapsed / backends, self._known_rate * math.exp(-elapsed / RATE_FADES))
+            self._known_rate = max(answers / elapsed, self._known_rate * math.exp(-elapsed / RATE_FADES))
+            self._known_backends = backends
 
     def _note_peak(self, now: float) -> None:
         """When a backlog ends, quick responses overtake its last requests. That must not make them long polls."""
@@ -245,7 +248,7 @@ class Limiter:
             self.places = Places(board.new_table())
             self.places.recount(self._backends)
             self.waste.forget()
-        board.share_rate(self._known_rate)
+        board.share_rate(self._known_rate / self._known_backends)
         board.update(self.places.table, now)
         self.places.expire(now - PLACE_KEPT * decision.patience)
         self.places.suspend_uploads(now - UPLOAD_KEPT)

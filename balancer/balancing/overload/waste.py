@@ -5,9 +5,11 @@ raises a score and each response lowers it (Page's CUSUM test). An *episode* beg
 ends when it is 0 again. So it lasts only while most work is wasted.
 
 Waste alone does not show an overload. A backlog does: it grows, so responses become slower and slower. The alarm needs
-one of three signs of it:
+one of four signs of it:
 
 - Responses have risen to the patience when the waste begins. At a pause or a sudden change, they have not.
+- Responses take a good part of the patience, and far more attempts are wasted than the pool has lately answered. This
+  also shows a crowd at backends that answer in any order, and so keep answering a lucky few.
 - Responses have ceased. If they were not slow before, the backends have paused, and a limit would only delay their
   return. So this takes a long time, after which their backlog is the larger danger.
 - Patient clients still get responses, and their time keeps growing. With a slow dependency, it stays at a level.
@@ -22,10 +24,11 @@ SCORE_MAX: Final = 2 * ALARM  # so many responses end any episode
 SLOW: Final = 0.3  # of the way from the usual response time to the patience
 RISEN: Final = 2 / 3  # of the same way
 # Slow responses have ceased after as many wasted attempts in a row as the usual load brings in CEASED times the
-# patience, which is soon in a large crowd. If responses are rare anyway, it takes GAPS times their mean distance.
+# patience. If responses are rare anyway, it takes GAPS times their mean distance.
 CEASED: Final = 2.0
 GAPS: Final = 10.0
 OUTAGE: Final = 20.0  # this multiple of the patience is a long time without responses
+CROWD: Final = 1.5  # times the highest recent rate of responses
 GROWN: Final = 2.0  # times the level of the response time; the noise of `latest` stays far below
 SETTLES: Final = 16.0  # responses after which `latest` shows a new level
 IDLE: Final = 10.0  # seconds without a wasted attempt, beyond the patience, that end an episode
@@ -57,6 +60,7 @@ class Waste:
 
     __slots__ = (
         "_answers_before",
+        "_first_at",
         "_in_a_row",
         "_last",
         "_latest_before",
@@ -66,6 +70,7 @@ class Waste:
         "_of_others",
         "_quick_answers",
         "_quick_at",
+        "_resumes_until",
         "_silent_since",
         "_suspect",
         "_votes",
@@ -88,9 +93,10 @@ class Waste:
         self._limited = EVERYONE  # a client that has a limit of its own, and so stays the suspect
         self._in_a_row = 0.0  # the wasted attempts since the last response
         self._silent_since = 0.0  # the first of them
+        self._resumes_until = 0.0  # the first responses after a pause are slow
         self._last = 0.0  # the time of the last response; at a low rate, `latest` lags far behind it
         self._answers_before = self._latest_before = 0.0  # `answers` and `latest` when the score left 0
-        self._wastes = 0.0  # since then
+        self._first_at = self._wastes = 0.0  # that time, and the wasted attempts since then
         self._quick_at = 0.0  # the last time in the episode at which responses had not risen, or 0
         self._quick_answers = 0.0  # the count at that time
         self._level = 0.0  # the response time from which growth is measured
@@ -118,7 +124,7 @@ class Waste:
         if seconds <= self.usual:  # the client was hasty, as with a search while the user types
             return
         if not self._of_all:
-            self.patience, self._wastes = seconds, 0.0
+            self.patience, self._wastes, self._first_at = seconds, 0.0, now
             self._answers_before, self._latest_before = self.answers, self.latest
         self.patience += (seconds - self.patience) * LEARNS
         if not self._in_a_row:
@@ -158,6 +164,11 @@ class Waste:
         has_ceased = is_slow and self._in_a_row >= max(CEASED * patience * rate, GAPS * gap)
         if self._in_a_row >= SCORE_MAX and (has_ceased or now > self._silent_since + OUTAGE * patience):
             return Alarm(EVERYONE, patience, max(latest, patience), 0.0)
+        if self._in_a_row and not is_slow and now > self._silent_since + patience:
+            self._resumes_until = now + 2 * patience  # clients that retry in a pause are no crowd
+        is_crowd = self._wastes >= max(SCORE_MAX, CROWD * rate * max(now - self._first_at, patience))
+        if is_crowd and SLOW * patience < latest <= patience and now >= self._resumes_until:
+            return Alarm(EVERYONE, patience, patience, 0.0)
         if latest <= risen or (age == 0.0 and self._latest_before <= risen):
             self._quick_at, self._quick_answers = now, self.answers
         if not self._quick_at:

@@ -45,7 +45,7 @@ def test_backends_that_are_as_fast_as_usual_get_their_known_rate_at_once():
 def test_a_limit_that_does_not_make_responses_faster_is_useless():
     rounds = Rounds(usual=0.1, patience=1.5, latency=2.2)
     assert rounds.run(2.2, answered=1, latency=2.2) == FLOOR  # this one may have waited behind a backlog
-    assert rounds.run(1.5, answered=0, latency=0.0) is End.USELESS
+    assert rounds.run(2.5, answered=0, latency=0.0) is End.USELESS
 
 
 def test_a_limit_stays_while_no_response_comes():

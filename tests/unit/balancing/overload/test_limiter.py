@@ -150,7 +150,7 @@ def test_a_useless_limit_ends_and_no_worker_begins_it_again_soon(workers):
             else:
                 first.limiter.answered(holder, b"GET", b"/", 0.15, now)
         now += 0.15
-    assert now < 2.75
+    assert now < 3.75
     assert not second.overload(now)
     second.limiter.waste.forget()
     assert second.overload(now + PAUSE_MIN)
@@ -178,7 +178,7 @@ def test_responses_count_although_their_place_has_expired(workers):
     assert worker.look(2.0)
     worker.limiter.answered(holder, b"GET", b"/", 1.1, 2.1)
     assert worker.look(2.1)
-    assert not worker.look(3.5)
+    assert not worker.look(4.5)
 
 
 def test_switching_the_limit_off_frees_its_places(workers):

@@ -1,5 +1,7 @@
 from random import Random
 
+import pytest
+
 from balancer.balancing.overload.waste import ALARM, CEASED, EVERYONE, IDLE, OUTAGE, Waste
 
 PATIENCE, RATE = 0.2, 200
@@ -68,9 +70,10 @@ def test_backends_that_pause_raise_the_alarm_only_after_a_long_time():
 def test_the_slow_responses_at_the_end_of_a_pause_raise_no_alarm():
     waste = Waste()
     assert leave(waste, range(1, 41), now=1.0) is None
+    assert leave(waste, range(1, 400), now=1.3) is None  # clients retry
     for _ in range(10):
         waste.answered(0.19)
-    assert leave(waste, range(1, 41), now=1.1) is None
+    assert leave(waste, range(1, 41), now=1.4) is None
 
 
 def test_a_little_more_than_half_of_wasted_attempts_raises_the_alarm():
@@ -90,18 +93,31 @@ def test_the_pause_of_a_service_that_is_always_slow_raises_no_alarm():
     assert [leave(waste, range(1, 41), now=now) for now in (1.0, 2.0, 3.0)] == [None] * 3
 
 
-def test_responses_that_were_slow_and_have_ceased_raise_the_alarm_soon():
-    waste = Waste()
+def slow_at_a_level(wasted_per_second, answers):
+    """Return the alarms of 2 s, at the usual RATE before. If `answers`, every tenth attempt gets a slow response."""
+    waste, alarms = Waste(), []
     for _ in range(50):
         waste.answered(PATIENCE / 2)
-    assert leave(waste, range(1, 41), now=1.0) is None
-    assert leave(waste, range(1, round(CEASED * PATIENCE * RATE)), now=1.1)
+    for step in range(2 * wasted_per_second):
+        if answers and step % 10 == 0:
+            waste.answered(PATIENCE / 2)
+        alarms.append(leave(waste, [step + 1], now=1.0 + step / wasted_per_second))
+    return [step for step, each in enumerate(alarms, start=1) if each]
+
+
+def test_slow_responses_at_a_level_raise_the_alarm_only_in_a_crowd():
+    assert slow_at_a_level(RATE, answers=True) == []
+    assert slow_at_a_level(2 * RATE, answers=True)
+
+
+def test_responses_that_were_slow_and_have_ceased_raise_the_alarm_soon():
+    assert slow_at_a_level(RATE, answers=False)[0] == pytest.approx(CEASED * PATIENCE * RATE)
 
 
 def with_patient_clients(seconds_at):
     """Return the alarms of 20 s in which a fifth of the clients gets a response."""
     waste, alarms = Waste(), []
-    assert leave(waste, range(1, 41)) is None
+    assert leave(waste, range(1, 21)) is None
     for step in range(1, 400):
         waste.answered(seconds_at(step / 20))
         alarms.append(leave(waste, range(1, 5), now=1.0 + step / 20))
