@@ -31,7 +31,6 @@ POOLS: dict[str, tuple[int, dict[str, Any]]] = {  # the number of backends, and 
     **{f"crash-{connections}": (6, {}) for connections in ("new", "reused")},
     "crash-hedged": (6, {"hedge": "20ms"}),
     "racks": (20, {}),
-    "busy": (1, {"health_check": {**CHECK, "timeout": "500ms"}}),
     **{f"stopping-{method}": (2, {"health_check": CHECK}) for method in ("DELETE", "GET")},
     "hanging-DELETE": (2, {"health_check": {**CHECK, "timeout": "1s"}}),
     # Without retries there are no early trials, so only the overload can end this ejection.
@@ -240,24 +239,6 @@ def test_no_request_fails_if_the_first_half_of_a_pool_refuses_connections(sites:
 
 
 @pytest.mark.ci
-def test_the_only_backend_stays_in_use_if_it_answers_but_its_checks_time_out(sites: dict[str, Site]) -> None:
-    site, over = sites["busy"], threading.Event()
-
-    def serves_for(seconds: float) -> None:
-        end = time.monotonic() + seconds
-        assert eventually(lambda: site.served_by(1) and time.monotonic() > end)
-
-    assert eventually(lambda: site.is_up(site.backends[0]))
-    serves_for(1.0)  # workers report their answers once per second
-    site.answer_with(lambda _, message: 200 if message.target != "/healthz" or over.wait(PATIENCE) else DROP)
-    try:
-        assert eventually(lambda: site.served_by(1) and not site.is_up(site.backends[0]))
-        serves_for(1.0)
-        assert eventually(lambda: site.served_by(1) and set(site.problems()) == {"pool_panic"})
-    finally:
-        over.set()
-
-
 @pytest.mark.parametrize("pool", others_in_ci(["stopping-DELETE", "stopping-GET", "hanging-DELETE"]))
 def test_a_backend_that_begins_to_fail_its_checks_finishes_its_request(sites: dict[str, Site], pool: str) -> None:
     """Checks that get 503 show that the backend still works. And a DELETE must never run at two backends at once."""

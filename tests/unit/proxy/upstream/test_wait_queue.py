@@ -118,6 +118,9 @@ class WaitingExchange(Exchange):
         self.head = RequestHead(b"", 0, method, b"/", 1, host_field=b"x")
         self.failure: Outcome | None = None
 
+    def values(self) -> Any:
+        return SimpleNamespace(view=SimpleNamespace(address="192.0.2.1"))
+
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         """Record how the exchange ends."""
         self.failure = outcome
