@@ -8,8 +8,10 @@ from balancer.config.checks.unknown_pool import no_such_pool
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
 from balancer.config.schema.listeners import Listener
+from balancer.config.schema.pools import Pool
 from balancer.config.schema.scalars import shown
 from balancer.config.schema.tcp_pools import http_pools, tcp_pools, udp_pools
+from balancer.config.schema.udp import RADIUS_PORTS
 from balancer.errors import Problem
 
 _USED: Final = ("bind", "udp", "allow", "deny", "rate_limits", "access_log")
@@ -21,6 +23,11 @@ _REFUSED: Final = {
     "proxy_protocol": "headers of the PROXY protocol are not read from datagrams; remove it",
     "basic_auth": _NO_LOGIN,
     "forward_auth": _NO_LOGIN,
+}
+_BELONG_TOGETHER: Final = {  # by usual port
+    **dict.fromkeys(RADIUS_PORTS, "the rounds of a RADIUS login"),
+    "12201": "the chunks of a GELF message",
+    "443": "the packets of a QUIC connection",
 }
 _INSTEAD: Final = {"limits": "write udp.max_sessions, or a rate limit of connections", "timeouts": "write udp.idle"}
 _OF_POOL: Final = {
@@ -70,12 +77,24 @@ def _way_to_pool(place: Path, listener: Listener, file: File, source: Source) ->
         return
     for address in sorted(_own_addresses(listener) & {backend.address for backend in pool.backends}):
         yield source.problem(place, f"the backend {address} is this listener, so datagrams would circle; name another")
-    if udp.mode == "datagram" and (pool.strategy == "least_connections" or pool.sticky is not None):
+    if udp.mode == "datagram" and pool.strategy == "least_connections":
         yield source.problem(
             place,
-            f"the pool {shown(udp.pool)} balances sessions, but `mode: datagram` has none; use round_robin",
+            f"the pool {shown(udp.pool)} balances sessions, but `mode: datagram` has none; remove `mode`, or the "
+            "pool's `strategy`",
             warning=True,
         )
+    if udp.mode != "session" and (parts := _separated(listener, pool)):
+        message = f"sends {parts} to different backends; remove it, and write `sticky: address` in the pool"
+        yield source.problem((*place[:3], "mode"), message, warning=True)
+
+
+def _separated(listener: Listener, pool: Pool) -> str:
+    """Return what the pool would spread over its backends, if the ports show the protocol."""
+    if pool.sticky is not None or pool.strategy == "consistent_hash":
+        return ""
+    addresses = [*(form.address or "" for form in listener.bind), *(backend.address for backend in pool.backends)]
+    return next(filter(None, (_BELONG_TOGETHER.get(each.rpartition(":")[2]) for each in addresses)), "")
 
 
 def _own_addresses(listener: Listener) -> set[str]:

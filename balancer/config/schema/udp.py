@@ -6,6 +6,7 @@ from balancer.config.schema.base import Base, key
 from balancer.config.schema.fields import Reference, choice, duration, integer
 
 SESSION_IDLE, QUERY_IDLE = 60.0, 10.0
+RADIUS_PORTS = ("1812", "1813", "1645", "1646")
 
 
 class Udp(Base):
@@ -17,8 +18,9 @@ class Udp(Base):
     mode: Annotated[str, choice("session", "query", "datagram")] = key(
         "session",
         description="What gets a backend. query: each datagram is a question, as in DNS, and goes to another backend "
-        "if no answer comes. datagram: each datagram is balanced and needs no answer, as with logs. session: a client "
-        "keeps its backend and its source port until it is idle, which works for every protocol.",
+        "if no answer comes. datagram: each datagram is balanced and needs no answer, as with syslog. Both separate "
+        "datagrams that belong together, as in RADIUS. session: a client's address and port keep their backend and "
+        "source port until they are idle. If a client changes its port, the pool also needs `sticky: address`.",
     )
     idle: Annotated[float, duration("1s", "24h")] | None = key(
         None,
@@ -26,7 +28,7 @@ class Udp(Base):
         "longer than the pings of common VPNs; for queries 10s, after which DNS clients have given up.",
     )
     answers: Annotated[int, integer(1, 1000)] = key(
-        1, description="Datagrams with which a backend answers a query. 1: as in DNS, NTP and RADIUS."
+        1, description="Datagrams with which a backend answers a query. 1: as in DNS and NTP."
     )
     retry_after: Annotated[float, duration("10ms", "1h")] = key(
         "1s",

@@ -76,7 +76,7 @@ def _add_udp(block: Directive, listens: list[Directive], scope: Scope, context: 
         return
     block.is_read = True
     pool = upstreams.pool(found, context, to.place, scope=scope)
-    udp = forwarding(pool, scope, context.plan)
+    udp = forwarding(pool, bind, scope, context.plan)
     name = unique(pool, [each.name for each in context.plan.streams])
     notes = [note] if (note := NOTES.get(udp.get("mode", "session"))) else []
     context.plan.streams.append(listener := Listener(name, bind, settings={"udp": udp}, place=block.place, notes=notes))

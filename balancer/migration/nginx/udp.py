@@ -2,6 +2,7 @@
 
 from typing import Any, Final
 
+from balancer.config.schema.udp import RADIUS_PORTS
 from balancer.migration.nginx.blocks import Scope, whole_number
 from balancer.migration.nginx.failures import retry
 from balancer.migration.plan import Loss, Plan
@@ -11,8 +12,9 @@ from balancer.migration.words import use
 _TIMEOUT: Final = 600  # the default of `proxy_timeout`, in seconds
 _ANSWERS_MAX: Final = 1000
 NOTES: Final = {
-    "query": "Each datagram gets its own backend and source port, and goes to another backend after 1s without an "
-    "answer (`retry_after`). Remove `mode` if datagrams of a client belong together, as with a VPN.",
+    "query": "Each datagram gets its own backend and source port. Remove `mode` if datagrams of a client belong "
+    "together, as with RADIUS or a VPN. Like nginx, the pool does not repeat an unanswered query; for DNS, add "
+    "`timeout` to its `retry.when`.",
     "session": "A client keeps its backend until it is idle. For DNS, write `mode: query` and remove `idle`.",
 }
 """Comments for a listener, by its mode."""
@@ -22,12 +24,14 @@ _LEFT_OUT: Final = {
 }
 
 
-def forwarding(pool: str, scope: Scope, plan: Plan) -> dict[str, Any]:
+def forwarding(pool: str, bind: list[str], scope: Scope, plan: Plan) -> dict[str, Any]:
     """Return the key `udp` for the server `scope`, and add the server's settings to its `pool`."""
     settings = plan.pools[pool].settings
     responses, requests = (scope.parsed(name, whole_number) for name in ("proxy_responses", "proxy_requests"))
     mode = "query" if responses else "datagram" if responses == 0 or requests == 1 else ""
-    if mode == "datagram" and "sticky" in settings:
+    # A RADIUS server recognises a request that its client sends again by the source port, which only a session keeps.
+    is_radius = any(address.rpartition(":")[2] in RADIUS_PORTS for address in bind)
+    if "sticky" in settings and (mode == "datagram" or is_radius):
         mode = ""  # all datagrams of a client go to the same backend
     elif mode == "datagram" and settings.get("strategy") == "least_connections":
         del settings["strategy"]
@@ -39,7 +43,7 @@ def forwarding(pool: str, scope: Scope, plan: Plan) -> dict[str, Any]:
         for each in scope.all(name):
             use(*each.args)
             plan.omit(each.place, advice)
-    settings |= present(retry=retry(scope, "proxy"))
+    settings |= present(retry=_retry(scope, settings.get("retry", {}), has_queries=mode == "query"))
     if version := scope.choice("proxy_protocol", "on", "off", "v2").removesuffix("off"):
         settings["proxy_protocol"] = "v2"
         if version == "on":
@@ -47,5 +51,13 @@ def forwarding(pool: str, scope: Scope, plan: Plan) -> dict[str, Any]:
             plan.omit(scope.all("proxy_protocol")[0].place, advice, Loss.BROKEN)
     # Without `proxy_timeout`, a lost query would keep its socket for 10 minutes.
     idle = scope.parsed("proxy_timeout", seconds) or (0 if mode == "query" else _TIMEOUT)
-    answers = min(responses, _ANSWERS_MAX) if responses and responses > 1 else 0
+    answers = min(responses, _ANSWERS_MAX) if mode == "query" and responses and responses > 1 else 0
     return present(pool=pool, mode=mode, answers=answers, idle=idle and duration(idle, least=1))
+
+
+def _retry(scope: Scope, earlier: dict[str, Any] | str, *, has_queries: bool) -> dict[str, Any] | str:
+    """nginx never repeats a datagram that a backend may have got. `earlier` is from other servers with this pool."""
+    own = retry(scope, "proxy")
+    if isinstance(own, str) or isinstance(earlier, str):
+        return "off"
+    return earlier | own | present(when=has_queries and ["connect_failure"])

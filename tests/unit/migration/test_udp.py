@@ -9,6 +9,8 @@ from balancer.config.load import load
 from balancer.migration.plan import MigrationError
 from tests.support.samples.imported import Result, imported
 
+UNREPEATED = {"retry": {"when": ["connect_failure"]}}
+
 
 def checked(text: str, folder: Path, name: str) -> Result:
     made = imported(text, folder, name)
@@ -28,8 +30,9 @@ def of_nginx(folder: Path, server: str, upstream: str = "") -> Result:
     [
         ("", "", {"idle": "10m"}, {}),
         ("proxy_timeout 500ms; proxy_connect_timeout 1s;", "", {"idle": "1s"}, {}),
-        ("proxy_responses 1; proxy_requests 1;", "", {"mode": "query"}, {}),
-        ("proxy_responses 2; proxy_timeout 3s;", "", {"mode": "query", "answers": "2", "idle": "3s"}, {}),
+        ("proxy_responses 1; proxy_requests 1;", "", {"mode": "query"}, UNREPEATED),
+        ("proxy_responses 2; proxy_timeout 3s;", "", {"mode": "query", "answers": "2", "idle": "3s"}, UNREPEATED),
+        ("proxy_responses 1; proxy_next_upstream off;", "", {"mode": "query"}, {"retry": "off"}),
         ("proxy_responses 0;", "least_conn;", {"mode": "datagram", "idle": "10m"}, {}),
         ("proxy_requests 1;", "", {"mode": "datagram", "idle": "10m"}, {}),
         ("proxy_responses 0;", "hash $remote_addr consistent;", {"idle": "10m"}, {"sticky": "address"}),
@@ -66,6 +69,16 @@ def test_a_server_of_nginx_for_both_protocols_keeps_its_networks_in_both(tmp_pat
     made = of_nginx(tmp_path, "listen 53; allow 10.0.0.0/8; deny all; proxy_timeout 5s;")
     assert [(each["bind"], each["allow"]) for each in made.listeners.values()] == [("0.0.0.0:53", ["10.0.0.0/8"])] * 2
     assert ["tunnel_idle" in each for each in made.pools.values()] == [True, False]
+
+
+def test_a_second_server_of_a_pool_brings_no_repeats(tmp_path: Path) -> None:
+    servers = "proxy_responses 1; } server { listen 54 udp; proxy_pass app; proxy_next_upstream_tries 2;"
+    assert of_nginx(tmp_path, servers).pools["app"]["retry"] == {"attempts": "2", "when": ["connect_failure"]}
+
+
+def test_a_radius_client_with_a_fixed_backend_keeps_its_source_port(tmp_path: Path) -> None:
+    made = of_nginx(tmp_path, "listen 1812 udp; proxy_responses 2;", "hash $remote_addr consistent;")
+    assert made.listeners["app"]["udp"] == {"pool": "app", "idle": "10m"}
 
 
 def test_an_unknown_rule_of_nginx_closes_the_listener(tmp_path: Path) -> None:

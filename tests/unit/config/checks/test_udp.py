@@ -70,9 +70,16 @@ def test_a_listener_cannot_be_its_own_backend(bind: str, backend: str) -> None:
     assert_has(found, "listeners.a.udp", "datagrams would circle", False)
 
 
-@pytest.mark.parametrize("setting", ["strategy: least_connections", "sticky: address"])
-def test_single_datagrams_have_no_sessions_to_balance(setting: str) -> None:
-    found = problems("udp: {pool: dns, mode: datagram}", f"{ONE}, {setting}")
+@pytest.mark.parametrize(("mode", "port", "name"), [("query", 1812, "RADIUS"), ("datagram", 12201, "GELF")])
+def test_a_mode_that_separates_related_datagrams_gets_a_warning(mode: str, port: int, name: str) -> None:
+    listener, pool = f"udp: {{pool: dns, mode: {mode}}}", f"backends: ['a:{port}']"
+    assert_has(problems(listener, pool), "listeners.a.udp.mode", name, True)
+    assert_has(problems(listener, bind=f"'0.0.0.0:{port}'"), "listeners.a.udp.mode", name, True)
+    assert problems(listener, f"{pool}, sticky: address") == problems(pool=pool) == []
+
+
+def test_single_datagrams_have_no_sessions_to_balance() -> None:
+    found = problems("udp: {pool: dns, mode: datagram}", f"{ONE}, strategy: least_connections")
     assert_has(found, "listeners.a.udp.pool", "balances sessions, but `mode: datagram` has none", True)
 
 
