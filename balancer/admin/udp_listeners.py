@@ -38,13 +38,18 @@ DROPS = {
         "they are too large for IPv4, or with the header of the PROXY protocol",
         "Let the senders use smaller datagrams, or remove `proxy_protocol` from the pool.",
     ),
+    Drop.NO_ROUTE: Cause(
+        "this machine has no route to the backend, or its own firewall forbids them",
+        "Check the addresses of the backends with `ip route get`, and this machine's rules for outgoing packets. A "
+        "full table of tracked connections (`nf_conntrack_max`) has the same effect.",
+    ),
     Drop.SEND_FAILED: Cause(
         "the kernel cannot send them",
         "Check the routes, the firewall and the load of the network. For bursts, raise `net.core.wmem_max`.",
     ),
     Drop.RECEIVE_BUFFER_FULL: Cause(
         "they arrive faster than the workers read them, and the kernel's buffer is full",
-        "For bursts, raise `net.core.rmem_max`, unless root starts the balancer. For a lasting load, give the balancer "
+        "For bursts, raise `net.core.rmem_max` to 4194304, if it is lower. For a lasting load, give the balancer "
         "more CPU cores and raise `workers`. Both need a restart.",
     ),
 }
@@ -54,6 +59,9 @@ _FOR_UDP = {
     errors.FIRST_BYTE_TIMEOUT.remedy: "Check that the backend runs, and that no firewall drops datagrams. If it needs "
     "this time, raise `udp.retry_after` and `udp.idle` of the listener.",
     errors.CONNECT_FAILED.cause: "the backend refuses datagrams or cannot be reached",
+    errors.NOT_CONNECTED.cause: "this machine cannot send datagrams to the backend",
+    errors.NOT_CONNECTED.remedy: "Check the routes and the firewall of this machine, and its free file descriptors, "
+    "local ports and memory.",
     errors.POOL_FULL.remedy: "Add backends, raise their `max_connections`, or lower `udp.idle` of the listener.",
     errors.POOL_DOWN.remedy: "The events of the pool show why its backends were out.",
     errors.POOL_EMPTY.remedy: "Keep at least one backend in use.",

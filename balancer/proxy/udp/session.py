@@ -7,7 +7,6 @@ has asked. The first answer wins.
 Invariant: a session without an attempt ends before control returns to the event loop.
 """
 
-import errno
 import socket
 from typing import TYPE_CHECKING, Final
 
@@ -16,10 +15,10 @@ from balancer.errors import COMPLETED, CONNECT_FAILED, FIRST_BYTE_TIMEOUT, NOT_C
 from balancer.proxy.udp import session_report
 from balancer.proxy.udp.choice import Choice
 from balancer.proxy.udp.plan import UdpPlan
-from balancer.proxy.udp.udp_attempt import UdpAttempt
+from balancer.proxy.udp.udp_attempt import SHORTAGES, UdpAttempt
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.scheduling.timers import Watched
-from balancer.transport.sockets.datagrams import Ancillary, Peer, new_socket, sent_from
+from balancer.transport.sockets.datagrams import Ancillary, Peer, enlarge_buffers, new_socket, peer_of, sent_from
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.port import UdpPort
@@ -28,7 +27,6 @@ SETTLES: Final = 1.0  # seconds without a refusal after which a backend that owe
 # Backends that may refuse at once while one datagram or error is handled. Each can return an earlier datagram, which
 # needs another backend too. So without this limit, a large pool that is down would block the worker.
 REFUSALS_AT_ONCE: Final = 16
-_LOCAL_ERRORS: Final = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC)
 
 
 class Session(Watched):
@@ -85,9 +83,10 @@ class Session(Watched):
         self.bytes_in += len(datagram)
         self._refusals = 0
         while self._pinned is not None:
-            if self._pinned.send(datagram):
+            failure = self._pinned.send(datagram, now)
+            if failure is None:
                 return
-            self._move_on(self._pinned, now)
+            self._move_on(self._pinned, failure, now)
         choice = Choice(self.plan.pool, self.client[0], self.port.server.upstream)
         found = choice.first(now)
         if isinstance(found, BackendState):
@@ -99,29 +98,35 @@ class Session(Watched):
 
     def _deliver(self, datagram: bytes, choice: Choice, backend: BackendState | None, now: float) -> None:
         """Send a datagram to `backend`, or else to the next ones of `choice`."""
+        failure: Outcome | None = CONNECT_FAILED
         while backend is not None:
-            attempt = self.attempts.get(backend) or self._connect(backend, choice, now)
+            found = self.attempts.get(backend) or self._connect(backend, choice, now)
             choice.release(backend)  # the attempt counts itself
-            if attempt is None:
-                if self._failure is NOT_CONNECTED:
-                    return
-            else:
-                if choice.is_trial:
-                    self._expect_result(attempt, choice, now)
-                if attempt.send(datagram):
-                    attempt.chosen_by(choice)
-                    self.backend = backend
-                    return
-                self._move_on(attempt, now)
-            backend = self._after_refusal(choice, now, now)
-        self.plan.count_drop(Drop.BACKEND_REFUSED)
+            failure = self._offer(datagram, found, choice, now) if isinstance(found, UdpAttempt) else found
+            if failure is None:
+                return
+            backend = self._after_refusal(choice, failure, now, now)
+        self.plan.count_drop(Drop.NO_ROUTE if failure is NOT_CONNECTED else Drop.BACKEND_REFUSED)
 
-    def _after_refusal(self, choice: Choice, asked: float, now: float) -> BackendState | None:
+    def _offer(self, datagram: bytes, attempt: UdpAttempt, choice: Choice, now: float) -> Outcome | None:
+        if choice.is_trial:
+            self._expect_result(attempt, choice, now)
+        failure = attempt.send(datagram, now)
+        if failure is not None:
+            self._move_on(attempt, failure, now)
+        elif self.plan.has_queries and not attempt.has_sent:  # no answer can come
+            self.close(attempt, NOT_CONNECTED, now)
+        else:
+            attempt.chosen_by(choice)
+            self.backend = attempt.backend
+        return failure
+
+    def _after_refusal(self, choice: Choice, failure: Outcome, asked: float, now: float) -> BackendState | None:
         self._refusals += 1
-        return choice.after(CONNECT_FAILED, asked, now) if self._refusals <= REFUSALS_AT_ONCE else None
+        return choice.after(failure, asked, now) if self._refusals <= REFUSALS_AT_ONCE else None
 
-    def _connect(self, backend: BackendState, choice: Choice, now: float) -> UdpAttempt | None:
-        """Return None if this machine has no socket for the attempt, or no way to the backend."""
+    def _connect(self, backend: BackendState, choice: Choice, now: float) -> UdpAttempt | Outcome | None:
+        """Return the attempt, or why another backend should get the datagram. None means a drop, which is counted."""
         self._failure = NOT_CONNECTED
         if not self.port.make_room(self, now):
             return None
@@ -132,18 +137,20 @@ class Session(Watched):
             return None
         self._expect_result(attempt, choice, now)
         try:
-            attempt.sock.connect((backend.address.host, backend.address.port))
-        except OSError as error:
-            if error.errno in _LOCAL_ERRORS:
-                self.plan.count_drop(Drop.NO_SOCKET)
-                self.close(attempt, NOT_CONNECTED, now)
-                return None
-        else:
-            if not self.port.would_get(attempt.sock, backend.address):
-                return attempt
+            if not self.plan.has_queries or self.plan.answers > 1:  # a single answer always fits
+                enlarge_buffers(attempt.sock)
+            attempt.sock.connect(peer_of(backend.address.host, backend.address.port))
+        except OSError as error:  # `connect` sends nothing, so the error is one of this machine
+            self.close(attempt, NOT_CONNECTED, now)
+            if error.errno not in SHORTAGES:
+                return NOT_CONNECTED
+            self.plan.count_drop(Drop.NO_SOCKET)
+            return None
+        if not self.port.would_get(attempt.sock, backend.address):
+            return attempt
         attempt.fail(CONNECT_FAILED, now)
         self.close(attempt, CONNECT_FAILED, now)
-        return None
+        return CONNECT_FAILED
 
     def attach(self, backend: BackendState, sock: socket.socket, now: float) -> UdpAttempt:
         """Raises OSError if the kernel cannot watch the socket, which is then closed."""
@@ -188,18 +195,21 @@ class Session(Watched):
 
     def refused(self, attempt: UdpAttempt, now: float) -> None:
         self._refusals = 0
-        self._move_on(attempt, now)
+        self._move_on(attempt, CONNECT_FAILED, now)
         self._end_if_empty(now)
 
-    def _move_on(self, attempt: UdpAttempt, now: float) -> None:
+    def _move_on(self, attempt: UdpAttempt, failure: Outcome, now: float) -> None:
         """Close an attempt whose backend cannot be reached, and offer its last datagram to another one."""
+        if failure is NOT_CONNECTED:  # it has sent nothing
+            self.close(attempt, failure, now)
+            return
         attempt.fail(CONNECT_FAILED, now)
         self.close(attempt, CONNECT_FAILED, now)
         if attempt.kept is None:
             self.plan.count_drop(Drop.BACKEND_REFUSED)
             return
         choice = attempt.choice or Choice(self.plan.pool, self.client[0], self.port.server.upstream, attempt.backend)
-        self._deliver(attempt.kept, choice, self._after_refusal(choice, attempt.started, now), now)
+        self._deliver(attempt.kept, choice, self._after_refusal(choice, failure, attempt.started, now), now)
 
     # Changes.
 

@@ -2,6 +2,8 @@
 
 The socket is connected so that only this backend can answer, and so that a closed port shows as an error. That error
 comes later than its datagram, so the attempt keeps the last one for another backend.
+
+Invariant: a datagram that this machine could not send says nothing about the backend.
 """
 
 import errno
@@ -10,20 +12,24 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from balancer.balancing.backend import BackendState
-from balancer.errors import COMPLETED, OVERTAKEN, Outcome
+from balancer.errors import COMPLETED, CONNECT_FAILED, NOT_CONNECTED, OVERTAKEN, Outcome
 from balancer.proxy.udp.choice import METHOD, TARGET, Choice
 from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.upstream.accounting import TUNNEL, Account
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import Cells
 from balancer.telemetry.dropped_datagrams import Drop
-from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, ReceiveQueue, kernel_drops
+from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, ReceiveQueue, enlarge_buffers, kernel_drops
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.session import Session
 
 KEPT_MAX: Final = 4096  # bytes; the largest usual message of DNS and RADIUS, and 40 MB for 10,000 sessions
 OVERFLOWS: Final = 3  # a full receive buffer has at least this many datagrams
+SHORTAGES: Final = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC)
+# Errors of `send` that report an ICMP message about an earlier datagram. ENETUNREACH and EACCES can do that too, but
+# usually come from this machine's routes. If not, `recv` reports the next such message.
+_REFUSALS: Final = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENONET, errno.ENOPROTOOPT)
 
 
 class UdpAttempt(Reader):
@@ -45,6 +51,7 @@ class UdpAttempt(Reader):
         "_queue",
         "backend",
         "choice",
+        "has_sent",
         "is_open",
         "kept",
         "session",
@@ -65,7 +72,7 @@ class UdpAttempt(Reader):
         self.started = now
         self.kept: bytes | None = None
         self.choice: Choice | None = None
-        self.is_open = False
+        self.is_open = self.has_sent = False
         self._drops = 0
         self._queue: ReceiveQueue | None = None  # most queries never need it
         self._context = session.port.server.upstream
@@ -108,23 +115,36 @@ class UdpAttempt(Reader):
     def inherit(self) -> None:
         """Note that the socket has served another worker."""
         self._drops = kernel_drops(self.sock)
+        self.has_sent = True
+        enlarge_buffers(self.sock)
 
     # Datagrams.
 
-    def send(self, datagram: bytes) -> bool:
-        """Return False if the backend cannot be reached. The datagram was then neither sent nor counted as dropped."""
+    def send(self, datagram: bytes, now: float) -> Outcome | None:
+        """Return why another backend should get the datagram, or None if it was sent or counted as dropped."""
         try:
             self._bytes_in[0] += self.sock.send(self.session.header + datagram)
-        except BlockingIOError:
-            self._plan.count_drop(Drop.SEND_FAILED)
         except OSError as error:
-            if error.errno != errno.EMSGSIZE:
-                return False
+            return self._not_sent(error, now)
+        self._datagrams_in[0] += 1
+        self.has_sent = True
+        self.kept = datagram if len(datagram) <= KEPT_MAX else None
+        return None
+
+    def _not_sent(self, error: OSError, now: float) -> Outcome | None:
+        if error.errno in _REFUSALS:
+            return CONNECT_FAILED
+        if error.errno == errno.EMSGSIZE:
             self._plan.count_drop(Drop.TOO_LARGE)
+        elif error.errno in SHORTAGES:
+            self._plan.count_drop(Drop.SEND_FAILED)
+        elif self.has_sent:  # the backend may have state of this session, so the session stays
+            self._plan.count_drop(Drop.NO_ROUTE)
         else:
-            self._datagrams_in[0] += 1
-            self.kept = datagram if len(datagram) <= KEPT_MAX else None
-        return True
+            return NOT_CONNECTED
+        if not self.has_sent or self._plan.spreads:  # otherwise an earlier datagram tests the backend
+            self.withdraw(now)
+        return None
 
     def chosen_by(self, choice: Choice) -> None:
         self.choice = choice
@@ -139,7 +159,7 @@ class UdpAttempt(Reader):
             except OSError as error:
                 if error.errno == errno.EMSGSIZE:  # a router has dropped it, and the kernel will fragment the next
                     self._plan.count_drop(Drop.TOO_LARGE)
-                else:
+                elif error.errno not in SHORTAGES:
                     session.refused(self, now)
                 return
             count += 1

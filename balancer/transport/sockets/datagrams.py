@@ -1,7 +1,6 @@
 """UDP sockets, without the event loop's transports, which hide the address that a client asked and queue datagrams."""
 
 import asyncio
-import contextlib
 import select
 import socket
 import struct
@@ -11,7 +10,8 @@ from balancer.clock import monotonic
 
 WILDCARDS: Final = ("0.0.0.0", "::")
 DATAGRAM_MAX: Final = 65_535
-# Bytes for each direction of a listening socket. Linux's default of 208 KiB is too small for bursts.
+# Bytes for each direction of a socket. Linux's default of 208 KiB is too small for bursts. Only waiting datagrams take
+# memory, and `net.ipv4.udp_mem` limits their sum.
 BUFFER_BYTES: Final = 4 * 1024 * 1024
 BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so that other clients are still served
 SOCKETS_PER_TURN: Final = 128
@@ -31,12 +31,18 @@ Peer = tuple[Any, ...]
 Ancillary = list[tuple[int, int, bytes]]
 
 
-def prepare_listening(sock: socket.socket, *, is_wildcard: bool) -> None:
-    """Call this before `bind`. Only root can get buffers above the limits `net.core.rmem_max` and `wmem_max`."""
+def enlarge_buffers(sock: socket.socket) -> None:
+    """Only root can get buffers above the limits `net.core.rmem_max` and `wmem_max`."""
     for forced, limited in ((_SO_RCVBUFFORCE, socket.SO_RCVBUF), (_SO_SNDBUFFORCE, socket.SO_SNDBUF)):
-        sock.setsockopt(socket.SOL_SOCKET, limited, BUFFER_BYTES)
-        with contextlib.suppress(PermissionError):
+        try:
             sock.setsockopt(socket.SOL_SOCKET, forced, BUFFER_BYTES)
+        except PermissionError:
+            sock.setsockopt(socket.SOL_SOCKET, limited, BUFFER_BYTES)
+
+
+def prepare_listening(sock: socket.socket, *, is_wildcard: bool) -> None:
+    """Call this before `bind`."""
+    enlarge_buffers(sock)
     if is_wildcard:
         ask_for_own_address(sock)
 
@@ -72,6 +78,13 @@ def kernel_drops(sock: socket.socket) -> int:
 
 def new_socket(host: str) -> socket.socket:
     return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+
+
+def peer_of(host: str, port: int) -> Peer:
+    """Return the argument of `connect`, which would ignore a zone in `host`. Raises OSError for an unknown zone."""
+    if "%" not in host:
+        return host, port
+    return socket.getaddrinfo(host, port, socket.AF_INET6, socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)[0][4]
 
 
 class ReceiveQueue:

@@ -28,8 +28,19 @@ def test_a_datagram_meets_a_limited_number_of_refusals_at_once(open_site):
     backends = [f"127.255.255.255:{port}" for port in range(20_000, 20_000 + 3 * REFUSALS_AT_ONCE)]
     site = open_site(pool={"backends": backends, "outlier_detection": "off"})
     site.client().send()
-    assert site.scene.logged(reason="connect_failed")["attempts"] <= REFUSALS_AT_ONCE + 1
-    assert site.dropped("backend_refused") == 1
+    assert site.scene.logged(reason="not_connected")["attempts"] <= REFUSALS_AT_ONCE + 1
+    assert site.dropped("no_route") == site.dropped() == 1
+    assert site.scene.metric("balancer_failed_attempts_total") == 0
+    site.assert_at_rest()
+    site.reload(lambda file: file["pools"]["app"].update(backends=[backends[0], site.origins[0].address]))
+    assert {site.client().way()[0] for _ in range(4)} == {site.origins[0].port}
+
+
+def test_a_query_that_cannot_be_sent_ends_at_once_and_blames_no_backend(open_site):
+    site = open_site(udp={"mode": "query", "idle": "1h"}, pool={"proxy_protocol": "v2"})
+    site.client().send(bytes(65_507))
+    assert site.scene.logged(reason="not_connected")["attempts"] == site.dropped("too_large") == 1
+    assert site.scene.metric("balancer_failed_attempts_total") == 0
     site.assert_at_rest()
 
 

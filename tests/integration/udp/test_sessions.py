@@ -229,6 +229,23 @@ def test_the_drops_of_the_kernel_are_counted(open_site):
 
 
 @ci
+def test_a_burst_of_answers_waits_for_a_busy_worker(open_site):
+    site = open_site()
+    client = site.client()
+    backend, source = client.way()
+    if client.sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) < 2**21:
+        pytest.skip("net.core.rmem_max is too low")
+    (worker,) = site.daemon.workers().values()
+    os.kill(worker, signal.SIGSTOP)
+    try:
+        for _ in range(400):
+            site.origin(backend).sock.sendto(bytes(1200), ("127.0.0.1", source))
+    finally:
+        os.kill(worker, signal.SIGCONT)
+    assert [len(client.receive()) for _ in range(400)] == [1200] * 400
+
+
+@ci
 def test_tcp_shares_the_port_and_no_other_program_can(open_site):
     site = open_site()
     bind = "{}:{}".format(*site.address)
