@@ -86,6 +86,7 @@ _RULES = (
     _Rule(POOL_OUT, ATTEMPTS_FAIL | _WAITING, _POOL, lambda _, effect: symptom_of(effect.reason) is not Symptom.LOGIN),
     _Rule(POOL_FAILS | _names(kinds.POOL_FULL), _LOST, _POOL),
     _Rule(BACKEND_FAILS, _LOST, _POOL),
+    _Rule(BACKEND_FAILS, _names(kinds.BACKEND_SILENT), _BACKEND),
     _Rule(BACKEND_FAILS, ATTEMPTS_FAIL | _HANGS | _RESTS | _SLOW, _BACKEND, _same_side),
     _Rule(POOL_FAILS, ATTEMPTS_FAIL, _POOL, _same_side),
     _Rule(BACKEND_FAILS, _WAITING, _POOL, lambda cause, _: symptom_of(cause.reason) is Symptom.LATE),

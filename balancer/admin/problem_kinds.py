@@ -289,6 +289,14 @@ BACKEND_HANGS = _kind(
     "If it hangs, look for what the application waits for, or restart it. Long polls look the same until one is "
     "answered. For them, set `outlier_detection.silent_after` of the pool to more than their time.",
 )
+BACKEND_SILENT = _kind(
+    "backend_silent",
+    "pool",
+    "A UDP backend has sent nothing during its last sessions, at least 3 in the last minute. The other backends answer "
+    "so many of theirs that chance does not explain it (0.2 %). The backend stays in use.",
+    "Check that the backend runs, and that no firewall drops its datagrams. Drain it until then (`balancer drain "
+    "--end-tunnels`). A `health_check` of the type udp or dns takes such a backend out of use.",
+)
 BACKEND_RESTS = _kind(
     "backend_rests",
     "pool",

@@ -24,6 +24,7 @@ from balancer.admin.problem_kinds import (
     BACKEND_KEPT,
     BACKEND_REJECTS,
     BACKEND_RESTS,
+    BACKEND_SILENT,
     BACKEND_SLOW,
     BY_STATE,
     KINDS,
@@ -63,7 +64,8 @@ EXCLUSIVE_ROLES = ("primary", "master", "leader", "writer")  # only one server m
 _PER_TURN = 300  # after this many backends or problems (about 2 ms), other tasks can run
 
 _AVOID_SLOW = "With `outlier_detection: {latency: true}` or `strategy: adaptive`, slow backends get fewer requests."
-_OF_EVENTS = (BACKEND_HANGS.name, BACKEND_RESTS.name)  # their events outlast a drain or removal of the backend
+# The evidence for these kinds outlasts a drain or removal of the backend.
+_OF_EVENTS = (BACKEND_HANGS.name, BACKEND_SILENT.name, BACKEND_RESTS.name)
 _RANKS = {name: rank for rank, name in enumerate(KINDS)}
 
 

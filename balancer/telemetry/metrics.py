@@ -81,6 +81,13 @@ UDP_DATAGRAMS = _family(
     "backend",
     "direction",
 )
+UDP_UNANSWERED = _family(
+    "balancer_udp_unanswered_sessions",
+    Kind.GAUGE,
+    "UDP sessions that a backend has left without an answer for 1 s since its last datagram. Each worker counts alone.",
+    "pool",
+    "backend",
+)
 UDP_DROPPED = _family(
     "balancer_udp_dropped_total",
     Kind.COUNTER,

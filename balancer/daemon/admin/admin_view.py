@@ -24,6 +24,7 @@ from balancer.admin.overloads import overloads, wasted_attempts
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.refused_clients import RefusedClients
 from balancer.admin.rejected_requests import rejected_requests
+from balancer.admin.silent_backends import SilentBackends
 from balancer.admin.status import (
     MEDIAN_OF,
     CertificateStatus,
@@ -118,7 +119,8 @@ class AdminView:
         self._full = FullConnections(self.counted, now)
         self._refusals = RefusedClients(self.counted, now, self.traffic.requests)
         self._udp = UdpListeners(self.counted, now, self._refusals.ended)
-        finders = (self._failing, self._full, self._refusals, self._lost_logs, self._udp)
+        self._silent = SilentBackends(self.counted, now, self.traffic.attempts)
+        finders = (self._failing, self._full, self._refusals, self._lost_logs, self._udp, self._silent)
         self._recent = (*self.traffic.counts, *(each for one in finders for each in one.counts))
         self.cache = CacheView(workers.cache, counted, parts.purges if parts else None)
         self._recent += (self.cache.recent,)
@@ -164,6 +166,7 @@ class AdminView:
         self._needed = needed_pools(config)
         self.problem_view.configure(config)
         self._udp.configure(config)
+        self._silent.configure(config)
         self._failing.without_http = {listener.name for listener in config.listeners if not listener.is_http}
         self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.finds_limit}
         self.traffic.use_addresses(
@@ -238,6 +241,7 @@ class AdminView:
 
     async def problems(self) -> list[Problem]:
         found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
+        found += self._silent.problems()
         found += await self._refusals.problems(RECENT, wall())
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)

@@ -182,16 +182,17 @@ class Session(Watched):
         if self.answered_after < 0.0:
             self.answered_after = now - self.started
             self.port.protect(self)
+            session_report.count_time(self.plan, self.answered_after)
         if attempt.is_open:
             attempt.succeed(now, has_answer=True)
-            self._count(self.answered_after)
+            self._count()
         return True
 
-    def _count(self, seconds: float) -> None:
+    def _count(self) -> None:
         """Count the session as soon as a backend has taken it, because it may last for days."""
         if not self.is_counted:
             self.is_counted = True
-            session_report.count(self.plan, seconds)
+            session_report.count(self.plan)
 
     def refused(self, attempt: UdpAttempt, now: float) -> None:
         self._refusals = 0
@@ -255,7 +256,7 @@ class Session(Watched):
         for attempt in self.attempts.values():
             if attempt.is_open and now >= attempt.started + SETTLES:
                 attempt.succeed(now, has_answer=False)
-                self._count(0.0)
+                self._count()
             elif attempt.is_open:
                 due = min(due, attempt.started + SETTLES)
         if now >= self.active_at + self.plan.idle:

@@ -29,16 +29,22 @@ class _NoCertificate:
         return b""
 
 
-def count(plan: UdpPlan, seconds: float, status: int = TUNNEL) -> None:
-    observe(plan.route.duration, seconds)
+def count(plan: UdpPlan, status: int = TUNNEL) -> None:
     count_status(plan.destination.requests, status)
+
+
+def count_time(plan: UdpPlan, seconds: float) -> None:
+    """Only an answer or a failure has a time. Silence has none."""
+    observe(plan.route.duration, seconds)
 
 
 def ended(session: "Session", outcome: Outcome, now: float) -> None:
     plan, server, seconds = session.plan, session.port.server, now - session.started
     status = TUNNEL if session.is_counted or outcome is COMPLETED else outcome.status
     if not session.is_counted:
-        count(plan, seconds if status != TUNNEL else 0.0, status)
+        count(plan, status)
+    if status != TUNNEL and session.answered_after < 0.0:
+        count_time(plan, seconds)
     if outcome is not COMPLETED:
         count_termination(server.registry, plan.listener.name, outcome)
         if request_failed(outcome, status):

@@ -16,6 +16,7 @@ from balancer.errors import COMPLETED, CONNECT_FAILED, NOT_CONNECTED, OVERTAKEN,
 from balancer.proxy.udp.choice import METHOD, TARGET, Choice
 from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.upstream.accounting import TUNNEL, Account
+from balancer.proxy.upstream.backend_counters import UNTIMED
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import Cells
 from balancer.telemetry.dropped_datagrams import Drop
@@ -47,8 +48,10 @@ class UdpAttempt(Reader):
         "_datagrams_in",
         "_datagrams_out",
         "_drops",
+        "_is_untimed",
         "_plan",
         "_queue",
+        "_unanswered",
         "backend",
         "choice",
         "has_sent",
@@ -65,6 +68,7 @@ class UdpAttempt(Reader):
     _bytes_out: Cells
     _datagrams_in: Cells
     _datagrams_out: Cells
+    _unanswered: Cells | None  # None for a query, whose silence is a failure
 
     def __init__(self, session: "Session", backend: BackendState, sock: socket.socket, now: float) -> None:
         self.session = session
@@ -72,7 +76,7 @@ class UdpAttempt(Reader):
         self.started = now
         self.kept: bytes | None = None
         self.choice: Choice | None = None
-        self.is_open = self.has_sent = False
+        self.is_open = self.has_sent = self._is_untimed = False
         self._drops = 0
         self._queue: ReceiveQueue | None = None  # most queries never need it
         self._context = session.port.server.upstream
@@ -88,6 +92,7 @@ class UdpAttempt(Reader):
         self._bytes_out = cells(metrics.BACKEND_BYTES, pool, name, "out")
         self._datagrams_in = cells(metrics.UDP_DATAGRAMS, pool, name, "in")
         self._datagrams_out = cells(metrics.UDP_DATAGRAMS, pool, name, "out")
+        self._unanswered = None if plan.has_queries else cells(metrics.UDP_UNANSWERED, pool, name)
         if plan.spreads:
             self._account.bind(plan.pool.state, backend)
             return
@@ -166,6 +171,11 @@ class UdpAttempt(Reader):
             self._datagrams_out[0] += 1
             self._bytes_out[0] += len(datagram)
             self.kept = None
+            if self._unanswered is not None:
+                self._unanswered[0] = 0.0
+            if self._is_untimed:
+                self._is_untimed = False
+                self._account.time_late_answer(now - self.started)
             if not session.answered(self, datagram, now):
                 return
             if self._queue is None:
@@ -182,7 +192,7 @@ class UdpAttempt(Reader):
     def expect_result(self, now: float, *, is_trial: bool) -> None:
         self.withdraw(now)
         plan, account = self._plan, self._account
-        self.is_open, self.started = True, now
+        self.is_open, self.started, self._is_untimed = True, now, False
         account.set_trial(is_trial)
         if plan.has_queries:
             account.ask(METHOD, TARGET, b"", now)
@@ -201,12 +211,15 @@ class UdpAttempt(Reader):
             self._account.head_arrived()
         else:
             self._account.stop_measuring(OVERTAKEN, TUNNEL, now)
-        self._settle(COMPLETED, TUNNEL, now - self.started if has_answer else 0.0, now)
+            self._is_untimed = True
+            if self._unanswered is not None:
+                self._unanswered[0] += 1
+        self._settle(COMPLETED, TUNNEL, now - self.started if has_answer else UNTIMED, now)
 
     def fail(self, outcome: Outcome, now: float, *, excused: bool = False) -> None:
         if excused:
             self._account.excuse()
-        self._settle(outcome, 0, now - self.started if self.is_open else 0.0, now)
+        self._settle(outcome, 0, now - self.started if self.is_open else UNTIMED, now)
 
     def _settle(self, outcome: Outcome, status: int, seconds: float, now: float) -> None:
         self.is_open = False

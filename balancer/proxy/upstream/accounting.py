@@ -21,6 +21,7 @@ from balancer.errors import OVERTAKEN, STALE_CONNECTION, STREAM_REFUSED, Outcome
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.judging import Reports, judge, note_listed_status
 from balancer.proxy.upstream.stopwatch import Stopwatch
+from balancer.telemetry.cells import observe
 
 COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
 TUNNEL: Final = 101  # the status of all tunnels, also of TCP and UDP
@@ -172,6 +173,10 @@ class Account(Waiter):
         """Count the attempt in the metrics of its backend. The backend is still judged at the end."""
         self._is_counted = True
         self._backend.counters.count_stream(status, seconds, answered_at)
+
+    def time_late_answer(self, seconds: float) -> None:
+        """A response has arrived after `settle` had counted the attempt as UNTIMED."""
+        observe(self._backend.counters.duration, seconds)
 
     def note_listed_status(self, now: float) -> None:
         """The response has a status below 500 that `retry.when` lists."""

@@ -1,6 +1,7 @@
 """The counters of one backend in this worker: for the metrics, and for the reports to the supervisor."""
 
 import math
+from typing import Final
 
 from balancer.errors import Outcome
 from balancer.health.latency_outliers import NO_TIMES, AnswerTimes
@@ -11,6 +12,8 @@ from balancer.telemetry.cells import Cells, count_status, observe
 from balancer.telemetry.failures import attempt_failure, shows_trouble
 from balancer.telemetry.registry import Registry
 
+UNTIMED: Final = -1.0  # instead of the seconds of an attempt that has no response to measure
+
 
 class BackendCounters:
     """The counters of one backend. `codes` counts its attempts by the class of the status, such as 2xx, and `duration`
@@ -20,7 +23,7 @@ class BackendCounters:
     `first_byte_logs` the logarithms of these times. `spoiled` counts attempts that failed although their status was
     good. `answered_at` is the time when `take_successes` last found a success.
     `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
-    `succeeded_at` is the time of the last success.
+    `succeeded_at` is the time of the last success. `untimed` counts the successes without a response, as with UDP.
     """
 
     __slots__ = (
@@ -41,6 +44,7 @@ class BackendCounters:
         "open_streams",
         "spoiled",
         "succeeded_at",
+        "untimed",
     )
 
     def __init__(self, registry: Registry, pool: str, backend: str) -> None:
@@ -48,7 +52,7 @@ class BackendCounters:
         self.duration: Cells = registry.cells(metrics.BACKEND_DURATION, pool, backend)
         self.first_byte = self.last_first_byte = 0.0
         self.first_byte_logs = 0.0
-        self.spoiled = self.open_streams = 0
+        self.spoiled = self.open_streams = self.untimed = 0
         self.answered_at = -math.inf
         self._reported = self.successes()
         self._reported_timed = self.timed()
@@ -61,7 +65,8 @@ class BackendCounters:
 
     def count(self, status: int, seconds: float) -> None:
         count_status(self.codes, status)
-        observe(self.duration, seconds)
+        if seconds != UNTIMED:
+            observe(self.duration, seconds)
 
     def count_unusual(self, outcome: Outcome, status: int, head_at: float, now: float, *, excused: bool) -> bool:
         """Count an attempt that did not end with a whole response below 500. Its head arrived at `head_at`. Return
@@ -124,4 +129,4 @@ class BackendCounters:
 
     def timed(self) -> int:
         """Return the number of responses in `first_byte`."""
-        return int(self.codes[1] + self.codes[2]) - self.spoiled - self.open_streams
+        return int(self.codes[1] + self.codes[2]) - self.spoiled - self.open_streams - self.untimed

@@ -15,7 +15,7 @@ from balancer.health.latency_outliers import INSTANT
 from balancer.health.page_faults import page_of
 from balancer.health.recent_failures import ANY_URL, url_id
 from balancer.health.retry import TIMEOUTS, failure_reason
-from balancer.proxy.upstream.backend_counters import BackendCounters
+from balancer.proxy.upstream.backend_counters import UNTIMED, BackendCounters
 
 COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
 
@@ -66,7 +66,9 @@ def judge(
             _blame(reports, state, backend, reason, now, page=page_of(method, target), url=url, trial=tests)
     elif status:
         backend.answered_target = target
-        if status < 300:  # redirects and errors may be fast because the backend did less work
+        if status < 300 and first_byte == UNTIMED:
+            counters.untimed += 1
+        elif status < 300:  # redirects and errors may be fast because the backend did less work
             counters.first_byte += first_byte
             counters.last_first_byte = first_byte
             if state.is_pair:  # the logarithm takes 0.4 % of the instructions of a request

@@ -54,3 +54,21 @@ def test_bytes_of_backends_have_the_directions_of_the_client(open_site) -> None:
         return [site.scene.metric("balancer_backend_bytes_total", direction=each) for each in ("in", "out")]
 
     assert eventually(lambda: counted() == [1, len(answer)])
+
+
+def test_a_backend_that_answers_no_session_is_a_problem_and_has_no_response_time(open_site) -> None:
+    site = open_site()
+    silent = site.origins[0]
+    silent.fall_silent()
+    for _ in range(18):
+        site.client().send()
+    assert eventually(lambda: f"{silent.address}" in (text := status(site, "--problems")) and "last 6 sessions" in text)
+
+    def times() -> list[float]:
+        of_backend = site.scene.metric("balancer_backend_duration_seconds_count", backend=silent.address)
+        return [of_backend, site.scene.metric("balancer_request_duration_seconds_count")]
+
+    assert times() == [0, 12]
+    silent.sock.sendto(b"late", silent.seen[0].source)
+    assert eventually(lambda: times() == [1, 13])
+    assert "silent" not in status(site, "--problems")
