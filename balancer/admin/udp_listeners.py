@@ -12,6 +12,7 @@ from balancer import errors
 from balancer.admin.causes import Cause
 from balancer.admin.problem_kinds import DATAGRAMS_LOST, POOL_DOWN, POOL_EMPTY, SESSIONS_FULL, Problem
 from balancer.config import model
+from balancer.config.checks.role_advice import checks_own_port
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.dropped_datagrams import Drop
@@ -70,6 +71,7 @@ _FOR_UDP = {
     "clients get 503": "datagrams are dropped",
     "refused with 503": "dropped",
 }
+_TCP_CHECK = "The health check uses TCP. If the backends only speak UDP, give `health_check` the type udp or dns."
 
 
 class UdpStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,11 +99,17 @@ class UdpListeners:
         self.counts = (self._dropped,)
         self._settings: dict[str, model.Udp] = {}
         self._pools: Collection[str | None] = ()
+        self._checked_by_tcp: Collection[str | None] = ()
 
     def configure(self, config: model.Config) -> None:
         self._settings = {each.name: each.udp for each in config.listeners if each.udp is not None}
         of_routes = {each.action.pool for each in config.routes if isinstance(each.action, model.PoolAction)}
         self._pools = {udp.pool for udp in self._settings.values()} - of_routes
+        self._checked_by_tcp = {
+            pool.name
+            for pool in config.pools
+            if pool.name in self._pools and pool.health_check and not pool.health_check.is_udp and checks_own_port(pool)
+        }
 
     def statuses(self) -> list[UdpStatus]:
         return [
@@ -127,7 +135,12 @@ class UdpListeners:
         return [problem for each in self.statuses() for problem in _problems(each, evicted.get(each.listener, 0))]
 
     def reworded(self, problems: Sequence[Problem]) -> list[Problem]:
-        return [_for_udp(each) if each.pool in self._pools else each for each in problems]
+        return [_for_udp(self._with_check(each)) if each.pool in self._pools else each for each in problems]
+
+    def _with_check(self, problem: Problem) -> Problem:
+        if problem.pool not in self._checked_by_tcp or "health checks fail" not in problem.text:
+            return problem
+        return msgspec.structs.replace(problem, remedy=f"{_TCP_CHECK} {problem.remedy}")
 
 
 def _problems(status: UdpStatus, evicted: int) -> Iterator[Problem]:

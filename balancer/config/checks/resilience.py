@@ -3,12 +3,14 @@
 from collections.abc import Iterator
 
 from balancer.config.checks.headers import own_field, same_name
+from balancer.config.model.resilience import UDP_CHECKS
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.pools import Pool
 from balancer.config.schema.resilience import HealthCheck, OutlierDetection, Retry
 from balancer.errors import Problem
 
 _HTTP_ONLY = ("path", "method", "host", "headers", "expect_status", "expect_text", "protocol")
+_TYPE_OF_KEY = {"send": "udp", "send_hex": "udp", "expect_hex": "udp", "name": "dns"}
 _NOT_FOR_GRPC = ("path", "method", "expect_status", "expect_text")
 
 
@@ -64,6 +66,12 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
                     (*place, key, KEY),
                     f"a check of type tcp only connects, so {key} says nothing; remove one of the two",
                 )
+    for key, kind in _TYPE_OF_KEY.items():
+        if check.type != kind and source.given((*place, key)) and _right(source, (*place, "type")):
+            message = f"only a check of type {kind} has {key}; write type: {kind}, or remove it"
+            yield source.problem((*place, key, KEY), message)
+    if check.type in UDP_CHECKS:
+        yield from _datagram(check, place, source)
     if check.type == "grpc":
         yield from _grpc(check, place, source)
     elif source.given((*place, "service")) and _right(source, (*place, "type")):
@@ -82,6 +90,23 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
             yield from own_field(name, spot, source)
     yield from same_name(list(check.headers), (*place, "headers"), source)
     yield from _intervals(check, place, source)
+
+
+def _datagram(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
+    for key in (*_HTTP_ONLY, "tls"):
+        if source.given((*place, key)) and (check.type, key) != ("udp", "expect_text"):
+            hint = "; `name` is what to ask about" if check.type == "dns" else ""
+            message = f"a check of type {check.type} sends one datagram, so {key} says nothing; remove it{hint}"
+            yield source.problem((*place, key, KEY), message)
+    given = [key for key in ("send", "send_hex") if source.given((*place, key))]
+    if check.type == "udp" and not given:
+        yield source.problem(
+            place,
+            "needs a datagram that the backends answer; write {type: udp, send: TEXT}, or send_hex for bytes; for "
+            "DNS, write health_check: dns",
+        )
+    elif check.type == "udp" and len(given) > 1:
+        yield source.problem((*place, "send_hex", KEY), "a check sends one datagram; remove send or send_hex")
 
 
 def _grpc(check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
@@ -120,6 +145,8 @@ def _intervals(check: HealthCheck, place: Path, source: Source) -> Iterator[Prob
 def _unix_backends(pool: Pool, check: HealthCheck, place: Path, source: Source) -> Iterator[Problem]:
     if not any(backend.address.startswith("unix:") for backend in pool.backends):
         return
+    if check.type in UDP_CHECKS:
+        yield source.problem(place, "a backend on a Unix socket gets no datagrams; write health_check: tcp")
     # With `host: backend`, another check reports the missing host.
     unnamed = check.type == "http" and check.host is None and pool.host == "keep"
     if unnamed and _right(source, (*place, "host"), (*place, "type"), (*place[:-1], "host")):

@@ -5,6 +5,7 @@ from typing import Final
 
 from balancer.config.checks.role_advice import checks_own_port
 from balancer.config.checks.unknown_pool import no_such_pool
+from balancer.config.model.resilience import UDP_CHECKS
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
 from balancer.config.schema.listeners import Listener
@@ -128,10 +129,10 @@ def _pool_only_for_udp(name: str, file: File, source: Source) -> Iterator[Proble
     for key, advice in _OF_POOL.items():
         if source.given((*place, key)):
             yield source.problem((*place, key), f"has no effect: this pool only gets UDP; {advice}", warning=True)
-    if pool.health_check is not None and pool.health_check.type != "tcp" and checks_own_port(pool):
+    if pool.health_check is not None and pool.health_check.type not in UDP_CHECKS and checks_own_port(pool):
         yield source.problem(
             (*place, "health_check"),
-            "sends its requests over TCP to the port of the datagrams; write the port that answers them, or "
-            "health_check: tcp if the backends also listen for TCP there",
+            "connects over TCP to the port of the datagrams, so backends that only speak UDP fail it; write "
+            "health_check: dns or {type: udp, send: TEXT}, or name the TCP port in `port`, even if it is the same",
             warning=True,
         )

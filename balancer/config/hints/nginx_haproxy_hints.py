@@ -392,7 +392,7 @@ IN_SECTION = {
     },
     "health_check": {
         **dict.fromkeys(("uri", "url", "endpoint"), "write path"),
-        **dict.fromkeys(("grpc", "grpc_health_check", "mode"), "write type: http, tcp or grpc"),
+        **dict.fromkeys(("grpc", "grpc_health_check", "mode"), "write type: http, tcp, grpc, udp or dns"),
         **dict.fromkeys(("service_name", "grpc_service"), "write type: grpc and service"),
         **dict.fromkeys(("scheme", "https", "ssl", "check_ssl"), "write tls: {} or tls: off"),
         **dict.fromkeys(("sni", "check_sni", "server_name"), "write tls: {server_name: NAME}"),

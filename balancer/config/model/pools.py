@@ -115,7 +115,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     def check_tls(self) -> PoolTls | None:
         """The TLS of health checks. None means that checks use no TLS, or that the pool has no checks."""
         check = self.health_check
-        if check is None or check.tls is None:
+        if check is None or check.tls is None or check.is_udp:
             return None
         return self.tls if check.tls == "pool" else msgspec.structs.replace(check.tls, http=check.type != "tcp")
 

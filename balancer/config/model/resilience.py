@@ -5,11 +5,13 @@ from typing import Literal
 from balancer.config.model.base import Struct
 from balancer.config.model.pool_tls import PoolTls
 
+UDP_CHECKS = ("udp", "dns")
+
 
 class HealthCheck(Struct, frozen=True, kw_only=True):
     """Active health checks. Times are in seconds. `expect_status` has ranges that include both ends."""
 
-    type: Literal["http", "tcp", "grpc"] = "http"
+    type: Literal["http", "tcp", "grpc", "udp", "dns"] = "http"
     service: str = ""  # for grpc; empty means the whole server
     protocol: Literal["http1", "http2"] | None = None  # None means that `Pool.check_protocol` decides
     path: str = "/"
@@ -18,6 +20,10 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
     headers: dict[str, str] = {}
     expect_status: tuple[tuple[int, int], ...] = ((200, 399),)
     expect_text: str | None = None  # must be in the first 64 KiB of the content
+    send: str | None = None  # for udp, which has this or `send_hex`
+    send_hex: str | None = None
+    expect_hex: str | None = None
+    name: str | None = None  # for dns; None means that any answer passes
     port: int | None = None  # None means the port of the backend
     tls: PoolTls | Literal["pool"] | None = "pool"  # "pool" means as the requests of the pool; None means off
     # If `role` is set, a backend that passes the check has this role, such as "primary". Only backends with this role
@@ -36,7 +42,12 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
         answer = self.expect_status, self.expect_text
         # Left out if unset, so that the checksum of a question stays the same across an upgrade.
         further = (self.service, self.protocol) if self.service or self.protocol else ()
-        return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer, *further
+        asked = (self.send, self.send_hex, self.expect_hex, self.name) if self.is_udp else further
+        return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer, *asked
+
+    @property
+    def is_udp(self) -> bool:
+        return self.type in UDP_CHECKS
 
     @property
     def speaks_http2(self) -> bool:

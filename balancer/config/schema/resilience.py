@@ -28,6 +28,8 @@ FAILURES = ("connect_failure", "reset", "timeout")
 _A_STATUS = "a status of 400 to 599"
 ROLE_MAX = 64  # characters; the name appears in each event about a backend
 SERVICE_MAX = 1024  # characters; the name is sent with each check
+DATAGRAM_MAX = 8192  # bytes, as for `expect_text`
+_DNS_NAME = re.compile(r"([A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 _METHOD = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}", re.ASCII)
 _RANGE = re.compile(r"([0-9]{3})(?: ?- ?([0-9]{3}))?", re.ASCII)
 _STATUS_CLASS = re.compile(r"([2-5])xx", re.IGNORECASE)
@@ -111,6 +113,28 @@ def _expected_text(text: str) -> str:
     return str(text)
 
 
+def _sent_text(text: str) -> str:
+    if len(text.encode()) > DATAGRAM_MAX:
+        raise ValueError(f"has more than {DATAGRAM_MAX:,} bytes; shorten it")
+    return str(text)
+
+
+def _hex(text: str) -> str:
+    try:
+        data = bytes.fromhex(text)
+    except ValueError:
+        raise ValueError(f"{shown(text)} is not hex; write two digits for each byte, such as 01 ff, no 0x") from None
+    if not 0 < len(data) <= DATAGRAM_MAX:
+        raise ValueError(f"must have 1 to {DATAGRAM_MAX:,} bytes")
+    return data.hex()
+
+
+def _dns_name(text: str) -> str:
+    if not _DNS_NAME.fullmatch(text) or len(text.removesuffix(".")) > 253:
+        raise ValueError(f"{shown(text)} is not a DNS name; write such as www.example.com, in ASCII (xn--)")
+    return str(text).removesuffix(".")
+
+
 def _service(text: str) -> str:
     if len(text) > SERVICE_MAX or not text.isprintable():
         raise ValueError(f"must be a name of at most {SERVICE_MAX:,} printable characters, such as shop.Orders")
@@ -136,13 +160,13 @@ Retried = Annotated[str, Kind("connect_failure, reset, timeout or status", retri
 
 
 class HealthCheck(Base):
-    """Active health checks of each backend. A single value is the path, tcp or grpc; {} uses all defaults."""
+    """Active health checks of each backend. A single value is the path, tcp, grpc or dns; {} uses all defaults."""
 
     short: ClassVar[str] = "path"
 
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:
-        if text in ("tcp", "grpc"):
+        if text in ("tcp", "grpc", "udp", "dns"):
             return {"type": text}
         if text in ("true", "on", "yes"):
             raise ValueError(f"{shown(text)} does not say what to check; write the path, such as /healthz, or {{}}")
@@ -150,10 +174,11 @@ class HealthCheck(Base):
             raise ValueError(f"{shown(text)} is not possible; write off")
         return {cls.short: text}
 
-    type: Annotated[str, choice("http", "tcp", "grpc")] = key(
+    type: Annotated[str, choice("http", "tcp", "grpc", "udp", "dns")] = key(
         "http",
         description="http sends a request; tcp only opens a connection; grpc calls the health service grpc.health.v1 "
-        "over HTTP/2, and expects SERVING. http: a backend that hangs still accepts connections.",
+        "over HTTP/2, and expects SERVING; udp sends a datagram, and expects an answer; dns sends a DNS query over "
+        "UDP. http: a backend that hangs still accepts connections.",
     )
     path: Annotated[str, of("path", check_target)] = key(
         "/",
@@ -176,7 +201,29 @@ class HealthCheck(Base):
     )
     expect_text: Annotated[str, of("text", _expected_text)] | None = key(
         None,
-        description="Text that the response must contain in its first 64 KiB. Unset: only the status counts.",
+        description="Text that the response must contain in its first 64 KiB. Unset: only the status counts; for "
+        "the type udp, any answer passes.",
+    )
+    send: Annotated[str, of("text", _sent_text)] | None = key(
+        None,
+        description="For the type udp: the datagram, as text in UTF-8. Unset: `send_hex` has it.",
+        example="ping",
+    )
+    send_hex: Annotated[str, of("bytes in hex", _hex)] | None = key(
+        None,
+        description="For the type udp: the datagram in hex, with or without spaces. Unset: `send` has it.",
+        example="01 ff",
+    )
+    expect_hex: Annotated[str, of("bytes in hex", _hex)] | None = key(
+        None,
+        description="For the type udp: bytes that the answer must contain. Unset: only `expect_text` counts.",
+        example="01 ff",
+    )
+    name: Annotated[str, of("DNS name", _dns_name)] | None = key(
+        None,
+        description="For the type dns: a name whose A record is asked for. The answer must have the code NOERROR. "
+        "Unset: the check asks about the root, and any answer passes, because many servers know only their own zones.",
+        example="www.example.com",
     )
     service: Annotated[str, of("name of a service", _service)] = key(
         "",

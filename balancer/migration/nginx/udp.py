@@ -19,7 +19,7 @@ NOTES: Final = {
 }
 """Comments for a listener, by its mode."""
 _LEFT_OUT: Final = {
-    "health_check": "health checks send no datagrams; write a `health_check` over TCP or HTTP into the pool",
+    "health_check": "a check over UDP needs an answer; write `health_check: dns` or `{type: udp, send: TEXT}`",
     "limit_conn": "sessions of UDP are limited only in total; write `udp.max_sessions`, or a rate limit of connections",
 }
 

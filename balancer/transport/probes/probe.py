@@ -1,4 +1,5 @@
 """One health check of a backend: connect, make a TLS handshake if the check has TLS, and for HTTP or gRPC ask once.
+Over UDP, send one datagram and read one answer.
 
 Invariant: whatever the backend does, the check ends in time with a ProbeResult. A check keeps at most one head and 64
 KiB in memory. All checks together use at most about 10 ms in each turn of the event loop. Time in which this process
@@ -25,9 +26,11 @@ from balancer.errors import ProtocolError
 from balancer.protocols.http1.framing import LAST_CHUNK, ChunkedDecoder
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, UNTIL_CLOSE
 from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
+from balancer.transport.probes.datagram_check import DatagramCheck
 from balancer.transport.probes.farewell import close, farewells
 from balancer.transport.probes.question import FailedError, TextSearch, cut, fields_of, host_of, judge_status
 from balancer.transport.scheduling.timers import LATE
+from balancer.transport.sockets.datagrams import DATAGRAM_MAX, peer_of
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
 from balancer.transport.sockets.socket_state import RESET, is_local_failure
 from balancer.transport.tls.contexts import lacks_agreement
@@ -113,6 +116,7 @@ class _Probe:
         "_began",
         "_buffer",
         "_check",
+        "_datagram",
         "_deadline",
         "_decoder",
         "_deferred",
@@ -157,6 +161,7 @@ class _Probe:
         self._left = NO_BODY
         self._decoder: ChunkedDecoder | None = None
         self._http2: Http2Check | None = None
+        self._datagram = DatagramCheck(check) if check.is_udp else None
         self.waiting = "connection"
         self.done: asyncio.Future[ProbeResult] = loop.create_future()
 
@@ -170,8 +175,9 @@ class _Probe:
                 family = socket.AF_INET6 if ":" in host else socket.AF_INET
                 # This raises OSError for a host name; a DNS lookup would block.
                 socket.inet_pton(family, host.partition("%")[0])
-                address = host, self._check.port or port  # type: ignore[assignment]
-            sock = self._sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                address = peer_of(host, self._check.port or port)  # type: ignore[assignment]
+            kind = socket.SOCK_STREAM if self._datagram is None else socket.SOCK_DGRAM
+            sock = self._sock = socket.socket(family, kind | socket.SOCK_NONBLOCK)
             self._fd = sock.fileno()
             number = sock.connect_ex(address)
             self._loop.add_writer(self._fd, self._on_event)
@@ -205,7 +211,7 @@ class _Probe:
         self, passed: bool, evidence: str, *, ours: bool = False, answered: bool = False, unanswered: bool = False
     ) -> None:
         """End the check. If the backend has not `answered`, reset the connection."""
-        sock = self._let_go() if answered else None
+        sock = self._let_go() if answered and self._datagram is None else None
         if sock is None:
             self.abort()
         elif self._check.type == "tcp":
@@ -219,7 +225,8 @@ class _Probe:
         self._finish(True, f"{what} in {_shown(max(0.001, monotonic() - self._began))}", answered=True)
 
     def _fail_by(self, error: OSError) -> None:
-        ours = is_local_failure(error, self._target.address[0])
+        is_icmp = self._datagram is not None and not self._writing  # EACCES then comes from another machine's firewall
+        ours = not is_icmp and is_local_failure(error, self._target.address[0])
         if error.errno == errno.EAGAIN:
             text = "its queue of connections is full"  # only a Unix socket causes this error
         elif error.errno is not None and error.errno > 0:
@@ -286,6 +293,13 @@ class _Probe:
         if number:
             raise OSError(number, os.strerror(number))
         version = self._target.proxy_protocol
+        if self._datagram is not None:
+            self.waiting = "answer"
+            header = header_for(version, None) if version == "v2" else b""  # version 1 cannot describe UDP
+            sock.send(header + self._datagram.datagram)
+            self._step = _Probe._receive
+            self._watch(writing=False)
+            return
         if version != "off":
             # The buffer of a new connection has space for the whole header.
             sock.send(header_for(version, _ends(sock) if version == "v1" else None))
@@ -343,6 +357,9 @@ class _Probe:
         self._watch(writing=False)
 
     def _receive(self, sock: socket.socket) -> None:
+        if self._datagram is not None:
+            self._pass(self._datagram.judge(sock.recv(DATAGRAM_MAX)))
+            return
         data = sock.recv(_READ)
         if not data:
             if self._search is not None and self._left == UNTIL_CLOSE:

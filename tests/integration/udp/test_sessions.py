@@ -140,6 +140,16 @@ def test_a_session_leaves_a_backend_that_fails_its_health_checks(open_site):
 
 
 @ci
+def test_a_session_leaves_a_backend_that_stops_answering_checks_over_udp(open_site):
+    site = open_site(pool={"health_check": {"type": "udp", "send": "ping", "interval": "500ms", "timeout": "500ms"}})
+    client = site.client()
+    backend, _ = client.way()
+    site.origin(backend).fall_silent()
+    site.scene.logged(reason="backend_unhealthy")
+    assert client.way()[0] != backend
+
+
+@ci
 def test_datagrams_are_dropped_and_counted_if_all_backends_are_gone(open_site):
     site = open_site()
     for origin in site.origins:

@@ -15,11 +15,11 @@ from balancer.telemetry.registry import Sample
 EVICTED = Sample(metrics.TERMINATIONS, ("dns", "balancer", "pick", errors.SESSION_EVICTED.reason), [3.0])
 
 
-def listeners(*samples: Sample, mode: str = "session") -> UdpListeners:
+def listeners(*samples: Sample, mode: str = "session", pools: tuple[model.Pool, ...] = ()) -> UdpListeners:
     counted = Aggregate()
     made = UdpListeners(counted, 0.0, LastMinute(counted, 0.0, metrics.TERMINATIONS))
     listener = model.Listener(name="dns", bind=(), udp=model.Udp(pool="servers", mode=mode))
-    made.configure(model.Config(listeners=(listener,), routes=(), pools=()))
+    made.configure(model.Config(listeners=(listener,), routes=(), pools=pools))
     counted.add(0, list(samples))
     return made
 
@@ -47,3 +47,12 @@ def test_only_pools_of_udp_get_advice_for_udp() -> None:
     assert "udp.retry_after" in of_udp.remedy
     assert "first_byte" not in of_udp.remedy
     assert of_http.remedy == remedy
+
+
+@pytest.mark.parametrize("kind", ["tcp", "dns"])
+def test_a_failing_check_over_tcp_is_named_as_a_possible_cause(kind: str) -> None:
+    backends = (model.Backend(name="a", host="a", port=53),)
+    pool = model.Pool(name="servers", backends=backends, health_check=model.HealthCheck(type=kind))
+    down = problem_kinds.POOL_DOWN.problem("a is unhealthy, because its health checks fail", pool="servers")
+    [problem] = listeners(pools=(pool,)).reworded([down])
+    assert problem.remedy.startswith("The health check uses TCP") == (kind == "tcp")

@@ -55,7 +55,7 @@ def test_nginx_without_a_loss(tmp_path: Path, server: str, upstream: str, udp: A
         ("proxy_requests 5;", "not for a number of datagrams"),
         ("proxy_responses many;", "proxy_responses many"),
         ("proxy_next_upstream_timeout 1s;", "proxy_next_upstream_timeout 1s"),
-        ("health_check udp;", "health checks send no datagrams"),
+        ("health_check udp;", "a check over UDP needs an answer"),
         ("limit_conn clients 1;", "write `udp.max_sessions`"),
         ("proxy_bind $remote_addr transparent;", "proxy_bind"),
     ],

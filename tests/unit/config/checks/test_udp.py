@@ -26,7 +26,7 @@ def assert_has(found: list[Problem], path: str, message: str, warning: bool) -> 
 def test_a_file_with_only_udp_needs_no_routes() -> None:
     assert problems() == []
     assert problems("udp: {pool: dns, mode: query, answers: 2, retry_after: 2s}, allow: [10.0.0.0/8]") == []
-    assert problems(pool=f"{ONE}, proxy_protocol: v2, sticky: address, health_check: tcp") == []
+    assert problems(pool=f"{ONE}, proxy_protocol: v2, sticky: address, health_check: dns") == []
 
 
 def test_udp_shares_a_port_with_tcp_but_not_with_udp() -> None:
@@ -96,11 +96,32 @@ def test_single_datagrams_have_no_sessions_to_balance() -> None:
         ("queue_timeout: 2s", "datagrams never wait", True),
         ("timeouts: {connect: 1s}", "write udp.retry_after", True),
         ("tunnel_idle: 1m", "write udp.idle", True),
-        ("health_check: /healthz", "sends its requests over TCP to the port of the datagrams", True),
+        ("health_check: /healthz", "connects over TCP to the port of the datagrams", True),
+        ("health_check: tcp", "backends that only speak UDP fail it", True),
+        ("health_check: udp", "needs a datagram that the backends answer", False),
     ],
 )
 def test_mistakes_of_a_pool(setting: str, message: str, warning: bool) -> None:
     assert_has(problems(pool=f"{ONE}, {setting}"), f"pools.dns.{setting.partition(':')[0]}", message, warning)
+
+
+@pytest.mark.parametrize(
+    ("check", "key", "message"),
+    [
+        ("port: 1, send: ping", "send", "write type: udp"),
+        ("type: udp, send: a, name: b", "name", "write type: dns"),
+        ("type: udp, send: a, send_hex: '00'", "send_hex", "remove send or send_hex"),
+        ("type: udp, send_hex: 0xff", "send_hex", "two digits for each byte"),
+        ("type: udp, send: a, expect_hex: ''", "expect_hex", "1 to 8,192 bytes"),
+        ("type: udp, send: a, tls: {}", "tls", "sends one datagram"),
+        ("type: dns, host: a.test", "host", "`name` is what to ask about"),
+        ("type: dns, expect_text: a", "expect_text", "says nothing"),
+        ("type: dns, name: a..test", "name", "is not a DNS name"),
+    ],
+)
+def test_mistakes_of_a_check_over_udp(check: str, key: str, message: str) -> None:
+    [problem] = problems(pool=f"{ONE}, health_check: {{{check}}}")
+    assert_has([problem], f"pools.dns.health_check.{key}", message, False)
 
 
 def test_a_backend_needs_a_port() -> None:
