@@ -14,6 +14,7 @@ PACKAGES = {
     "chromium": "chromium",
     "dovecot": "dovecot-imapd",
     "curl": "curl",
+    "eapol_test": "eapoltest",
     "etcd": "etcd-server",
     "fail2ban-regex": "fail2ban",
     "h2load": "nghttp2-client",
