@@ -50,7 +50,7 @@ DROPS = {
     ),
     Drop.RECEIVE_BUFFER_FULL: Cause(
         "they arrive faster than the workers read them, and the kernel's buffer is full",
-        "For bursts, raise `net.core.rmem_max` to 4194304, if it is lower. For a lasting load, give the balancer "
+        "For bursts, raise `net.core.rmem_max`, unless root starts the balancer. For a lasting load, give the balancer "
         "more CPU cores and raise `workers`. Both need a restart.",
     ),
 }
