@@ -68,6 +68,9 @@ class BackendCounters:
         if seconds != UNTIMED:
             observe(self.duration, seconds)
 
+    def count_untimed(self) -> None:
+        self.untimed += 1
+
     def count_unusual(self, outcome: Outcome, status: int, head_at: float, now: float, *, excused: bool) -> bool:
         """Count an attempt that did not end with a whole response below 500. Its head arrived at `head_at`. Return
         whether the backend has ended it without a response, for example with a reset.

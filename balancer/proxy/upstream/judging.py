@@ -67,7 +67,7 @@ def judge(
     elif status:
         backend.answered_target = target
         if status < 300 and first_byte == UNTIMED:
-            counters.untimed += 1
+            counters.count_untimed()
         elif status < 300:  # redirects and errors may be fast because the backend did less work
             counters.first_byte += first_byte
             counters.last_first_byte = first_byte
