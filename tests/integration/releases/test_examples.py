@@ -180,7 +180,8 @@ def with_own_servers(text: str, tcp_port: int, stack: ExitStack) -> str:
     """The example for UDP with free ports, and with servers of the test. TCP gets a pool of its own."""
     text = re.sub(r"bind: 127\.0\.0\.1:\d+", "bind: 127.0.0.1:0", text)
     origin = stack.enter_context(closing(UdpOrigin()))
-    text = re.sub(r"backends: \[.*\]", f"backends: [{origin.address}]", text).replace("    health_check: tcp\n", "")
+    text = re.sub(r"backends: \[.*\]", f"backends: [{origin.address}]", text)
+    text = re.sub(r"    health_check: dns.*\n", "", text)
     return text.replace("tcp: dns", "tcp: web") + f"  web: {{backends: [127.0.0.1:{tcp_port}], health_check: tcp}}\n"
 
 
@@ -229,6 +230,6 @@ def test_each_example_serves_its_requests(example: str, tmp_path: Path, monkeypa
             assert (found, wanted in (location or body)) == (status, True), (target, found, location, body)
         if example == "grpc.yaml":
             assert grpc_health.ask(daemon.address("web")) == grpc_health.ANSWERS
-        for listener in ("dns", "syslog", "vpn") if example == "udp.yaml" else ():
+        for listener in ("dns", "syslog", "radius", "vpn") if example == "udp.yaml" else ():
             assert stack.enter_context(closing(UdpClient(daemon.address(listener)))).way()
         assert daemon.stop() == 0
