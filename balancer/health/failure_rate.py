@@ -128,17 +128,6 @@ class FailureRates:
         requests, failures = sum(each.requests for each in others), sum(each.failures for each in others)
         return requests - failures >= ANSWERS_MIN and failures < MIN_GAP * requests
 
-    def is_usual(self, slot: int, streak: int) -> bool:
-        """Whether `streak` failures in a row could be mere chance. This is the case only if failures are frequent both
-        at this backend and in the rest of the pool.
-        """
-        whole = self._sums[slot]
-        own, others = whole.requests - streak, self._total_requests - whole.requests
-        if min(own, others) < MIN_REQUESTS:
-            return False
-        rate = min((whole.failures - streak) / own, (self._total_failures - whole.failures) / others)
-        return rate**streak > CHANCE
-
     def suspects(self) -> list[int]:
         """Return the backends that may be outliers, the worst first. O(backends with traffic)."""
         rates = [

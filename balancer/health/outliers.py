@@ -117,7 +117,7 @@ class OutlierDetector:
         self._streaks[slot], self._failed_at[slot] = streak, now
         self._rates.add(slot, 1 + max(0, succeeded), 1)
         limit = self._settings.consecutive_failures
-        if limit is not None and streak >= limit and not self._rates.is_usual(slot, streak):
+        if limit is not None and streak >= limit:
             return self._propose(slot, "consecutive_failures", f"{streak} failures in a row, last {reason}", now)
         return []
 

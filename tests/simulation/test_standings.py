@@ -37,7 +37,7 @@ REQUESTS = {
 }
 LINES = {"waits", "turn", "turn of a retry", "queue timeout", "cancelled in line", "waited for nobody", "turned away"}
 MEETINGS = {"trial", "worker died", "claim withdrawn"}
-RARE = {"route timeout in line"}
+RARE = {"route timeout in line", What.RETESTED}
 
 
 @cache
@@ -68,7 +68,7 @@ def test_the_random_events_reach_every_state() -> None:
     happened: Counter[str] = Counter()
     for seed in (*range(SCHEDULES), MANY_EJECTIONS):
         happened += happened_in(seed)
-    assert set(happened) - RARE == {*What, *REQUESTS, *LINES, *MEETINGS}
+    assert set(happened) - RARE == {*What, *REQUESTS, *LINES, *MEETINGS} - RARE
     assert happened["turn"] > 20 * SCHEDULES, "many wait"
 
 

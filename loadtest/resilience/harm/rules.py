@@ -13,7 +13,6 @@ from balancer.balancing import pool as pools
 from balancer.balancing.failover import Failover
 from balancer.config import model
 from balancer.health import headroom, latency_outliers, pool_standings
-from balancer.health.failure_rate import FailureRates
 from balancer.health.outliers import OutlierDetector
 from balancer.health.page_faults import PageFaults
 from balancer.health.pool_standings import PoolStandings
@@ -51,7 +50,6 @@ RULES: dict[str, Switch] = {
     "slow start": Switch(settings=lambda pool: replace(pool, slow_start=None)),
     "adaptive concurrency": Switch(settings=lambda pool: replace(pool, adaptive_concurrency=False)),
     "latency in a pair": _returns(latency_outliers, "_judge_of_two", None),
-    "chance streaks": _returns(FailureRates, "is_usual", False),
     "page hold-back": _patched(PageFaults, "failed", _count_at_once),
     "page avoidance": _returns(PageFaults, "avoided", []),
     "POST avoidance": _returns(RecentFailures, "avoided", set()),

@@ -86,14 +86,6 @@ def test_no_outlier_is_found_if_the_other_backends_have_too_few_requests() -> No
     assert outliers(rates((1000, 500))) == []
 
 
-def test_failures_in_a_row_count_as_usual_if_all_backends_failed_often_before() -> None:
-    assert rates((23, 13), (20, 10)).is_usual(0, 3)
-    assert not rates((22, 12), (20, 10)).is_usual(0, 3)
-    assert not rates((23, 13), (19, 10)).is_usual(0, 3)
-    assert not rates((23, 13), (20, 0)).is_usual(0, 3)
-    assert not rates((23, 3), (20, 20)).is_usual(0, 3)  # it failed no request before
-
-
 @pytest.mark.parametrize(
     ("others", "failing_now", "work"),
     [

@@ -59,15 +59,6 @@ def test_the_fifth_failure_in_a_row_ejects_a_backend() -> None:
     assert not made.is_ejected(1)
 
 
-@pytest.mark.parametrize(("others", "ejected"), [(0, True), (40, False)])
-def test_failures_in_a_row_eject_no_backend_if_all_fail_half_of_the_time(others: int, ejected: bool) -> None:
-    made = detector()
-    for slot in range(4):
-        for _ in range(40 if slot == 0 else others):
-            made.failed(slot, "upstream_reset", 1, 0.0)
-    assert bool(fail(made, 0, 5)) == ejected
-
-
 def test_a_success_before_a_failure_restarts_the_count() -> None:
     made = detector()
     for _ in range(10):

@@ -42,10 +42,19 @@ class Watched:
     ],
 )
 def test_the_more_requests_wait_elsewhere_the_more_it_takes(evidence: Evidence, is_silent: bool) -> None:
+    silence = Silence(0, 0.0)
+    for _ in range(2):
+        silence.look(0, 0.0, unanswered=5, waits=True, elapsed=1.0, after=AFTER)
+    silence.judge(evidence)
+    assert silence.silent == is_silent
+
+
+@pytest.mark.parametrize(("others_unanswered", "stays"), [(1, True), (5, False)])
+def test_a_silence_ends_when_its_evidence_is_clearly_gone(others_unanswered: int, stays: bool) -> None:
     backend = Watched()
-    backend.look(5, 1.0)
-    backend.silence.judge(evidence)
-    assert backend.silence.silent == is_silent
+    assert backend.look(5, 1.0)
+    backend.silence.judge(Evidence(5, 5, 1.0, 7, others_unanswered))
+    assert backend.silence.silent == stays
 
 
 def test_a_backend_is_silent_from_the_limit_until_its_next_answer() -> None:
