@@ -3,7 +3,8 @@
 An input has a few connections on one poller, with and without TLS. Their protocols also act from inside their
 callbacks, on any connection. Peers split the wire anywhere, update keys, damage records and reset. The model:
 
-- Content arrives in order, and completely unless one side has broken the connection.
+- Content arrives in order, and completely unless one side has broken the connection. What the kernel had before a
+  reset arrives too.
 - A protocol gets nothing while it is paused or closed, or while a method of a transport runs.
 - Nothing stalls, `connection_lost` comes once, and no descriptor or protocol stays.
 
@@ -24,6 +25,7 @@ from balancer.transport.sockets.layer import _layer, extension
 from balancer.transport.sockets.layer.opening import Handshake
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign
+from tests.support.network.tls_records import HANDSHAKE
 from tests.support.network.transport_link import open_sockets
 from tests.support.network.wire_peer import (
     CLOSE_NOTIFY,
@@ -31,6 +33,7 @@ from tests.support.network.wire_peer import (
     INTERNAL_ERROR,
     NAME,
     RECORD,
+    TICKET,
     WARNING,
     WirePeer,
     own_context,
@@ -53,8 +56,9 @@ class Connection:
         self.world, self.random = world, world.random
         self.tls = self.random.choice(("", "1.2", "1.3"))
         self.sent, self.written = bytearray(), bytearray()  # by the peer, and by the protocol
-        self.got = self.losses = 0
-        self.paused = self.congested = self.closed = self.wrote_eof = self.got_eof = False
+        self.got = self.losses = self.arrived = 0  # `arrived`: what the kernel had for certain at a reset
+        self.paused = self.congested = self.closed = self.wrote_eof = self.got_eof = self.raised = False
+        self.half_closes = not self.tls or self.random.random() < 0.5
         self.peer_end = self.broken_by = ""
         self._owes_fin = False
         handshake = self._shake(ours, theirs)
@@ -63,10 +67,12 @@ class Connection:
         self.transport.start(self)
         if handshake is not None:
             self.transport.start_tls(handshake.tls, handshake.address, handshake.incoming.read())
+        if self.half_closes:
+            self.transport.allow_half_close()
 
     def _shake(self, ours: socket.socket, theirs: socket.socket) -> Handshake | None:
         self.sent += self._content()[:1000]
-        serves = self.random.random() < 0.5
+        serves = self._serves = self.random.random() < 0.5
         context = peer_context(self.tls, server_side=not serves) if self.tls else None
         self.peer = WirePeer(theirs, context, bytes(self.sent))
         if not self.tls:
@@ -100,7 +106,7 @@ class Connection:
 
     def _react(self) -> None:
         if self.world.is_wild and self.random.random() < 0.01:
-            self.broken_by = "exception"
+            self.broken_by, self.raised = "exception", True
             raise PlannedError
         while self.world.is_wild and self.random.random() < 0.4:
             self.random.choice((self, *self.world.connections)).act()
@@ -112,14 +118,14 @@ class Connection:
         self._react()
 
     def eof_received(self) -> bool:
-        ended = self.peer_end == "in order" or (not self.tls and self.peer_end)
+        ended = self.peer_end == "in order" or (self.half_closes and self.peer_end)
         self._called("eof_received", ended and not (self.paused or self.closed))
         check(self.got == len(self.sent) or self.peer_end == "reset", "the end comes before the content")
         self.got_eof = True
         self._react()
         stays_open = self.random.random() < 0.5
         self.paused = True
-        self.closed |= bool(self.tls) or not stays_open
+        self.closed |= not (self.half_closes and stays_open)
         return stays_open
 
     def pause_writing(self) -> None:
@@ -136,11 +142,8 @@ class Connection:
         self._called("connection_lost", self.closed or self.broken_by or (self.tls and self.peer_end))
         self.losses += 1
         check(error is None or self.broken_by, f"a sound connection is lost with {error!r}")
-        rest, is_end = self.transport.read_rest()
-        if self.tls and is_end:
-            check(self.peer_end == "in order", "read_rest reports a close_notify that was not sent")
-        if not (self.tls and self.closed):  # otherwise the layer has dropped content
-            check(rest == self.sent[self.got : self.got + len(rest)], "read_rest has wrong content")
+        if self.broken_by == "reset" and not self.closed and not self.raised:
+            check(self.got >= self.arrived, f"{self.got} of the {self.arrived} bytes before the reset are delivered")
         self._react()
 
     # ---- what the protocol does
@@ -178,7 +181,7 @@ class Connection:
         self.transport.set_write_buffer_limits(self.random.choice(SIZES))
 
     def _write_eof(self) -> None:
-        if not self.tls:
+        if self.half_closes:
             self.wrote_eof = True
             self.transport.write_eof()
 
@@ -223,6 +226,11 @@ class Connection:
     def _update_key(self) -> None:
         if self.tls == "1.3":
             self.peer.put(self.peer.key_update(requests_ours=self.random.random() < 0.5))
+            if not self._serves:  # with small records, a write can meet a ticket that has arrived in part
+                self.peer.put(self.peer.sealed(TICKET[:9], HANDSHAKE))
+                self.peer.unsent += self.peer.sealed(TICKET[9:], HANDSHAKE)
+                self.world.turn()
+                self.act()
 
     def _stall(self) -> None:
         self.peer.reads = not self.peer.reads
@@ -250,6 +258,8 @@ class Connection:
 
     def _reset(self) -> None:
         self.peer_end, self.broken_by = "reset", self.broken_by or "reset"
+        if self.peer.sock.family == socket.AF_UNIX and not self.peer.unsent:
+            self.arrived = len(self.sent)
         self.peer.reset()
 
     # ---- the end of an input
@@ -264,7 +274,7 @@ class Connection:
             return False
         if self.closed and self.tls and self.peer_end != "cut" and CLOSE_NOTIFY not in self.peer.alerts:
             return False
-        if not self.tls and (self.closed or self.wrote_eof) and not self.peer.end:
+        if (not self.tls if self.closed else self.wrote_eof) and not self.peer.end:  # TLS closes behind the answer
             return False
         if self.congested and not self.losses:
             return False

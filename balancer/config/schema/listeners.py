@@ -311,7 +311,8 @@ class Listener(Base):
     half_close: Annotated[str, choice("cancel", "allow")] = key(
         "cancel",
         description="What it means if a client closes its side of the connection after a complete request. cancel: "
-        "the client is gone, as in other proxies. allow: the client still reads the response, if it uses no TLS.",
+        "the client is gone, as in other proxies. allow: the client still reads the response. With TLS, this "
+        "needs the socket layer.",
     )
     ambiguous_path: Annotated[str, choice("reject", "keep")] = key(
         "reject",

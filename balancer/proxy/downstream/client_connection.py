@@ -17,6 +17,7 @@ from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.socket_state import RESET, readable, unsent
+from balancer.transport.sockets.transports import allow_half_close
 from balancer.transport.tls.client_certificate import ClientCertificate
 from balancer.transport.tls.contexts import hold_unread
 
@@ -84,6 +85,8 @@ class ClientConnection(ClientSide):
         self.transport.set_write_buffer_limits(HIGH_WATER)
         if self.listener.tls is not None:
             hold_unread(transport)
+            if self.listener.half_close:
+                allow_half_close(self.transport)
         if self.reported is not None:
             self.peer = self.reported.client
         else:
@@ -168,11 +171,19 @@ class ClientConnection(ClientSide):
         return self.requests - seen
 
     def end_sending(self) -> bool:
-        """Send a FIN in a tunnel. Return False for TLS, which cannot close only one direction."""
+        """Send a FIN in a tunnel. Return False if the transport cannot close only one direction."""
         if self.closed or self.transport.is_closing() or not self.transport.can_write_eof():
             return False
         self.transport.write_eof()
         return True
+
+    @property
+    def needs_last_input(self) -> bool:
+        """For the socket layer. Requests of a client that gets no more responses are not worth reading."""
+        return self.in_tunnel
+
+    def _serves_half_closed(self) -> bool:
+        return self.listener.half_close and self.transport.can_write_eof()
 
     # Each protocol implements the following methods.
 

@@ -38,9 +38,11 @@ from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.telemetry.cells import add
+from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
+from balancer.transport.sockets.salvage import deliver_rest
 from balancer.transport.sockets.socket_state import hung_up, unsent
-from balancer.transport.sockets.transports import write_last, yield_to_others
+from balancer.transport.sockets.transports import allow_half_close, write_last, yield_to_others
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
@@ -151,17 +153,19 @@ class Downstream(ClientConnection):
 
     def eof_received(self) -> bool:
         """Handle a FIN of the client. The client then counts as gone, except in a tunnel or with `half_close`."""
-        if self.state == BUSY and self.listener.half_close and self.listener.tls is None:
+        if self.state == BUSY and self._serves_half_closed():
             self.must_close = self.closes = True
             return True
         tunnel = None if self.exchange is None else self.exchange.tunnel
-        if tunnel is not None and self.listener.tls is None and tunnel.client_ended():
+        if tunnel is not None and self.transport.can_write_eof() and tunnel.client_ended():
             return True
         self._client_gone()
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
+        if self.state == IN_TUNNEL:
+            deliver_rest(self.transport, self.data_received, exc)
         self._client_gone()
         if self.logins is not None:
             self.logins.close()
@@ -220,10 +224,12 @@ class Downstream(ClientConnection):
         reading is paused.
         """
         fd = self.transport.get_extra_info("socket").fileno()
-        # In a tunnel, a FIN alone does not end the connection, because we must still forward the data before the FIN.
         if fd >= 0 and hung_up(fd, half_close=self.listener.half_close or self.state == IN_TUNNEL):
-            self._client_gone()
-            self.transport.abort()
+            if self.state == IN_TUNNEL:  # the end follows the rest of the data, which the kernel's buffer bounds
+                self.resume_reading()
+            else:
+                self._client_gone()
+                self.transport.abort()
             return
         if self.exchange is not None and not self.exchange.will_resume():
             # Resume reading here, because no other code does. Otherwise the receive window could stay full, and the
@@ -588,11 +594,23 @@ class Downstream(ClientConnection):
             self.state = LINGERING
             self._abort(whole=False)
 
+    def reset(self) -> None:
+        if not self._end_after_delivery(reset=True):
+            self.abort()
+
+    def _end_after_delivery(self, *, reset: bool) -> bool:
+        if self.closed or not end_after_delivery(self.transport, self.connection_lost, reset=reset):
+            return False
+        self.state = LINGERING
+        self._watch_until(self._watch_stall(monotonic(), self.listener.timeouts.send))
+        return True
+
     def open_tunnel(self, head: ResponseHead, edit: Edit | None, early: bytes) -> bytes:
         """Send the backend's 101 response, followed by the data in `early`. Return what the client has already sent."""
         self._chunked = False
         self._write(response_head(head, 1, False, b"", edit, body=early))
         self.state = IN_TUNNEL
+        allow_half_close(self.transport)
         ahead, self._ahead = self._ahead, b""
         self.bytes_in += len(ahead)
         self.resume_reading()
@@ -618,6 +636,8 @@ class Downstream(ClientConnection):
 
     def close(self) -> None:
         """Send what is still unsent, and then close the connection. Give up if the client stops reading."""
+        if self.state == IN_TUNNEL and self._end_after_delivery(reset=False):
+            return
         self.state = LINGERING
         if not self.closed:
             if self.transport.get_write_buffer_size():

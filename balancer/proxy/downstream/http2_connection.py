@@ -486,7 +486,7 @@ class Http2Connection(EndingConnection):
     def eof_received(self) -> bool:
         """Called when the client has sent a FIN. Unless `half_close` allows it, the client counts as gone."""
         under_way = self._streams or self._later
-        if under_way and self._state != LINGERING and self.listener.half_close and self.listener.tls is None:
+        if under_way and self._state != LINGERING and self._serves_half_closed():
             self._end(monotonic())
             return True
         return False

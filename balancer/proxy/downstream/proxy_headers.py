@@ -14,6 +14,7 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.client_time import received_within
+from balancer.transport.sockets.linux import SO_PEERNAME
 from balancer.transport.sockets.proxy_protocol import (
     HEADER_BYTES,
     ConnectionEnds,
@@ -98,5 +99,11 @@ async def _readable(connection: socket.socket) -> None:
 
 def peer_of(connection: socket.socket) -> str:
     """Return the address of the peer, or "" for a Unix socket. Raises OSError if the connection is already closed."""
-    name = connection.getpeername()
+    try:
+        name = connection.getpeername()
+    except OSError:  # the peer has reset the connection, but its data may still wait to be read
+        size, start, end = (16, 4, 8) if connection.family == socket.AF_INET else (28, 8, 24)  # ip(7), ipv6(7)
+        return socket.inet_ntop(
+            connection.family, connection.getsockopt(socket.SOL_SOCKET, SO_PEERNAME, size)[start:end]
+        )
     return str(name[0]) if isinstance(name, tuple) else ""

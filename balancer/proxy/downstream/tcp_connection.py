@@ -1,7 +1,8 @@
 """A client's connection to a TCP listener.
 
-Before there is a backend, the connection keeps what the client sends. If pools are chosen by server name, it first
-waits for the ClientHello. Afterwards, all bytes go through the tunnel of the `TcpExchange`.
+Before there is a backend, the connection keeps what the client sends, and an end or a reset behind it. If pools are
+chosen by server name, it first waits for the ClientHello. Afterwards, all bytes go through the tunnel of the
+`TcpExchange`.
 
 Invariant: each connection is reported once, when its exchange ends. `_over` is true from then on.
 """
@@ -23,14 +24,18 @@ from balancer.errors import (
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.tcp_exchange import TcpExchange
 from balancer.proxy.upstream.connections.tcp import keep_alive
+from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
+from balancer.transport.sockets.salvage import deliver_rest
 from balancer.transport.sockets.socket_state import hung_up, unsent
+from balancer.transport.sockets.transports import allow_half_close
 from balancer.transport.tls.client_hello import ClientHelloReader
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
     from balancer.proxy.exchange.listener_plan import ListenerPlan
     from balancer.proxy.exchange.route_plan import RoutePlan
+    from balancer.proxy.exchange.tunnel import Tunnel
 
 AHEAD_BYTES: Final = 64 * 1024  # after this number of bytes, reading from the client pauses until there is a backend
 END_POLL: Final = 1.0  # seconds between two checks whether the client has closed, while reading is paused
@@ -45,10 +50,12 @@ class TcpConnection(ClientConnection):
 
     __slots__ = (
         "_ahead",
+        "_broken",
         "_client_ended",
         "_encrypted",
         "_hello",
         "_limit",
+        "_lost_early",
         "_over",
         "_passed",
         "exchange",
@@ -73,6 +80,8 @@ class TcpConnection(ClientConnection):
         self.first_out = 0.0
         self._ahead = b""
         self._client_ended = False  # the client sent its FIN before there was a backend
+        self._lost_early = False  # the transport is gone, but `_ahead` still waits for a backend
+        self._broken = False  # the transport ended with an error
         self._encrypted = False  # whether the balancer decrypts the connection
         self._hello: ClientHelloReader | None = None
         self._over = False
@@ -87,6 +96,7 @@ class TcpConnection(ClientConnection):
         tls = transport.get_extra_info("ssl_object")
         if tls is not None:
             self._encrypted = True
+            allow_half_close(self.transport)
         self.exchange = TcpExchange(self, self.server)
         now = monotonic()
         refusal = self.server.admit(self, now)
@@ -116,6 +126,8 @@ class TcpConnection(ClientConnection):
         if tunnel is not None:
             tunnel.from_client(data)
         elif not self._over:
+            if not self._ahead:  # a PROXY header may need the addresses after the socket is closed
+                self.reported = self._addresses()
             self._ahead += data
             if self._hello is not None:
                 self._read_name(self._hello, data)
@@ -123,22 +135,33 @@ class TcpConnection(ClientConnection):
                 self.pause_reading()
 
     def eof_received(self) -> bool:
-        """Called when the client has sent a FIN. With TLS, this ends both directions."""
-        tunnel = self.exchange.tunnel
-        if not self._over and not self._encrypted:
-            if tunnel is not None and tunnel.client_ended():
+        """Called when the client has sent a FIN or a close_notify."""
+        tunnel, can_answer = self.exchange.tunnel, self.transport.can_write_eof()
+        if not self._over:
+            if tunnel is not None and can_answer and tunnel.client_ended():
                 return True
-            if tunnel is None and self._hello is None:
+            if tunnel is None and self._hello is None and (can_answer or self._ahead):
                 self._client_ended = True
-                return True
+                return can_answer
         self._gone(broken=False)
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._broken = exc is not None
+        if not self._over:
+            deliver_rest(self.transport, self.data_received, exc)
+        self.server.wheel.forget(self)
+        if self._ahead and self._hello is None and not self._over:
+            self._lost_early = True
+            return
         self.closed = True
-        self._gone(broken=exc is not None)
+        self._gone(broken=self._broken)
         self.server.wheel.forget(self)
         self.server.released(self)
+
+    @property
+    def needs_last_input(self) -> bool:
+        return not self._over
 
     def _gone(self, *, broken: bool) -> None:
         if not self._over:
@@ -194,13 +217,12 @@ class TcpConnection(ClientConnection):
 
     def _look_for_end(self) -> None:
         """Ask the kernel whether the client has reset the connection, which the event loop does not report while we do
-        not read.
+        not read. If so, read the rest, which the kernel's buffer bounds.
         """
+        if self.exchange.tunnel is None:
+            return
         fd = self.transport.get_extra_info("socket").fileno()
-        if fd >= 0 and hung_up(fd, half_close=True):
-            self._gone(broken=True)
-            self.transport.abort()
-        elif self.exchange.tunnel is not None and not self.exchange.will_resume():
+        if (fd >= 0 and hung_up(fd, half_close=True)) or not self.exchange.will_resume():
             self.resume_reading()
 
     # The way to a pool.
@@ -228,11 +250,18 @@ class TcpConnection(ClientConnection):
 
     # Called by the exchange.
 
-    def tunnel_opened(self) -> tuple[bytes, bool]:
-        """Give all data to the tunnel from now on. Return what the client has sent, and whether its FIN followed."""
+    def tunnel_opened(self) -> bytes:
+        """Give all data to the tunnel from now on. Return what the client has sent."""
         ahead, self._ahead = self._ahead, b""
+        self.closed |= self._lost_early
         self.resume_reading()
-        return ahead, self._client_ended
+        return ahead
+
+    def pass_on_early_end(self, tunnel: "Tunnel") -> None:
+        if self._client_ended:
+            tunnel.client_ended()
+        if self._lost_early:
+            self._gone(broken=self._broken)
 
     def send_body(self, content: bytes) -> None:
         size = len(content)
@@ -244,6 +273,9 @@ class TcpConnection(ClientConnection):
 
     def before_report(self) -> None:
         self._over = True
+        if self._lost_early:
+            self._lost_early, self.closed = False, True
+            self.server.loop.call_soon(self.server.released, self)  # the report still needs the exchange
 
     def pause_reading(self) -> None:
         if not self._paused and not self.closed and not self.transport.is_closing():
@@ -259,7 +291,7 @@ class TcpConnection(ClientConnection):
 
     def close(self) -> None:
         """Close the connection when everything is sent. Give up if the client stops reading."""
-        if not self.closed:
+        if not self.closed and not self._end_after_delivery(reset=False):
             now = monotonic()
             if unsent(self.transport):
                 self._limit_to(self._watch_stall(now, self.listener.timeouts.send))
@@ -269,11 +301,19 @@ class TcpConnection(ClientConnection):
             self.transport.close()
 
     def reset(self) -> None:
-        """Reset the connection. But if data for the client is still unsent, send this data first, and then a FIN."""
-        if not self.closed and unsent(self.transport):
+        """Reset the connection behind its data. If the transport cannot wait for that, close it instead."""
+        if self.closed or self._end_after_delivery(reset=True):
+            return
+        if unsent(self.transport):
             self.close()
         else:
             self.abort()
+
+    def _end_after_delivery(self, *, reset: bool) -> bool:
+        if not end_after_delivery(self.transport, self.connection_lost, reset=reset):
+            return False
+        self._limit_to(self._watch_stall(monotonic(), self.listener.timeouts.send))
+        return True
 
     def abort(self) -> None:
         if not self.closed:

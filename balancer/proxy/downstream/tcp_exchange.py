@@ -92,14 +92,10 @@ class TcpExchange(BaseExchange):
     def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
         assert self.destination is not None
         client, self._picked_at = self._client, self.attempt.started
-        tunnel = TcpTunnel(
-            client, self.attempt, self.destination.pool.tunnel_idle, self.ended, reset_client=client.reset
-        )
+        tunnel = TcpTunnel(client, self.attempt, self.destination.pool.tunnel_idle, self.ended)
         self._open_tunnel(tunnel)
-        from_client, client_ended = client.tunnel_opened()
-        tunnel.begin(from_client, content)
-        if client_ended:
-            tunnel.client_ended()
+        tunnel.begin(client.tunnel_opened(), content)
+        client.pass_on_early_end(tunnel)
 
     def on_data(self, content: bytes) -> None:
         assert self.tunnel is not None

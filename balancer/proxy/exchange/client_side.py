@@ -122,6 +122,10 @@ class ClientSide(Watched):
         """End a response that cannot be completed, in a way that the client notices."""
         raise NotImplementedError
 
+    def reset(self) -> None:
+        """Like `abort`, but behind the data that is under way, if the protocol allows that."""
+        self.abort()
+
     # Only for HTTP.
 
     @property

@@ -575,7 +575,7 @@ class Exchange(BaseExchange):
                 self.call.end_with(grpc.own_status(outcome, outcome.status, self._reset_code()))
             self.outcome = outcome
             self._finish(monotonic())
-            self.downstream.abort()
+            self.downstream.reset()
 
     def _can_send_status(self, call: grpc.Call) -> bool:
         if self._has_length or self.downstream.closed:

@@ -2,13 +2,16 @@
 response 101 (RFC 9110 section 7.8), or a whole TCP connection.
 
 A side that has sent a FIN can still receive data. So the FIN is passed on, and the other direction stays open. With
-TLS, both directions end together, because asyncio reads nothing after a close_notify.
+TLS, a close_notify counts as a FIN. Only the event loop's transports end both directions of TLS together.
+
+Invariant: an end or a reset reaches the other side behind all data that came before it.
 """
 
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from balancer.clock import monotonic
 from balancer.errors import RESET_BY_BACKEND, ROLE_LOST_IN_TUNNEL, TUNNEL_CLOSED, Outcome
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.stream import ResponseReceiver
@@ -72,7 +75,7 @@ class Tunnel(ResponseReceiver):
     def on_end(self, content: bytes, trailers: bytes) -> None:
         if not self._ended and self._client.end_sending():
             self._half_closed("backend", HALF_CLOSED_IDLE)
-        else:  # a client with TLS only notices the end if we close the connection
+        else:  # both sides have ended, or the client only notices the end if we close the connection
             self._stream.close_tunnel()
 
     def _half_closed(self, side: str, idle: float) -> None:
@@ -105,27 +108,14 @@ class TcpTunnel(Tunnel):
     result. If the client is gone, the keep-alive probes of TCP notice this.
     """
 
-    __slots__ = ("_reset_client",)
+    __slots__ = ()
 
     after_client = math.inf
 
-    def __init__(
-        self,
-        client: "ClientSide",
-        attempt: Attempt,
-        idle: float | None,
-        on_end: Callable[[Outcome], None],
-        *,
-        reset_client: Callable[[], None],
-    ) -> None:
-        super().__init__(client, attempt, idle, on_end)
-        self._reset_client = reset_client
-
     def _backend_reset(self, outcome: Outcome) -> None:
         self._on_end(outcome)
-        self._reset_client()
+        self._client.reset()
 
     def reset_backend(self) -> None:
-        """If data for the backend is still unsent, it gets that data and a FIN instead."""
-        if not self._stream.closed and not self._stream.unsent():
-            self._stream.abort()
+        if not self._stream.closed:
+            self._stream.reset_tunnel(monotonic())

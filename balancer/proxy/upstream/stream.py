@@ -160,6 +160,10 @@ class BackendStream(Watched):
         """Like `cancel`, but also drop data that is already on its way to the backend."""
         self.cancel()
 
+    def reset_tunnel(self, now: float) -> None:
+        """Like `release`, but the backend gets a reset behind the data."""
+        self.abort()
+
     def fail(self, outcome: Outcome, detail: str = "", status: int = 0) -> None:
         """End the stream with `on_error`, unless it has ended. For implementations."""
         receiver = self.receiver

@@ -13,11 +13,13 @@ import threading
 from contextlib import suppress
 from typing import Any, Final
 
-# From linux/fcntl.h, linux/memfd.h, linux/falloc.h and linux/tcp.h. They are the same on all architectures.
+# From linux/fcntl.h, linux/memfd.h, linux/falloc.h, linux/tcp.h and asm/socket.h. They are the same on all usual
+# architectures.
 F_ADD_SEALS: Final = 1033
 F_SEAL_SEAL: Final = 1
 F_SEAL_SHRINK: Final = 2
 F_SEAL_GROW: Final = 4
+SO_PEERNAME: Final = 28
 TCP_NOTSENT_LOWAT: Final = 25
 _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2

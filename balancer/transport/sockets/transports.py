@@ -26,7 +26,14 @@ def transports() -> LoopTransports:
 
 
 def is_layer(transport: asyncio.BaseTransport) -> bool:
-    return hasattr(transport, "read_rest")
+    return hasattr(transport, "write_last")
+
+
+def allow_half_close(transport: asyncio.Transport) -> None:
+    """Let each direction of TLS end alone, if the transport can do that. `can_write_eof` has the answer."""
+    allow = getattr(transport, "allow_half_close", None)
+    if allow is not None:
+        allow()
 
 
 def write_last(transport: asyncio.Transport, data: bytes) -> None:

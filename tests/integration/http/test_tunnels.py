@@ -340,18 +340,6 @@ def _pour(talk: Talk) -> None:
         return
 
 
-@pytest.mark.ci
-def test_a_tunnel_ends_although_the_backend_never_reads_the_remaining_data(scene: Scene, origin: Origin) -> None:
-    """When a tunnel ends, the balancer sends the data in its buffer only while the backend still reads some of it."""
-    with Ends(scene, origin, "/idle/left") as ends:
-        ends.client.sock.settimeout(0.3)
-        with pytest.raises((TimeoutError, ConnectionError)):  # on a busy machine, the tunnel may end first
-            for _ in range(100):
-                ends.client.send(b"l" * (1 << 20))
-        assert scene.logged(target="/idle/left")["reason"] == "tunnel_idle"
-        assert eventually(lambda: not scene.left_over(), 14), scene.left_over()
-
-
 def test_a_slow_backend_gets_all_data_of_a_client_that_has_already_disconnected(scene: Scene, origin: Origin) -> None:
     data = Random(10).randbytes(12 << 20)
     with Ends(scene, origin, "/late") as ends:

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from balancer.transport.sockets.layer.extension import TLS_MISSING
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.scripted import (
     PATIENCE,
@@ -120,6 +121,7 @@ def listeners() -> dict[str, object]:
         "late": {**bind, "timeouts": {"head": "1s", "body_idle": "1s", "keepalive_idle": "1s"}},
         "late-tls": {**bind, "tls": {"certificates": [first]}, "timeouts": {"head": "1s"}},
         "late-header": {**bind, "proxy_protocol": "127.0.0.1", "timeouts": {"head": "1s"}},
+        "half": {**bind, "tls": {"certificates": [first]}, "half_close": "allow"},
         "modern": {**bind, "tls": {"certificates": [first], "min_version": "1.3"}},
         "required": {**bind, "tls": {"certificates": [first], "client_ca": client_ca}},
         "optional": {**bind, "tls": {"certificates": [first], "client_ca": client_ca, "client_auth": "optional"}},
@@ -552,6 +554,14 @@ def test_a_slow_reader_gets_the_whole_body_if_the_backend_ends_it_by_closing(
         talk.send(request("/verified/until-close"))
         threading.Event().wait(0.4)
         assert talk.response().body == body
+
+
+@pytest.mark.skipif(bool(TLS_MISSING), reason=TLS_MISSING)
+def test_the_setting_half_close_also_applies_to_tls(scene: Scene) -> None:
+    with connect(scene, "half") as talk:
+        talk.send(request("/plain/allowed"))
+        socket.socket.shutdown(talk.sock, socket.SHUT_WR)  # the method of `ssl` would stop decrypting
+        assert talk.response().status == 200
 
 
 def test_a_body_is_incomplete_if_its_connection_ends_without_tls_close_notify(

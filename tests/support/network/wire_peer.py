@@ -21,6 +21,8 @@ NAME = "a.test"
 RECORD = 16384
 WARNING, FATAL = 1, 2
 CLOSE_NOTIFY, BAD_RECORD_MAC, INTERNAL_ERROR, NO_RENEGOTIATION = 0, 20, 80, 100
+# A NewSessionTicket (RFC 8446 section 4.6.1): its lifetime, age_add, an empty nonce, 50 bytes, and no extensions.
+TICKET = b"\x04\x00\x00\x3f" + (60).to_bytes(4) + bytes(5) + (50).to_bytes(2) + bytes(52)
 _KEY_UPDATE = 24
 _RANDOM = slice(11, 43)  # in the first record of each side
 

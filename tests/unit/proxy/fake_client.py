@@ -118,3 +118,6 @@ class FakeClient:
 
     def close(self) -> None:
         self.closed = True
+
+    def reset(self) -> None:
+        self.abort()

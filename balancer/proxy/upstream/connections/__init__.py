@@ -6,6 +6,5 @@
 - `fastcgi_parameters` describes a request to a script, and `script_errors` logs what the script complains about.
 - `login_connections` keeps the connections that belong to one client, and `requested_names` finds those for one host.
 - `stale_connections` decides whether a lost connection is a failure.
-- `salvage` reads the response that is left in a lost connection.
 - `small_reads` limits how much is read for a client that does not read.
 """

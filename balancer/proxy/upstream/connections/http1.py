@@ -143,7 +143,7 @@ class Http1Upstream(Upstream):
 
     def _switch(self, receiver: ResponseReceiver, head: ResponseHead, content: bytes) -> None:
         if self._upgrade and head.upgrade == b"websocket":
-            self.state = IN_TUNNEL
+            self._enter_tunnel()
             receiver.on_tunnel(head, content)
         else:
             self.fail(BAD_RESPONSE, "a 101 response without an upgrade request", head.status)

@@ -36,6 +36,7 @@ from balancer.proxy.upstream.connections.upstream import CUT_BODY, CUT_HEAD, cer
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 from balancer.transport.scheduling.timers import Watched
+from balancer.transport.sockets.salvage import deliver_rest
 from balancer.transport.sockets.socket_state import readable
 
 if TYPE_CHECKING:
@@ -159,6 +160,8 @@ class Http2Upstream(Watched):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.tls_problem = certificate_refusal(exc)
+        if not self.closed:
+            deliver_rest(self.transport, self.data_received, exc)
         self._end(None)
 
     def pause_writing(self) -> None:

@@ -27,12 +27,13 @@ from balancer.errors import (
 )
 from balancer.protocols.http1.message import ResponseHead
 from balancer.protocols.http1.response import announced_idle_timeout
-from balancer.proxy.upstream.connections.salvage import Salvage, salvage_for, unread
 from balancer.proxy.upstream.connections.small_reads import SmallReads
 from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
+from balancer.transport.sockets.lingering import end_after_delivery
+from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, readable, unsent
-from balancer.transport.sockets.transports import yield_to_others
+from balancer.transport.sockets.transports import allow_half_close, yield_to_others
 from balancer.transport.tls.contexts import hold_unread
 
 if TYPE_CHECKING:
@@ -49,8 +50,10 @@ ANSWERED: Final = 4
 LARGE_REQUEST: Final = 64 * 1024
 # When a read returns this number of bytes, there is usually more to read (see `yield_to_others`).
 FULL_READ: Final = 64 * 1024
-# If a backend does not read the last data of a tunnel for this number of seconds, we abort the connection.
-FLUSH_SECONDS: Final = 5.0
+# If a backend does not read the last data of a tunnel for this number of seconds, we reset the connection. A client
+# has the same time by default.
+FLUSH_SECONDS: Final = 30.0
+CLOSE_SECONDS: Final = 5.0  # for the close_notify of a backend that has all data
 CUT_BODY: Final = "the backend closed the connection inside the body"
 CUT_HEAD: Final = "the backend closed the connection before a response"
 # With TLS 1.3, a server checks our certificate after our side of the handshake is complete (RFC 8446 section 4.4.2.4).
@@ -128,7 +131,7 @@ class Upstream(BackendStream):
         raise NotImplementedError
 
     def eof_received(self) -> bool:
-        """Return whether the connection stays open for sending. That is only so in a tunnel without TLS."""
+        """Return whether the connection stays open for sending. That is only so in a tunnel."""
         receiver = self.receiver
         if receiver is None:
             # Leave the idle list now. Otherwise an attempt could take the connection before `connection_lost` runs.
@@ -138,31 +141,28 @@ class Upstream(BackendStream):
             self.closed = True
         elif self.state == IN_BODY:
             self._end_at_fin(receiver)
-        elif self.state == IN_TUNNEL and self.connections.tls is None:
+        elif self.state == IN_TUNNEL:
             if not self._got_fin:  # the same FIN is reported again when reading resumes
                 self._got_fin = True
                 receiver.on_end(b"", b"")
-            return not self.closed and not self.transport.is_closing()
+            return not self.closed and not self.transport.is_closing() and self.can_half_close()
         return False
 
     def _end_at_fin(self, receiver: ResponseReceiver) -> None:
         self.fail(UPSTREAM_TRUNCATED, CUT_BODY)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if exc is not None and self.receiver is not None and self._reads_response():
-            self.closed = True
-            self._read_rest()
+        was_open, self.closed = not self.closed, True
+        has_end = was_open and deliver_rest(self.transport, self.data_received, exc, self._salvage)
+        if has_end and self.receiver is not None:
+            self.eof_received()
         self._close_salvage()
-        self.closed = True
         self._wheel.forget(self)
         if self.receiver is None:
             self.connections.drop(self)
         elif self.state != ANSWERED:
             outcome, detail = self._loss(exc)
             self.fail(outcome, detail)
-
-    def _reads_response(self) -> bool:
-        return not self.closed and (self.state == AWAITING_HEAD or (self.state == IN_BODY and not self.paused))
 
     def _loss(self, error: Exception | None) -> tuple[Outcome, str]:
         """Return what the loss of the connection means for its stream. `error` is None after a FIN."""
@@ -178,17 +178,6 @@ class Upstream(BackendStream):
             return UPSTREAM_RESET, CUT_HEAD
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
         return STALE_CONNECTION, "a reused connection was closed before a response"
-
-    def _read_rest(self) -> None:
-        """Pass on the part of the response that the kernel still has."""
-        data, ended = unread(self.transport, self._salvage)
-        if data:
-            # A reset can look like a FIN here, and must not complete a body that was already under way.
-            ended = ended and self.state == AWAITING_HEAD
-            self._wheel.forget(self)
-            self.data_received(data)
-            if ended and self.receiver is not None and self.state == IN_BODY:
-                self._end_at_fin(self.receiver)
 
     def _close_salvage(self) -> None:
         if self._salvage is not None:
@@ -249,6 +238,10 @@ class Upstream(BackendStream):
         self._persists = head.keep_alive and (
             not had_body or (self._request_ended and not self.transport.get_write_buffer_size())
         )
+
+    def _enter_tunnel(self) -> None:
+        self.state = IN_TUNNEL
+        allow_half_close(self.transport)
 
     def _send_fin(self, content: bytes) -> None:
         if content:
@@ -313,7 +306,7 @@ class Upstream(BackendStream):
         if self.state == ANSWERED and self._persists:
             self.connections.give_back(self, now)
         elif self.state == IN_TUNNEL:
-            self._flush(now)
+            self._flush(now, reset=False)
         else:
             self.cancel()
 
@@ -327,16 +320,23 @@ class Upstream(BackendStream):
         self.reset()
         self.cancel()
 
-    def _flush(self, now: float) -> None:
-        """Send the rest of a tunnel's data while the backend continues to read, and then close the connection."""
+    def reset_tunnel(self, now: float) -> None:
+        if self.unsent():
+            self._flush(now, reset=True)
+        else:
+            self.abort()
+
+    def _flush(self, now: float, *, reset: bool) -> None:
+        """Send the rest of a tunnel's data while the backend continues to read, and then end the connection."""
         self.receiver = None
         self.connections.released()
         if not self.closed:
             self.closed = True
             self.connections.flushing[self] = None
-            self.transport.close()
             self._unflushed = unsent(self.transport)
-            self.deadline = now + FLUSH_SECONDS
+            self.deadline = now + (FLUSH_SECONDS if self._unflushed else CLOSE_SECONDS)
+            if not end_after_delivery(self.transport, self.connection_lost, reset=reset):
+                self.transport.close()
             self._wheel.watch(self)
 
     def _check_flush(self, now: float) -> None:
@@ -345,6 +345,8 @@ class Upstream(BackendStream):
             self._unflushed = left
             self.deadline = now + FLUSH_SECONDS
             self._wheel.watch(self)
+        elif left:
+            self.reset()  # a FIN would look like the end of the data
         else:
             self.transport.abort()
 

@@ -15,6 +15,8 @@ static int begin_close(Transport *self) {
     return self->unsent == 0 ? drained(self) : 0;
 }
 
+static bool can_half_close(Transport *self) { return self->ssl == NULL || self->half_closes; }
+
 static bool wants_input(Transport *self) {
     return self->reading || (self->closing && !self->ended && self->ssl != NULL && !self->peer_closed);
 }
@@ -24,6 +26,8 @@ static ssize_t receive(Transport *self, void *target, size_t most) {
     ssize_t size = recv(self->fd, target, most, 0);
     if (size < 0 && !would_block())
         return lose_by_errno(self, errno) < 0 ? -1 : NOTHING;
+    if (self->write_failed && (size < 0 || (size == 0 && self->was_cut)))
+        return lose(self, self->error) < 0 ? -1 : NOTHING;
     /* A short read has emptied the socket (epoll(7)), which saves a system call for each request. */
     if (size < 0 || (size > 0 && (size_t)size < most && !self->has_mark))
         self->readable = false;
@@ -39,9 +43,10 @@ static int deliver(Transport *self, PyObject *method, PyObject *argument) {
 
 /* If the protocol keeps the connection open, and resumes reading, it gets the end again. */
 static int deliver_end(Transport *self) {
+    self->got_end = true;
     int stays_open = notify(self, names.eof_received, NULL);
     self->reading = false; /* only now, or a protocol that resumes in `eof_received` would be called for ever */
-    return stays_open < 0 ? -1 : stays_open && self->ssl == NULL ? 0 : begin_close(self);
+    return stays_open < 0 ? -1 : stays_open && can_half_close(self) && !self->write_failed ? 0 : begin_close(self);
 }
 
 static int read_plain(Transport *self) {
@@ -77,19 +82,21 @@ static ssize_t take_early(Transport *self) {
     return size;
 }
 
-/* Only a close_notify is an end for the protocol. After a bare FIN, it gets just `connection_lost`, because anybody on
- * the way could have cut the data short. */
+/* Without `half_closes`, only a close_notify is an end for the protocol. After a bare FIN, it gets just
+ * `connection_lost`, because anybody on the way could have cut the data short. */
 static int read_encrypted(Transport *self) {
     if (self->peer_closed)
         return deliver_end(self);
     ssize_t size = self->early != NULL ? take_early(self) : receive(self, incoming.data, READ);
     if (size < 0)
         return size == NOTHING ? 0 : -1;
-    if (size == 0) {
-        self->peer_closed = self->closing = true;
+    if (size == 0 && !self->half_closes) {
+        self->peer_closed = self->closing = self->notified = true;
         self->reading = false;
         return self->unsent == 0 ? drained(self) : 0;
     }
+    if (size == 0)
+        self->peer_closed = true;
     bool was_reading = self->reading; /* content before a bad record is still delivered */
     const char *reason;
     PyObject *data = decrypt(self, (size_t)size, &reason);
@@ -100,6 +107,9 @@ static int read_encrypted(Transport *self) {
     if (!was_reading || PyBytes_GET_SIZE(data) == 0)
         Py_DECREF(data);
     else if (deliver(self, names.data_received, data) < 0)
+        return -1;
+    bool may_wait = self->held != NULL || self->closing || self->sends_fin;
+    if (may_wait && (send_held(self) < 0 || lift_back_pressure(self) < 0))
         return -1;
     if (!self->peer_closed || self->ended)
         return 0;
@@ -112,20 +122,4 @@ static int read_encrypted(Transport *self) {
 static int read_once(Transport *self) {
     int result = self->ssl != NULL ? read_encrypted(self) : self->is_buffered ? read_into_buffer(self) : read_plain(self);
     return result == 0 && self->readable && wants_input(self) ? enqueue(self) : result;
-}
-
-/* Returns what has arrived before the connection failed, and whether an end follows it. */
-static PyObject *read_rest(Transport *self, PyObject *Py_UNUSED(nothing)) {
-    char next;
-    const char *reason;
-    if (self->fd < 0 || !self->ended)
-        return Py_BuildValue("yO", "", Py_False);
-    ssize_t early = take_early(self), size = recv(self->fd, incoming.data + early, (size_t)(READ - early), 0);
-    if (self->ssl != NULL) {
-        PyObject *data = decrypt(self, (size_t)(early + Py_MAX(size, 0)), &reason);
-        return data == NULL ? NULL : Py_BuildValue("NO", data, self->peer_notified ? Py_True : Py_False);
-    }
-    PyObject *data = PyBytes_FromStringAndSize(incoming.data, Py_MAX(size, 0));
-    bool is_end = size == 0 || (size > 0 && recv(self->fd, &next, 1, 0) == 0);
-    return data == NULL ? NULL : Py_BuildValue("NO", data, is_end ? Py_True : Py_False);
 }

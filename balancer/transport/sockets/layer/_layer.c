@@ -36,8 +36,15 @@ static int finish_connecting(Transport *self) {
     int error = 0;
     if (self->has_mark && getsockopt(self->fd, SOL_SOCKET, SO_ERROR, &error, &(socklen_t){sizeof error}) < 0)
         error = errno;
-    if (error != 0)
-        return lose_by_errno(self, error);
+    if (error != 0) {
+        /* The peer may have accepted the connection, and sent something before its reset. */
+        if (recv(self->fd, &(char){0}, 1, MSG_PEEK) <= 0)
+            return lose_by_errno(self, error);
+        if (fail_output(self, error) < 0)
+            return -1;
+    }
+    if (self->ended)
+        return 0;
     self->connecting = false;
     return notify(self, names.connection_made, (PyObject *)self) < 0 ? -1 : 0;
 }
@@ -51,6 +58,8 @@ static int serve(Transport *self) {
     if (self->connecting && finish_connecting(self) < 0)
         return -1;
     if (writable && self->unsent > 0 && flush(self) < 0)
+        return -1;
+    if (self->write_failed && lift_back_pressure(self) < 0) /* a writer that waits might never read */
         return -1;
     return self->readable && wants_input(self) ? read_once(self) : 0;
 }
@@ -252,8 +261,8 @@ static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_layer", .m_s
 
 PyMODINIT_FUNC PyInit__layer(void) {
     if (!(INTERN(buffer_updated) && INTERN(connection_lost) && INTERN(connection_made) && INTERN(data_received) &&
-          INTERN(eof_received) && INTERN(get_buffer) && INTERN(pause_writing) && INTERN(resume) &&
-          INTERN(resume_writing)))
+          INTERN(eof_received) && INTERN(get_buffer) && INTERN(needs_last_input) && INTERN(pause_writing) &&
+          INTERN(resume) && INTERN(resume_writing)))
         return NULL;
     PyObject *module = PyModule_Create(&definition);
     if (module != NULL && (PyModule_AddType(module, &PollerType) < 0 || PyModule_AddType(module, &TransportType) < 0))

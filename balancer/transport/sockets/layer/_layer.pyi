@@ -11,7 +11,10 @@ def take_newest() -> int:
     """Return the address of the TLS connection that this thread has created since the last call, or 0."""
 
 class Transport(asyncio.Transport):
-    """It is its own `get_extra_info("socket")`. A write after `close` or `connection_lost` does nothing."""
+    """It is its own `get_extra_info("socket")`. A write after `close` or `connection_lost` does nothing.
+
+    After a failed write, the protocol still gets the input that has arrived, unless its `needs_last_input` is False.
+    """
 
     @property
     def family(self) -> int: ...
@@ -29,8 +32,10 @@ class Transport(asyncio.Transport):
     def write_last(self, data: bytes, /) -> None:
         """`write`, and without TLS `write_eof`."""
 
-    def read_rest(self) -> tuple[bytes, bool]:
-        """In `connection_lost`: return unread content, and whether a FIN follows it, or a close_notify with TLS."""
+    def allow_half_close(self) -> None:
+        """Let each direction of TLS end alone, as without TLS. `write_eof` sends a close_notify and a FIN, and either
+        of them from the peer causes `eof_received`.
+        """
 
 class Poller:
     """The event loop must call `turn` while `fileno` is readable. `failed` gets the exceptions of protocols."""

@@ -9,7 +9,7 @@ typedef struct ssl_st SSL;
 typedef struct bio_st BIO;
 typedef struct bio_method_st BIO_METHOD;
 
-enum { SSL_ERROR_WANT_READ = 2, SSL_ERROR_ZERO_RETURN = 6 };
+enum { SSL_ERROR_WANT_READ = 2, SSL_ERROR_ZERO_RETURN = 6, SSL_READING = 3 };
 enum { BIO_CTRL_FLUSH = 11, BIO_FLAGS_READ = 0x01, BIO_FLAGS_SHOULD_RETRY = 0x08, BIO_TYPE_SOURCE_SINK = 0x0400 };
 enum { CRYPTO_EX_INDEX_SSL = 0 };
 
@@ -30,9 +30,11 @@ enum { CRYPTO_EX_INDEX_SSL = 0 };
     F(unsigned long, ERR_peek_last_error, (void))                                                                      \
     F(const char *, ERR_reason_error_string, (unsigned long))                                                          \
     F(int, SSL_get_error, (const SSL *, int))                                                                          \
+    F(int, SSL_in_init, (const SSL *))                                                                                 \
     F(int, SSL_read, (SSL *, void *, int))                                                                             \
     F(void, SSL_set_bio, (SSL *, BIO *, BIO *))                                                                        \
     F(int, SSL_shutdown, (SSL *))                                                                                      \
+    F(int, SSL_want, (const SSL *))                                                                                    \
     F(int, SSL_write, (SSL *, const void *, int))
 
 #define DECLARE(result, name, parameters) result(*name) parameters;

@@ -1,17 +1,56 @@
 /* Sends bytes, and queues what the kernel does not take. The queue holds references, so many slow clients of one large
  * response share its memory.
+ *
+ * Invariant: a failed write ends only the output. The kernel keeps what has arrived before a reset, and the protocol
+ * reads that at its own pace before it gets the error.
  */
 #define PARTS 128 /* items of the queue in one system call */
 
 static bool would_block(void) { return errno == EAGAIN || errno == EWOULDBLOCK; }
 
+static bool needs_last_input(Transport *self) {
+    PyObject *answer = self->protocol == NULL ? NULL : PyObject_GetAttr(self->protocol, names.needs_last_input);
+    bool needs = answer != Py_False;
+    PyErr_Clear(); /* most protocols have no such attribute */
+    Py_XDECREF(answer);
+    return needs;
+}
+
+/* Ends the output because of the socket's error `number`. */
+static int fail_output(Transport *self, int number) {
+    /* Linux reports a reset that follows a FIN as EPIPE. ENOTCONN of `shutdown` leaves the error to the next read. */
+    bool was_cut = number != EPIPE && number != ENOTCONN;
+    bool may_have_input = self->reading || !was_cut || self->early != NULL || self->peer_closed ||
+                          recv(self->fd, &(char){0}, 1, MSG_PEEK) > 0;
+    if (!may_have_input || !needs_last_input(self) || self->got_end || self->closing)
+        return lose_by_errno(self, number);
+    Py_XSETREF(self->error, os_error(number));
+    if (self->error == NULL)
+        return -1;
+    self->write_failed = self->readable = self->has_mark = true;
+    self->was_cut = was_cut;
+    drop_output(self);
+    return enqueue(self);
+}
+
 /* Ends what waited for the queue to become empty. */
 static int drained(Transport *self) {
     if (self->closing)
-        return self->ssl == NULL || self->peer_closed ? lose(self, NULL) : 0;
-    if (self->sends_fin && shutdown(self->fd, SHUT_WR) < 0)
-        return lose_by_errno(self, errno);
-    return 0;
+        return self->ssl == NULL || self->peer_closed || self->write_failed ? lose(self, self->error) : 0;
+    if (!self->sends_fin || self->write_failed || (self->ssl != NULL && !self->notified))
+        return 0;
+    return shutdown(self->fd, SHUT_WR) < 0 ? fail_output(self, errno) : 0;
+}
+
+static size_t buffered(Transport *self) {
+    return self->unsent + (self->held == NULL ? 0 : (size_t)PyByteArray_GET_SIZE(self->held));
+}
+
+static int lift_back_pressure(Transport *self) {
+    if (!self->writing_paused || buffered(self) > self->high_water / 4 || self->ended)
+        return 0;
+    self->writing_paused = false;
+    return notify(self, names.resume_writing, NULL) < 0 ? -1 : 0;
 }
 
 /* Appends `bytes` to the queue. */
@@ -38,7 +77,7 @@ static int transmit(Transport *self, const char *data, size_t size, PyObject *ow
         if (result == (ssize_t)size)
             return 0;
         if (result < 0 && !would_block())
-            return lose_by_errno(self, errno);
+            return fail_output(self, errno);
         taken = result < 0 ? 0 : (size_t)result;
         if (!self->watches_output) {
             self->watches_output = true;
@@ -85,20 +124,15 @@ static int flush(Transport *self) {
         if (taken < 0 && would_block())
             break;
         if (taken < 0)
-            return lose_by_errno(self, errno);
+            return fail_output(self, errno);
         if (consume(self, (size_t)taken) < 0)
             return -1;
     }
-    if (self->unsent == 0 && drained(self) < 0)
-        return -1;
-    if (!self->writing_paused || self->unsent > self->high_water / 4 || self->ended)
-        return 0;
-    self->writing_paused = false;
-    return notify(self, names.resume_writing, NULL) < 0 ? -1 : 0;
+    return self->unsent == 0 && drained(self) < 0 ? -1 : lift_back_pressure(self);
 }
 
 static int apply_back_pressure(Transport *self) {
-    if (self->writing_paused || self->unsent <= self->high_water)
+    if (self->writing_paused || buffered(self) <= self->high_water)
         return 0;
     self->writing_paused = true;
     return notify(self, names.pause_writing, NULL) < 0 ? -1 : 0;

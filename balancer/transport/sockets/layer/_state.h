@@ -31,6 +31,7 @@ typedef struct {
     PyObject *output;     /* a list of the bytes that the kernel has not taken, or NULL */
     PyObject *ssl_object; /* owns `ssl` */
     PyObject *early;      /* records that arrived with the end of the handshake, or NULL */
+    PyObject *held;       /* a bytearray of content that OpenSSL takes only after more input, or NULL */
     SSL *ssl;             /* NULL without TLS */
     size_t sent;          /* of the first item of `output` */
     size_t unsent;        /* of all `output` */
@@ -54,15 +55,19 @@ typedef struct {
     bool writing_paused : 1;
     bool fin_follows : 1;    /* in `write_last` */
     bool sends_fin : 1;      /* `write_eof` was called */
+    bool got_end : 1;        /* `eof_received` was called */
+    bool write_failed : 1;   /* output is dropped, and `error` follows the input that has arrived */
+    bool was_cut : 1;        /* that write has taken the socket's error, so a read of 0 bytes is no FIN */
+    bool half_closes : 1;    /* TLS: `allow_half_close` was called */
+    bool notified : 1;       /* TLS: no close_notify is left to send */
     bool peer_closed : 1;    /* TLS: nothing more will arrive */
-    bool peer_notified : 1;  /* TLS: the reason is a close_notify */
     bool closing : 1;        /* the protocol reads and writes nothing more */
     bool ended : 1;          /* in `ended`, or past it */
 } Transport;
 
 static struct {
     PyObject *buffer_updated, *connection_lost, *connection_made, *data_received, *eof_received, *get_buffer;
-    PyObject *pause_writing, *resume, *resume_writing;
+    PyObject *needs_last_input, *pause_writing, *resume, *resume_writing;
 } names;
 
 /* A function of this extension that returns `int` gives -1 if it has set an exception, unless it says otherwise. */
@@ -90,6 +95,12 @@ static int enqueue(Transport *self) {
     return plan(self->poller);
 }
 
+static void drop_output(Transport *self) {
+    self->sent = self->unsent = 0;
+    Py_CLEAR(self->output);
+    Py_CLEAR(self->held);
+}
+
 /* Drops unsent data, and ends the connection because of `error`, which may be NULL. */
 static int lose(Transport *self, PyObject *error) {
     if (self->ended)
@@ -98,14 +109,15 @@ static int lose(Transport *self, PyObject *error) {
         return -1;
     self->ended = self->closing = true;
     self->reading = false;
-    self->error = Py_XNewRef(error);
-    self->sent = self->unsent = 0;
-    Py_CLEAR(self->output);
+    Py_XSETREF(self->error, Py_XNewRef(error));
+    drop_output(self);
     return plan(self->poller);
 }
 
+static PyObject *os_error(int number) { return PyObject_CallFunction(PyExc_OSError, "is", number, strerror(number)); }
+
 static int lose_by_errno(Transport *self, int number) {
-    PyObject *error = PyObject_CallFunction(PyExc_OSError, "is", number, strerror(number));
+    PyObject *error = os_error(number);
     int result = error == NULL ? -1 : lose(self, error);
     Py_XDECREF(error);
     return result;

@@ -4,6 +4,9 @@
  * system call carries many records, no write of OpenSSL has to be repeated, and a connection holds only the start of an
  * incomplete record.
  *
+ * OpenSSL writes nothing while a later handshake message, such as a session ticket, has arrived only in part. Content
+ * then waits in `held`, and a close_notify behind it, until `send_held` follows the next read.
+ *
  * Invariant: all connections share these buffers. Nothing that can run Python code, or release the GIL, comes between
  * filling a buffer and using it.
  */
@@ -84,13 +87,30 @@ static int lose_by_reason(Transport *self, const char *reason) {
 static int transmit_outgoing(Transport *self) {
     size_t size = outgoing.size;
     outgoing.size = 0;
-    return size == 0 || self->ended ? 0 : transmit(self, outgoing.data, size, NULL);
+    bool is_shut = self->ended || self->write_failed || (self->sends_fin && self->notified);
+    return size == 0 || is_shut ? 0 : transmit(self, outgoing.data, size, NULL);
+}
+
+static int hold(Transport *self, const char *data, size_t size) {
+    if (self->held == NULL)
+        return (self->held = PyByteArray_FromStringAndSize(data, (Py_ssize_t)size)) == NULL ? -1 : 0;
+    Py_ssize_t before = PyByteArray_GET_SIZE(self->held);
+    if (PyByteArray_Resize(self->held, before + (Py_ssize_t)size) < 0)
+        return -1;
+    memcpy(PyByteArray_AS_STRING(self->held) + before, data, size);
+    return 0;
 }
 
 static int encrypt_and_transmit(Transport *self, const char *data, size_t size) {
-    for (size_t at = 0; at < size && !self->ended;) {
+    if (self->held != NULL)
+        return hold(self, data, size);
+    for (size_t at = 0; at < size && !self->ended && !self->write_failed;) {
         int taken = openssl.SSL_write(self->ssl, data + at, (int)Py_MIN(size - at, RECORD));
         if (taken <= 0) {
+            if (openssl.SSL_in_init(self->ssl) && openssl.SSL_want(self->ssl) == SSL_READING && !self->peer_closed) {
+                int result = hold(self, data + at, size - at);
+                return transmit_outgoing(self) < 0 ? -1 : result;
+            }
             outgoing.size = 0;
             return lose_by_reason(self, take_reason());
         }
@@ -102,11 +122,25 @@ static int encrypt_and_transmit(Transport *self, const char *data, size_t size) 
 }
 
 static int send_close_notify(Transport *self) {
+    if (self->notified || self->held != NULL || (openssl.SSL_in_init(self->ssl) && !self->peer_closed))
+        return 0;
     if (openssl.SSL_shutdown(self->ssl) < 0) { /* the connection is broken, so no answer can come */
         openssl.ERR_clear_error();
         self->peer_closed = true;
     }
-    return transmit_outgoing(self);
+    int result = transmit_outgoing(self);
+    self->notified = true;
+    return result;
+}
+
+static int send_held(Transport *self) {
+    PyObject *held = self->held;
+    self->held = NULL;
+    int result = held == NULL ? 0 : encrypt_and_transmit(self, PyByteArray_AS_STRING(held), PyByteArray_GET_SIZE(held));
+    Py_XDECREF(held);
+    if (result < 0 || self->ended || self->notified || !(self->closing || self->sends_fin))
+        return result;
+    return send_close_notify(self) < 0 ? -1 : self->unsent == 0 ? drained(self) : 0;
 }
 
 /* Returns the content of the first `size` bytes of `incoming`, up to a close_notify or a failure. Sets `reason` to that
@@ -126,7 +160,7 @@ static PyObject *decrypt(Transport *self, size_t size, const char **reason) {
         }
         int kind = openssl.SSL_get_error(self->ssl, result);
         if (kind == SSL_ERROR_ZERO_RETURN)
-            self->peer_closed = self->peer_notified = true;
+            self->peer_closed = true;
         else if (kind != SSL_ERROR_WANT_READ)
             *reason = take_reason();
         else if (incoming.at < size) /* OpenSSL may stop after a record without content */

@@ -70,6 +70,8 @@ static int write_bytes(Transport *self, const char *data, size_t size, PyObject 
         PyErr_SetString(PyExc_RuntimeError, "write() must come between connection_made() and write_eof()");
         return -1;
     }
+    if (self->write_failed)
+        return 0;
     int result = self->ssl == NULL ? transmit(self, data, size, owner) : encrypt_and_transmit(self, data, size);
     return result < 0 ? -1 : apply_back_pressure(self);
 }
@@ -86,12 +88,23 @@ static PyObject *write_data(Transport *self, PyObject *data) {
 }
 
 static PyObject *write_eof(Transport *self, PyObject *Py_UNUSED(nothing)) {
-    if (self->ssl != NULL)
-        return PyErr_Format(PyExc_NotImplementedError, "TLS cannot close only one direction");
+    if (!can_half_close(self))
+        return PyErr_Format(PyExc_NotImplementedError, "with TLS, write_eof() needs allow_half_close()");
     if (self->sends_fin || self->closing)
         Py_RETURN_NONE;
     self->sends_fin = true;
+    if (self->ssl != NULL && send_close_notify(self) < 0)
+        return NULL;
     return none_unless(self->unsent == 0 ? drained(self) : 0);
+}
+
+static PyObject *can_write_eof(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    return PyBool_FromLong(can_half_close(self));
+}
+
+static PyObject *allow_half_close(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    self->half_closes = true;
+    Py_RETURN_NONE;
 }
 
 /* The FIN travels in the packet of the last data, which saves both sides a packet. */
@@ -128,8 +141,7 @@ static PyObject *close_in_order(Transport *self, PyObject *Py_UNUSED(nothing)) {
 static PyObject *close_now(Transport *self, PyObject *Py_UNUSED(nothing)) { return none_unless(lose(self, NULL)); }
 static PyObject *is_closing(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->closing); }
 static PyObject *is_reading(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->reading); }
-static PyObject *can_write_eof(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(!self->ssl); }
-static PyObject *unsent(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromSize_t(self->unsent); }
+static PyObject *unsent(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromSize_t(buffered(self)); }
 static PyObject *descriptor(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromLong(self->fd); }
 
 /* inet_ntop would take four times as long, because it calls sprintf. */
@@ -161,7 +173,14 @@ static PyObject *address_of(Transport *self, Address *address, int (*ask)(int, A
                          address->v6.sin6_scope_id);
 }
 
-static int ask_peer(int fd, Address *address) { return getpeername(fd, &address->any, &(socklen_t){sizeof *address}); }
+/* After a reset, `getpeername` fails, although data may wait to be read. SO_PEERNAME needs the exact size. */
+static int ask_peer(int fd, Address *address) {
+    if (getpeername(fd, &address->any, &(socklen_t){sizeof *address}) == 0 ||
+        getsockopt(fd, SOL_SOCKET, SO_PEERNAME, address, &(socklen_t){sizeof address->v6}) == 0)
+        return 0;
+    return getsockopt(fd, SOL_SOCKET, SO_PEERNAME, address, &(socklen_t){sizeof address->v4});
+}
+
 static int ask_own(int fd, Address *address) { return getsockname(fd, &address->any, &(socklen_t){sizeof *address}); }
 
 static PyObject *get_extra_info(Transport *self, PyObject *key) {
@@ -215,6 +234,7 @@ static void free_transport(Transport *self) {
     clear_transport(self);
     Py_XDECREF(self->output);
     Py_XDECREF(self->early);
+    Py_XDECREF(self->held);
     Py_XDECREF(self->poller);
     Py_TYPE(self)->tp_free(self);
 }
@@ -223,6 +243,7 @@ static void free_transport(Transport *self) {
 
 static PyMethodDef transport_methods[] = {
     METHOD("abort", close_now, METH_NOARGS),
+    METHOD("allow_half_close", allow_half_close, METH_NOARGS),
     METHOD("can_write_eof", can_write_eof, METH_NOARGS),
     METHOD("close", close_in_order, METH_NOARGS),
     METHOD("fileno", descriptor, METH_NOARGS),
@@ -231,7 +252,6 @@ static PyMethodDef transport_methods[] = {
     METHOD("is_closing", is_closing, METH_NOARGS),
     METHOD("is_reading", is_reading, METH_NOARGS),
     METHOD("pause_reading", pause_reading, METH_NOARGS),
-    METHOD("read_rest", read_rest, METH_NOARGS),
     METHOD("resume_reading", resume_reading, METH_NOARGS),
     METHOD("set_protocol", set_protocol, METH_O),
     METHOD("set_write_buffer_limits", set_write_buffer_limits, METH_O),

@@ -265,7 +265,7 @@ def test_a_tunnel_does_not_end_when_its_client_sends_a_fin_while_reading_is_paus
         assert ("abort" in transport.calls) == gone
         clients.close()
         downstream.on_deadline(monotonic())
-        assert "abort" in transport.calls
+        assert transport.calls[-1] == ("abort" if gone else "resume_reading")
 
 
 @pytest.mark.parametrize("outdated", [False, True])

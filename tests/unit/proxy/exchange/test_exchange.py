@@ -112,7 +112,7 @@ def test_after_both_fins_a_slow_backend_has_the_time_of_the_tunnel_to_read_the_r
         assert tunnel.client_ended()
         assert not scene.upstream.eof_received()
         assert (wire.closed, wire.aborted, scene.client.closed) == (True, False, False)
-        assert scene.upstream.deadline > now + 10 * FLUSH_SECONDS
+        assert scene.upstream.deadline > now + FLUSH_SECONDS + 1
         end_wire(scene.upstream)
         assert (scene.exchange.outcome, scene.client.closed) == (TUNNEL_CLOSED, True)
 

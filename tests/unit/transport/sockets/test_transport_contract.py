@@ -15,6 +15,7 @@ import ssl
 import weakref
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from itertools import product
 from pathlib import Path
 from random import Random
@@ -22,10 +23,12 @@ from typing import Any
 
 import pytest
 
-from balancer.proxy.upstream.connections.salvage import salvage_for, unread
 from balancer.transport.sockets.acceptor import Acceptor, accept_socket
 from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
+from balancer.transport.sockets.lingering import end_after_delivery
+from balancer.transport.sockets.salvage import deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET
+from balancer.transport.sockets.transports import allow_half_close
 from tests.support.network.tls_records import HANDSHAKE
 from tests.support.network.transport_link import PATIENCE, Case, Link, User, linked, unopened
 from tests.support.network.wire_peer import (
@@ -34,6 +37,7 @@ from tests.support.network.wire_peer import (
     FATAL,
     INTERNAL_ERROR,
     NO_RENEGOTIATION,
+    TICKET,
     WARNING,
 )
 
@@ -41,20 +45,23 @@ LARGE = Random(1).randbytes(1 << 20)  # more than the kernel takes after `narrow
 MADE, EOF, LOST = "connection_made", "eof_received", "connection_lost"
 
 
-def cases(*versions: str, roles: tuple[str, ...] = ("server", "client")) -> pytest.MarkDecorator:
+def cases(
+    *versions: str, roles: tuple[str, ...] = ("server", "client"), kinds: tuple[str, ...] = ("layer", "uvloop")
+) -> pytest.MarkDecorator:
     def marked(case: Case) -> Any:
         missing = (TLS_MISSING if case.tls else MISSING) if case.kind == "layer" else ""
         marks = [pytest.mark.skip(reason=missing)] if missing else []
         is_further = case.tls == "1.2" and "1.3" in versions
         return pytest.param(case, id=str(case), marks=[*marks, pytest.mark.ci] if is_further else marks)
 
-    rows = product(("layer", "uvloop"), versions, roles)
+    rows = product(kinds, versions, roles)
     return pytest.mark.parametrize("case", [marked(Case(*row)) for row in rows])
 
 
 every_case, plain, with_tls = cases("", "1.2", "1.3"), cases(""), cases("1.2", "1.3")
 # For properties in which neither the role nor the version of TLS has a part.
 as_server, as_client = cases("", "1.3", roles=("server",)), cases("", "1.3", roles=("client",))
+only_layer = partial(cases, roles=("client",), kinds=("layer",))
 
 
 def pause(user: User) -> None:
@@ -374,41 +381,103 @@ async def test_only_plain_uvloop_raises_for_a_write_after_connection_lost(case: 
         link.transport.abort()
 
 
+async def write_in_vain(link: Link, *, in_order: bool = False) -> None:
+    """The peer sends a last message and resets, while reading is paused. Then a write fails."""
+    pause(link.user)
+    link.peer.send(b"refused")
+    if in_order:
+        await end_in_order(link)
+    link.peer.reset()
+    await_reset(link.transport)
+    link.transport.write(b"upload")
+
+
 @cases("", "1.2", "1.3", roles=("client",))
 @pytest.mark.parametrize("in_order", [False, True])
-async def test_a_response_that_came_before_a_failed_write_can_be_read(case: Case, in_order: bool) -> None:
-    rest = []
-    async with linked(case) as link:
+async def test_input_that_came_before_a_failed_write_is_delivered(case: Case, in_order: bool) -> None:
+    """The layer waits until reading resumes. With uvloop, the protocol must call `deliver_rest`."""
+
+    def take_rest(user: User) -> None:
+        if deliver_rest(user.transport, user.data.extend, user.error, salvage):
+            user.calls.insert(-1, EOF)
+
+    async with linked(case, User(connection_lost=take_rest)) as link:
         salvage = salvage_for(link.transport) if case.tls else None
-        link.user.on[LOST] = lambda user: rest.append(unread(user.transport, salvage))
-        pause(link.user)  # uvloop writes later in its turn, and could read first
-        link.peer.send(b"refused")
-        if in_order:
-            await end_in_order(link)
-        link.peer.reset()
-        await_reset(link.transport)
-        link.transport.write(b"upload")
+        await write_in_vain(link, in_order=in_order)
+        if case.kind == "layer":
+            await link.settle()
+            assert (link.user.data, link.user.calls) == (b"", [MADE])
+            link.transport.resume_reading()
         await link.until(lambda: link.user.lost)
         if salvage is not None:
             salvage.close()
         assert isinstance(link.user.error, ConnectionError)
-        # The write has taken the error from the socket. So without TLS, a reset looks like a FIN.
-        assert rest == [(b"refused", in_order or not case.tls)]
+        assert (link.user.data, link.user.calls) == (b"refused", [MADE, EOF, LOST] if in_order else [MADE, LOST])
 
 
-@pytest.mark.skipif(bool(TLS_MISSING), reason=TLS_MISSING)
-async def test_the_layer_also_keeps_a_response_that_came_with_the_handshake() -> None:
-    def write_in_vain(user: User) -> None:
+@only_layer("", "1.3")
+async def test_a_failed_write_frees_a_writer_that_waits(case: Case) -> None:
+    async with linked(case, User(resume_writing=lambda user: user.transport.resume_reading())) as link:
+        narrow(link)
+        link.transport.write(LARGE)
+        await write_in_vain(link)
+        await link.until(lambda: link.user.lost)
+        assert (link.user.data, link.user.calls) == (b"refused", [MADE, "pause_writing", "resume_writing", LOST])
+
+
+@only_layer("")
+async def test_a_protocol_can_do_without_the_input_before_a_failed_write(case: Case) -> None:
+    class Indifferent(User):
+        needs_last_input = False
+
+    async with linked(case, Indifferent()) as link:
+        await write_in_vain(link)
+        await link.until(lambda: link.user.lost)
+        assert link.user.data == b""
+
+
+@only_layer("1.2")
+async def test_the_layer_also_keeps_a_response_that_came_with_the_handshake(case: Case) -> None:
+    def write_at_once(user: User) -> None:
         link.peer.reset()
         await_reset(user.transport)
         user.transport.write(b"upload")
 
-    rest = []
-    user = User(connection_made=write_in_vain, connection_lost=lambda user: rest.append(unread(user.transport, None)))
-    async with unopened(Case("layer", "1.2", "client"), user) as link:
+    async with unopened(case, User(connection_made=write_at_once)) as link:
         await link.begin(b"refused")
-        await link.until(lambda: user.lost)
-        assert rest == [(b"refused", False)]
+        await link.until(lambda: link.user.lost)
+        assert link.user.data == b"refused"
+
+
+@only_layer("")
+async def test_a_peer_that_sends_and_resets_before_the_connect_is_noticed_is_heard(case: Case) -> None:
+    async with unopened(case) as link:
+        opening = link.connect()
+        await asyncio.sleep(0)
+        link.listener.settimeout(PATIENCE)
+        link.meet(link.listener.accept()[0], b"too many clients")
+        link.peer.reset()
+        await opening
+        await link.until(lambda: link.user.lost)
+        assert (link.user.data, link.user.calls) == (b"too many clients", [MADE, LOST])
+
+
+@cases("", "1.3", roles=("server",))
+@pytest.mark.parametrize("reset", [False, True])
+async def test_an_end_can_wait_for_a_slow_peer_that_still_sends(case: Case, reset: bool) -> None:
+    async with linked(case) as link:
+        narrow(link)
+        pause(link.user)
+        link.transport.write(LARGE)
+        link.peer.send(LARGE)
+        waits = end_after_delivery(link.transport, link.user.connection_lost, reset=reset)
+        assert waits == (case.kind == "layer" or not case.tls)
+        if waits:
+            await link.until(lambda: not link.peer.unsent)
+            link.peer.reads = True
+            await link.until(lambda: link.user.lost and link.peer.end)
+            assert (link.peer.received, link.peer.end) == (LARGE, "reset" if reset else "FIN")
+            assert link.peer.alerts == ([CLOSE_NOTIFY] if case.tls and not reset else [])
 
 
 @as_server
@@ -446,7 +515,7 @@ async def test_a_lost_transport_lets_go_of_its_protocol(case: Case) -> None:
 @with_tls
 async def test_a_close_notify_is_an_end_and_is_answered(case: Case) -> None:
     async with linked(case) as link:
-        link.user.stays_open = True  # TLS has no half close
+        link.user.stays_open = True  # without effect, unless `allow_half_close` was called
         assert not link.transport.can_write_eof()
         assert link.transport.get_extra_info("ssl_object").version() == f"TLSv{case.tls}"
         await end_in_order(link)
@@ -456,13 +525,60 @@ async def test_a_close_notify_is_an_end_and_is_answered(case: Case) -> None:
 
 @with_tls
 async def test_a_bare_fin_is_no_end_of_the_content(case: Case) -> None:
-    rest = []
-    async with linked(case, User(connection_lost=lambda user: rest.append(unread(user.transport, None)))) as link:
+    async with linked(case) as link:
         link.peer.put(link.peer.sealed(b"whole") + link.peer.sealed(b"cut short")[:-1])
         link.peer.send_fin()
         await link.until(lambda: link.user.lost)
         assert (link.user.data, link.user.calls, link.user.error) == (b"whole", [MADE, LOST], None)
-        assert rest == [(b"", False)]
+
+
+@with_tls
+@pytest.mark.parametrize("is_bare", [False, True])
+async def test_only_the_layer_can_write_after_the_end_of_its_peer(case: Case, is_bare: bool) -> None:
+    async with linked(case) as link:
+        allow_half_close(link.transport)
+        assert link.transport.can_write_eof() == (case.kind == "layer")
+        if case.kind == "layer":
+            link.user.stays_open = True
+            link.peer.send_fin() if is_bare else await end_in_order(link)
+            await link.until(lambda: EOF in link.user.calls)
+            link.transport.write(b"answer")
+            link.transport.close()
+            await link.until(lambda: link.user.lost and link.peer.end)
+            assert (link.peer.received, link.peer.alerts, link.user.error) == (b"answer", [CLOSE_NOTIFY], None)
+
+
+@only_layer("1.2", "1.3")
+async def test_the_layer_reads_on_after_its_close_notify(case: Case) -> None:
+    async with linked(case) as link:
+        narrow(link)
+        allow_half_close(link.transport)
+        link.transport.write(LARGE)
+        link.transport.write_eof()
+        link.peer.reads = True
+        await link.until(lambda: link.peer.end)
+        assert (link.peer.received, link.peer.alerts, link.peer.end) == (LARGE, [CLOSE_NOTIFY], "FIN")
+        link.peer.send(b"answer")
+        await end_in_order(link)
+        await link.until(lambda: link.user.lost)
+        assert (link.user.data, link.user.calls[-2:], link.user.error) == (b"answer", [EOF, LOST], None)
+
+
+@only_layer("1.3")
+@pytest.mark.parametrize("content", [b"", LARGE], ids=["nothing", "content"])
+async def test_output_waits_for_a_session_ticket_that_has_arrived_in_part(case: Case, content: bytes) -> None:
+    async with linked(case) as link:
+        link.peer.put(link.peer.sealed(b"before") + link.peer.sealed(TICKET[:20], HANDSHAKE))
+        await link.until(lambda: link.user.data)
+        allow_half_close(link.transport)
+        link.transport.write(content[:5])
+        link.transport.write(content[5:])
+        link.transport.write_eof()
+        assert link.transport.get_write_buffer_size() == len(content)
+        link.peer.put(link.peer.sealed(TICKET[20:], HANDSHAKE))
+        await link.until(lambda: link.peer.end)
+        assert (link.peer.received, link.peer.alerts) == (content, [CLOSE_NOTIFY])
+        assert link.user.calls == ([MADE, "pause_writing", "resume_writing"] if content else [MADE])
 
 
 @with_tls
