@@ -16,7 +16,7 @@ from tests.installed import copy_checkout
 USUAL = (
     *("tests/conformance", "tests/integration/tls", "tests/integration/tcp"),
     *("tests/integration/http/test_exchanges.py", "tests/integration/http/test_large_bodies.py"),
-    "tests/integration/http2/test_http2_like_http1.py",
+    *("tests/integration/http2/test_http2_like_http1.py", "tests/fuzz/test_endings.py"),
     "--ignore=tests/integration/tcp/test_stream_servers.py",  # PostgreSQL's initdb hangs with the sanitizer's library
     *("-k", "not uses_limited_memory"),  # the sanitizer holds back freed memory
 )
