@@ -526,6 +526,12 @@ UPSTREAM_TRUNCATED = _row(
     cause="the backend closes connections in the middle of its answers",
     remedy="Look into the log of the application for crashes, for timeouts of its own, and for a wrong Content-Length.",
 )
+TLS_TRUNCATED = _row(  # other clients accept such an end, so the pool's settings may be to blame
+    "tls_truncated", _U, Phase.RESPONSE_BODY, 0,
+    cause="the backend ends bodies of unknown length without the close_notify of TLS",
+    remedy="If the backend always does so, set `require_close_notify: false` in `tls` of the pool. Otherwise look into "
+    "the log of the application for crashes.",
+)
 BAD_RESPONSE_BODY = _row(
     "bad_response_body", _U, Phase.RESPONSE_BODY, 0, counts=True,
     cause="the backend sends bodies that are not valid HTTP",

@@ -54,7 +54,10 @@ class Symptom(StrEnum):
 
 _OUTCOMES_OF = {
     Symptom.UNREACHABLE: (errors.CONNECT_FAILED, errors.CONNECT_TIMEOUT),
-    Symptom.TLS: (errors.TLS_FAILED, errors.TLS_NAME_REFUSED, errors.TLS_REFUSED, errors.TLS_RENEGOTIATION),
+    Symptom.TLS: (
+        *(errors.TLS_FAILED, errors.TLS_NAME_REFUSED, errors.TLS_REFUSED),
+        *(errors.TLS_RENEGOTIATION, errors.TLS_TRUNCATED),
+    ),
     Symptom.LATE: (
         *(errors.FIRST_BYTE_TIMEOUT, errors.ATTEMPT_TIMEOUT, errors.BODY_IDLE_TIMEOUT),
         *(errors.EXCHANGE_TIMEOUT, errors.BACKEND_UNHEALTHY),

@@ -21,6 +21,7 @@ class PoolTls(Struct, frozen=True, kw_only=True):
     key: str | None = None
     ciphers: str | None = None
     renegotiation: bool = False
+    require_close_notify: bool = True
     http: bool = True  # whether TLS handshakes announce HTTP/1.1; False for pools that get TCP connections
     http2: bool = False  # whether they announce HTTP/2 instead
 

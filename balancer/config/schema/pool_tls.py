@@ -51,6 +51,11 @@ class PoolTls(Base):
         description="Let backends renegotiate TLS 1.2, as IIS does to ask for a client certificate. false: few "
         "backends need it, and it has caused flaws of security.",
     )
+    require_close_notify: Boolean = key(
+        True,
+        description="A response with neither a length nor chunks is complete only if the backend ends TLS with a "
+        "close_notify. true: otherwise any machine in between could cut such a response short unnoticed.",
+    )
     cert: FilePath | None = key(
         None,
         description="PEM file with a client certificate and its chain, for backends that require one. Unset: no "

@@ -66,6 +66,7 @@ class ClientConnection(ssl.SSLObject):
 
 class _ClientContext(ssl.SSLContext):
     sslobject_class = ClientConnection
+    requires_close_notify = True
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **options: Any) -> ssl.SSLObject:
         connection = super().wrap_bio(incoming, outgoing, *args, **options)
@@ -161,10 +162,12 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     system. A certificate in `ca` need not be a root. Raises ValueError with the name of a file that cannot be used.
 
     Transports call `eof_received` only after a close_notify. If the connection is cut, they call only
-    `connection_lost`. A response that ends with its connection is then incomplete (RFC 9112 section 9.8).
+    `connection_lost`. A response that ends with its connection is then incomplete (RFC 9112 section 9.8), unless
+    the pool does not `require_close_notify`.
     """
     context = _ClientContext(ssl.PROTOCOL_TLS_CLIENT)
     _set_up(context, "1.2", ("h2",) if tls.http2 else _PROTOCOLS if tls.http else ())
+    context.requires_close_notify = tls.require_close_notify
     if tls.ciphers is not None:
         context.set_ciphers(f"{tls.ciphers}:{model.NEVER_OFFERED}")
     if tls.renegotiation:
@@ -180,6 +183,10 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
     if tls.cert is not None:
         load_pair(context, tls.cert, tls.key or tls.cert, files)
     return context
+
+
+def requires_close_notify(context: ssl.SSLContext) -> bool:
+    return not isinstance(context, _ClientContext) or context.requires_close_notify
 
 
 def lacks_agreement(error: ssl.SSLError) -> bool:

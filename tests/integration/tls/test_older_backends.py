@@ -11,7 +11,7 @@ import pytest
 from OpenSSL import SSL
 
 from tests.integration.tls.test_tls import server_side
-from tests.support.daemons.scripted import PATIENCE, Origin, Scene, ok
+from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, ok
 from tests.support.network.certificates import authority, issued
 
 
@@ -20,6 +20,11 @@ def with_ciphers(ciphers: str) -> Origin:
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(ciphers)
     return Origin(tls=context)
+
+
+def end_abruptly(talk: Talk, _: Message) -> None:
+    talk.send("HTTP/1.1 200 OK\r\n\r\nall")
+    talk.sock.shutdown(socket.SHUT_RDWR)  # no close_notify
 
 
 def renegotiate(sock: socket.socket, context: SSL.Context) -> None:
@@ -62,6 +67,9 @@ def renegotiating() -> Iterator[int]:
 def scene(renegotiating: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     cbc, anonymous = with_ciphers("ECDHE+AES+SHA256:!AESGCM"), with_ciphers("aNULL+ECDH:@SECLEVEL=0")
 
+    abrupt = Origin(tls=server_side("127.0.0.1"))
+    abrupt.on("/abrupt/x", end_abruptly)
+
     def pool(port: int, **tls: object) -> dict[str, object]:
         return {"backends": [f"127.0.0.1:{port}"], "tls": {"ca": str(authority().cert_path), **tls}}
 
@@ -70,6 +78,7 @@ def scene(renegotiating: int, tmp_path_factory: pytest.TempPathFactory) -> Itera
         "cbc-unverified": {**pool(cbc.port), "tls": {"verify": False}},
         "cbc-allowed": pool(cbc.port, ciphers="DEFAULT"),
         "anonymous": pool(anonymous.port, ciphers="ALL:@SECLEVEL=0"),
+        "abrupt": pool(abrupt.port, require_close_notify=False),
         "again": pool(renegotiating),
         "again-allowed": pool(renegotiating, renegotiation=True),
     }
@@ -78,7 +87,7 @@ def scene(renegotiating: int, tmp_path_factory: pytest.TempPathFactory) -> Itera
     scene = Scene(config, tmp_path_factory.mktemp("older"))
     yield scene
     scene.close()
-    for origin in (cbc, anonymous):
+    for origin in (cbc, anonymous, abrupt):
         origin.close()
 
 
@@ -89,6 +98,7 @@ def scene(renegotiating: int, tmp_path_factory: pytest.TempPathFactory) -> Itera
         ("cbc-unverified", 502, "tls_refused"),
         ("cbc-allowed", 200, "ok"),
         ("anonymous", 502, "tls_refused"),
+        ("abrupt", 200, "ok"),
         ("again", 502, "tls_renegotiation"),
         ("again-allowed", 200, "ok"),
     ],

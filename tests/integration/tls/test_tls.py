@@ -577,7 +577,7 @@ def test_a_body_is_incomplete_if_its_connection_ends_without_tls_close_notify(
         with pytest.raises(CutError) as cut:
             talk.response()
     assert cut.value.how == "reset"
-    assert scene.logged(target="/verified/truncated")["reason"] == "upstream_truncated"
+    assert scene.logged(target="/verified/truncated")["reason"] == "tls_truncated"
 
 
 def test_a_tls_client_that_stops_reading_occupies_limited_memory(scene: Scene, origins: dict[str, Origin]) -> None:

@@ -16,6 +16,7 @@ from balancer.telemetry.failures import attempt_failure, request_failed, shows_t
         ("reset_by_backend", 101, (True, True, True)),
         ("tls_name_refused", 0, (True, True, False)),
         ("tls_refused", 0, (True, True, False)),
+        ("tls_truncated", 200, (True, True, False)),
         ("tls_renegotiation", 0, (True, True, False)),
         ("role_lost_in_tunnel", 101, (True, True, False)),
         ("encoding_failed", 200, (True, False, False)),

@@ -4,7 +4,7 @@ connection can be reused (RFC 9112 sections 6, 7 and 9.3). Hot path.
 
 from typing import TYPE_CHECKING
 
-from balancer.errors import BAD_RESPONSE, ProtocolError
+from balancer.errors import BAD_RESPONSE, TLS_TRUNCATED, ProtocolError
 from balancer.protocols.http1.body import ResponseBody
 from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
 from balancer.protocols.http1.message import CHUNKED, ResponseHead
@@ -14,6 +14,7 @@ from balancer.protocols.http1.response import HEAD_BYTES, answered_status, parse
 from balancer.proxy.upstream.connections.upstream import ANSWERED, FULL_READ, IN_BODY, IN_TUNNEL, Upstream
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import ResponseReceiver
+from balancer.transport.tls.contexts import requires_close_notify
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.connections.pool import BackendConnections
@@ -193,6 +194,17 @@ class Http1Upstream(Upstream):
             receiver.on_end(b"", b"")
         else:
             super()._end_at_fin(receiver)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        tls, receiver, body = self.connections.tls, self.receiver, self._body
+        is_bare_fin = exc is None and not self.closed
+        if is_bare_fin and tls is not None and receiver is not None and body is not None and body.until_close:
+            self.closed = True
+            if requires_close_notify(tls):
+                self.fail(TLS_TRUNCATED, "the body ends without a close_notify (tls.require_close_notify of the pool)")
+            else:
+                self._end_at_fin(receiver)
+        super().connection_lost(exc)
 
     def _answered(self, *, clean: bool) -> None:
         """`clean` means that nothing follows the response."""
