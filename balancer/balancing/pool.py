@@ -119,7 +119,7 @@ class PoolState:
     - `doubtful`: backends that are eligible only because too few are usable.
     - `failed_pages`: the pages in `page_faults`. While this is empty, fast code skips `page_faults`.
     - `recent_failures`: which backends have failed in the last seconds. `failed_lately` is its table, for fast code.
-    - `is_pair`: two backends are usable. With only two, `page_faults` needs more evidence.
+    - `is_pair`: two backends are usable. With only two, `latency_outliers` needs more evidence.
     - `places`: the sum of the limits of the eligible backends.
     - `backoff_until`: if Retry-After has paused all eligible backends, the time when the first pause ends. Otherwise 0.
     """

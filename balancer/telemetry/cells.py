@@ -7,13 +7,19 @@ The layout of a list depends on the kind of its family (`telemetry.metrics`):
 - HISTOGRAM: one cell for each bound in BOUNDS, one cell for larger values, and the sum of all values.
 """
 
+import math
+from bisect import bisect_left
 from typing import Final
 
 from balancer.telemetry import metrics
 
 Cells = list[float]
 
-_BOUNDS: Final[tuple[float, ...]] = metrics.BOUNDS
+_BOUNDS: Final[tuple[float, ...]] = (*metrics.BOUNDS, math.inf)
+_FIRST: Final[float] = _BOUNDS[0]
+_MILLISECONDS: Final = 1000
+# For each whole millisecond, the lowest bucket that its values can have. The half millisecond allows for rounding.
+_STARTS: Final = bytes([bisect_left(_BOUNDS, (number - 0.5) / 1000) for number in range(_MILLISECONDS + 1)])
 
 
 def add(cells: Cells, index: int, amount: float = 1.0) -> None:
@@ -27,11 +33,11 @@ def count_status(codes: Cells, status: int) -> None:
 
 
 def observe(histogram: Cells, seconds: float) -> None:
-    """Add a value to a histogram. The search is linear, because frequent events are short and end in a low bucket."""
+    """Add a value to a histogram. A table shortens the search, of which each step costs about 25 instructions."""
     bucket = 0
-    for bound in _BOUNDS:
-        if seconds <= bound:
-            break
-        bucket += 1
+    if seconds > _FIRST:
+        bucket = _STARTS[int(seconds * 1000) if seconds < 1.0 else _MILLISECONDS]
+        while seconds > _BOUNDS[bucket]:
+            bucket += 1
     add(histogram, bucket)
     add(histogram, -1, seconds)

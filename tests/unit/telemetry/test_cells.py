@@ -8,7 +8,8 @@ from balancer.telemetry.metrics import BOUNDS
 
 
 def test_a_value_counts_in_the_first_bucket_whose_bound_it_does_not_exceed() -> None:
-    for seconds in (0.0, *BOUNDS, *(math.nextafter(bound, math.inf) for bound in BOUNDS), 1e6):
+    edges = [math.nextafter(bound, towards) for bound in BOUNDS for towards in (0.0, math.inf)]
+    for seconds in (*BOUNDS, *edges, *(number / 4000 for number in range(4400)), 1e6):
         histogram, expected = [0.0] * (len(BOUNDS) + 2), [0.0] * (len(BOUNDS) + 1)
         observe(histogram, seconds)
         expected[bisect_left(BOUNDS, seconds)] = 1
