@@ -249,3 +249,17 @@ def test_an_overload_suspends_the_rule(virtual: VirtualDaemon, monkeypatch: pyte
     bad.reply = SILENT
     assert shares(virtual, 12, 15) == [60] * 3
     assert [each["backends"] for each in virtual.events("pool.protections_suspended")] == [bad.address] * 2
+
+
+def test_clients_that_leave_a_silent_backend_do_not_make_their_page_a_long_poll(virtual: VirtualDaemon) -> None:
+    first, second, *_ = start(virtual, 1, 1, 1, 1)
+    virtual.traffic(8, 1)
+    first.reply = SILENT
+    calls = virtual.traffic(8, 6)
+    for call in calls:
+        call.leave()
+    reports = len(hangs(virtual))
+    second.reply = SILENT
+    virtual.traffic(8, 10)
+    assert silent(virtual) == [first.address, second.address]
+    assert first.address in [each["address"] for each in virtual.events("backend.hangs")[reports:]]

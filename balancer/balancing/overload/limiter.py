@@ -159,10 +159,15 @@ class Limiter:
         if self.places is not None and self.places.give_back(holder) and self._board is not None:
             self._board.ended(seconds, is_wasted=False)
 
-    def wasted(self, holder: object, request: tuple[bytes, bytes, int], seconds: float, now: float) -> None:
-        """Report an attempt that has ended as in WASTED. `request` has its method, target and client."""
+    def wasted(
+        self, holder: object, request: tuple[bytes, bytes, int], seconds: float, now: float, *, is_silent: bool = False
+    ) -> None:
+        """Report an attempt that has ended as in WASTED. `request` has its method, target and client.
+
+        If its backend `is_silent`, every page waits there, so the wait does not show a long poll.
+        """
         method, target, client = request
-        if self._is_long_poll(method, target, seconds, now):
+        if self.passes(method, target, now) if is_silent else self._is_long_poll(method, target, seconds, now):
             return
         decision = self._decision
         if self.places is None or not self.places.give_back(holder):

@@ -188,7 +188,8 @@ class Account(Waiter):
         """The attempt ends as in WASTED, after the backend had it for `seconds`. Call this before `settle`."""
         if self.is_listed:
             self._state.waiters.lose(self, now)
-        self._state.limiter.wasted(self, (self.method, self.target, client), seconds, now)
+        request = self.method, self.target, client
+        self._state.limiter.wasted(self, request, seconds, now, is_silent=self._backend.silent)
 
     def settle(self, outcome: Outcome, status: int, seconds: float, first_byte: float, now: float) -> None:
         """Count the attempt, which took `seconds`, and judge its backend. `status` is that of the response, or 0."""
