@@ -19,7 +19,7 @@ from balancer.health.standing import TRIAL_PATIENCE
 
 EVERY = 0.025  # seconds between two looks
 SAMPLE_EVERY = 0.1  # seconds between two samples for `Headroom`
-EXAMINES = 50e-6  # seconds between two searches for evidence, per waiting request; a search takes 2 us for each
+EXAMINES = 200e-6  # seconds between two searches for evidence, per waiting request; a search takes 2 us for each
 BACKENDS_PER_LOOK = 250
 """With more backends, the looks are rarer, so that they take at most 1 % of a worker's time. With 10,000 backends there
 is one look per second. That is enough, because a backend then gets only a few requests per second.
@@ -143,11 +143,12 @@ class PoolWatch:
     def _judge_suspects(self, now: float) -> dict[BackendState, Silence]:
         """Return the backends to hold back."""
         state = self._state
-        if now >= self._examine_at:
-            evidence, count = state.waiters.examine(self.suspects, now)
+        due = [backend for backend, silence in self.suspects.items() if silence.needs_verdict]
+        if due and now >= self._examine_at:
+            evidence, count = state.waiters.examine(due, now)
             self._examine_at = now + count * EXAMINES
-            for backend, silence in self.suspects.items():
-                silence.judge(evidence.get(backend, NO_EVIDENCE))
+            for backend in due:
+                self.suspects[backend].judge(evidence.get(backend, NO_EVIDENCE))
         silent = {backend: silence for backend, silence in self.suspects.items() if silence.silent}
         # Under a limit, backends are silent while they finish their backlog, and a silent one soon has no free place.
         if not silent or state.is_limited:

@@ -124,6 +124,7 @@ class KnownBackend:
         "answered_at",
         "busy",
         "evidence",
+        "failed_at",
         "failing_since",
         "kept",
         "name",
@@ -154,6 +155,7 @@ class KnownBackend:
         self.answered_at = -inf  # the last report of a successful request
         # For sticky pools: its first failure since it last worked, and whether it still failed after the grace period.
         self.failing_since: float | None = None
+        self.failed_at = -inf
         self.past_grace = False
         self.proven = False  # whether it was ever healthy, or its pool ever had no health checks
         self.up = False  # it is not ejected, and its health checks pass if it has any

@@ -35,6 +35,7 @@ _ANSWERED_WITHIN = 3.0
 # Seconds for which a failing backend keeps its sessions. Many troubles are shorter, and a session that moves loses its
 # login and crowds another backend for good.
 SESSION_GRACE = 5.0
+_FAULTS_APART = 120.0  # seconds between two separate faults; an idle backend cannot show that it worked in between
 
 # One tick raises the shares of at most this many backends. So no tick takes long, and 10,000 backends in slow start
 # still get their next share within four ticks.
@@ -390,8 +391,10 @@ class PoolStandings:
 
     def _note_result(self, known: KnownBackend, now: float, *, works: bool) -> None:
         """Only a failure ends the grace period, not time alone: a backend may be back long before its next check."""
-        since = now if known.failing_since is None else known.failing_since
+        is_new = not known.past_grace and now > known.failed_at + _FAULTS_APART
+        since = now if known.failing_since is None or is_new else known.failing_since
         known.failing_since = None if works else since
+        known.failed_at = known.failed_at if works else now
         past_grace = not works and now >= since + SESSION_GRACE
         if past_grace != known.past_grace:
             known.past_grace = past_grace

@@ -19,6 +19,7 @@ from balancer.health.failure_rate import chance_of
 WAITING_MIN = 5  # fewer requests may all be slow by chance
 CHANCE = 0.002  # five unanswered requests beside seven answered ones are less likely than this
 CHANCE_KEPT = 0.02  # for a silent backend, or each request in flight elsewhere could end and begin the silence
+JUDGED_EVERY = 0.25  # the most seconds between two verdicts; after a new request, the pause doubles from one look on
 USUAL_RATIO = 3.0
 USUAL_HALVES = 60.0  # seconds in which the remembered length of earlier silences halves
 PAUSE_MIN, PAUSE_MAX = 1.0, 60.0  # seconds between two trials; each pause is twice as long as the one before
@@ -50,6 +51,8 @@ class Silence:
 
     __slots__ = (
         "_heard",
+        "_asked_at",
+        "_judge_at",
         "_limit",
         "_pause",
         "_trial_in",
@@ -73,6 +76,7 @@ class Silence:
     def _restart(self) -> None:
         self.evidence = NO_EVIDENCE
         self.silent = False
+        self._asked_at = self._judge_at = 0.0  # values of `_watched`
         self.seconds = self._watched = self._pause = self._trial_in = 0.0
 
     def look(self, heard: int, waited: float, *, unanswered: int, waits: bool, elapsed: float, after: float) -> None:
@@ -92,6 +96,8 @@ class Silence:
             self._watched += elapsed if self._unanswered else 0.0
         elif not self.silent:
             self._restart()
+        if unanswered != self._unanswered:
+            self._asked_at = self._judge_at = self._watched
         self._heard, self._waited, self._unanswered = heard, waited, unanswered
         if USUAL_RATIO * self._usual <= after:
             self._usual = 0.0
@@ -101,7 +107,12 @@ class Silence:
     def is_suspect(self) -> bool:
         return self._unanswered >= WAITING_MIN and self._watched >= self._limit
 
+    @property
+    def needs_verdict(self) -> bool:
+        return self._watched >= self._judge_at
+
     def judge(self, evidence: Evidence) -> None:
+        self._judge_at = self._watched + min(self._watched - self._asked_at, JUDGED_EVERY)
         seconds = min(self._watched, evidence.seconds)
         self.evidence = evidence
         self.seconds = seconds if evidence.unanswered >= WAITING_MIN and seconds >= self._limit else 0.0

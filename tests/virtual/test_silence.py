@@ -72,12 +72,13 @@ def test_the_backend_stays_silent_when_its_clients_have_left(virtual: VirtualDae
     assert hangs(virtual) == []
 
 
-def test_impatient_clients_do_not_hide_a_hang(virtual: VirtualDaemon) -> None:
+@pytest.mark.parametrize("patience", [0.2, 6.0])
+def test_clients_that_leave_do_not_hide_a_hang(virtual: VirtualDaemon, patience: float) -> None:
     bad = start(virtual, 1, 1, 1)[0]
     bad.reply = SILENT
-    for _ in range(20):
+    for _ in range(18):
         call = virtual.begin()
-        virtual.advance(0.2)
+        virtual.loop.run_until(lambda call=call: call.done, patience)
         call.leave()
     assert silent(virtual) == [bad.address]
 
@@ -179,7 +180,7 @@ def test_the_only_backend_is_reported_if_it_hangs(virtual: VirtualDaemon) -> Non
     virtual.traffic(5, 1)
     virtual.advance(3.9)
     assert hangs(virtual) == []
-    virtual.advance(0.3)
+    virtual.advance(0.5)
     assert (hangs(virtual), silent(virtual)) == ([5], [])
 
 

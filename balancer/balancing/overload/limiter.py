@@ -164,7 +164,7 @@ class Limiter:
     ) -> None:
         """Report an attempt that has ended as in WASTED. `request` has its method, target and client.
 
-        If its backend `is_silent`, every page waits there, so the wait does not show a long poll.
+        `is_silent` means that its backend has answered nothing meanwhile. Then the wait does not show a long poll.
         """
         method, target, client = request
         if self.passes(method, target, now) if is_silent else self._is_long_poll(method, target, seconds, now):

@@ -189,7 +189,7 @@ class Account(Waiter):
         if self.is_listed:
             self._state.waiters.lose(self, now)
         request = self.method, self.target, client
-        self._state.limiter.wasted(self, request, seconds, now, is_silent=self._backend.silent)
+        self._state.limiter.wasted(self, request, seconds, now, is_silent=self._backend.heard == self.heard)
 
     def settle(self, outcome: Outcome, status: int, seconds: float, first_byte: float, now: float) -> None:
         """Count the attempt, which took `seconds`, and judge its backend. `status` is that of the response, or 0."""

@@ -95,7 +95,7 @@ class SilenceWatch:
             if backend.silent and backend not in pool.held:
                 self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1
                 _log_silence(events.BACKEND_SILENT, pool, backend, silence, now)
-            if _hangs(silence, pool.watch.usual):
+            if _hangs(silence, pool.watch.usual) and pool.plan.state.loads.own[backend.slot]:
                 _log_silence(events.BACKEND_HANGS, pool, backend, silence, now)
         if pool.plan.state.overloaded and now >= pool.suspension_logged_at + LOG_EVERY:
             _log_suspension(pool, now)

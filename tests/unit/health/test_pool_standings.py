@@ -1091,6 +1091,13 @@ def test_checks_that_always_pass_do_not_extend_the_grace() -> None:
     assert releasing(standings) == "a"
 
 
+def test_separate_faults_of_an_idle_backend_do_not_add_up() -> None:
+    standings = sticky_pool(outlier_detection=None)
+    for now in (1.0, 200.0, 400.0):
+        standings.failed(ord("a"), "connect_failed", 0, now)
+    assert releasing(standings) == ""
+
+
 def test_a_drain_releases_sessions_at_once_unless_it_keeps_them() -> None:
     standings = sticky_pool()
     standings.set_drained("a", True, 1.0)
