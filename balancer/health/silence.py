@@ -19,7 +19,7 @@ from balancer.health.failure_rate import chance_of
 WAITING_MIN = 5  # fewer requests may all be slow by chance
 CHANCE = 0.002  # five unanswered requests beside seven answered ones are less likely than this
 CHANCE_KEPT = 0.02  # for a silent backend, or each request in flight elsewhere could end and begin the silence
-JUDGED_EVERY = 0.25  # the most seconds between two verdicts; after a new request, the pause doubles from one look on
+JUDGED_EVERY = 0.25  # the most seconds between two verdicts; the pause grows with the time since the last request
 USUAL_RATIO = 3.0
 USUAL_HALVES = 60.0  # seconds in which the remembered length of earlier silences halves
 PAUSE_MIN, PAUSE_MAX = 1.0, 60.0  # seconds between two trials; each pause is twice as long as the one before
@@ -50,8 +50,8 @@ class Silence:
     """
 
     __slots__ = (
-        "_heard",
         "_asked_at",
+        "_heard",
         "_judge_at",
         "_limit",
         "_pause",
@@ -112,7 +112,7 @@ class Silence:
         return self._watched >= self._judge_at
 
     def judge(self, evidence: Evidence) -> None:
-        self._judge_at = self._watched + min(self._watched - self._asked_at, JUDGED_EVERY)
+        self._judge_at = self._watched + min((self._watched - self._asked_at) / 4, JUDGED_EVERY)
         seconds = min(self._watched, evidence.seconds)
         self.evidence = evidence
         self.seconds = seconds if evidence.unanswered >= WAITING_MIN and seconds >= self._limit else 0.0
