@@ -104,9 +104,15 @@ HOT char *put_duration(char *to, double seconds) {
 HOT char *put_time(char *to, double now) {
     long long millisecond = (long long)(now * 1000);
     time_t second = (time_t)(millisecond / 1000);
-    struct tm at;
-    if (gmtime_r(&second, &at) == NULL)
-        return NULL;
+    static struct tm at; /* of `known`, because `gmtime_r` costs hundreds of instructions */
+    static time_t known;
+    static int is_known;
+    if (!is_known || second != known) {
+        known = second;
+        is_known = gmtime_r(&second, &at) != NULL;
+        if (!is_known)
+            return NULL;
+    }
     int year = at.tm_year + 1900, rest = (int)(millisecond % 1000);
     to = put_two(put_two(to, year / 100), year % 100);
     *to++ = '-';
