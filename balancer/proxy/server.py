@@ -54,6 +54,7 @@ LEAVING_PER_TURN: Final = 500
 # Per turn of the event loop, the worker moves the requests of this many client connections away from an unhealthy
 # backend. These moves are not urgent.
 MOVING_PER_TURN: Final = 50
+FLUSH_POLL: Final = 0.05  # seconds; at shutdown, no event says that a backend has received everything
 CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
 BACKENDS_PER_PAUSE: Final = 1000  # the number of backends that are processed between two pauses, in about 5 ms
 
@@ -89,6 +90,7 @@ class ProxyServer(ConnectionServer):
         self.silence_watch = SilenceWatch(registry, self.live.limit_changed)
         self.challenges = Challenges()
         self.tickets = TicketSecret()
+        self._flushing: dict[Upstream, None] = {}  # see `BackendConnections`
         # The times at which the worker ends all remaining exchanges, and all remaining tunnels.
         self._finish_by = math.inf, math.inf
 
@@ -180,6 +182,11 @@ class ProxyServer(ConnectionServer):
                 plan.state.rebuild()
 
     def _new_connections(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:
+        connections = self._connections_for(pool, backend, tls)
+        connections.flushing = self._flushing
+        return connections
+
+    def _connections_for(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:
         if pool.protocol == "http2":
             return Http2Connections(
                 backend,
@@ -362,9 +369,20 @@ class ProxyServer(ConnectionServer):
             await self._wait_gone(min(left))
         await self.udp.finish(self._is_grace_over)
         await self.cache.finish(self._is_grace_over)
+        await self._finish_flushing()
         if self._snapshot is not None:
             for backend in self._snapshot.backends.values():
                 backend.connections.close_idle()
+
+    async def _finish_flushing(self) -> None:
+        """Wait until the backends have the last data of tunnels whose clients are gone."""
+        while self._flushing:
+            if monotonic() >= self._finish_by[1]:
+                for upstream in list(self._flushing):
+                    if upstream.transport.get_write_buffer_size():  # what the kernel has is sent even after our end
+                        upstream.reset()  # a FIN would look like the end of the data
+                return
+            await asyncio.sleep(FLUSH_POLL)
 
     def _is_grace_over(self) -> bool:
         return monotonic() >= self._finish_by[0]

@@ -60,6 +60,8 @@ class BackendConnections:
       reach their idle timeout.
     - `private` holds idle connections that only one client may use: either the client logged in on the connection, or
       the connection's PROXY header has the address of the client.
+    - `flushing` holds closed connections that still send the last data of a tunnel. All backends of a worker share it,
+      because such a connection can outlive its backend.
     - `has_logins` means that the backend has asked clients to log in. Until then, `max_idle` also limits `private`,
       because any client can send a field that looks like a login.
     - `follows_host` means that the server name of each connection is the host of its first request. `max_idle` then
@@ -117,7 +119,7 @@ class BackendConnections:
             self.tls, self.server_hostname, self.follows_host = tls
         self.idle: list[Upstream] = []
         self.private: set[Upstream] = set()
-        self.flushing: dict[Upstream, None] = {}  # closed connections that still send the last data of a tunnel
+        self.flushing: dict[Upstream, None] = {}
         self.closings = IdleClosings()
         self.has_logins = self.multiplexes = False
         self.active = 0
@@ -258,7 +260,8 @@ class BackendConnections:
         for upstream in list(self.private):
             upstream.close()
         for upstream in list(self.flushing):
-            upstream.reset()
+            if upstream.connections is self:
+                upstream.reset()
 
     async def connect(
         self,
