@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.tunnel import Tunnel
 
 AHEAD_BYTES: Final = 64 * 1024  # after this number of bytes, reading from the client pauses until there is a backend
-END_POLL: Final = 1.0  # seconds between two checks whether the client has closed, while reading is paused
+END_POLL: Final = 1.0  # seconds between two checks whether the client has closed, while we do not read
 UNKNOWN_NAME: Final = b"\x15\x03\x01\x00\x02\x02\x70"
 """A TLS record with the alert `unrecognized_name` (RFC 6066 section 3). Browsers explain this alert to their users."""
 
@@ -79,7 +79,7 @@ class TcpConnection(ClientConnection):
         self._passed = passed
         self.first_out = 0.0
         self._ahead = b""
-        self._client_ended = False  # the client sent its FIN before there was a backend
+        self._client_ended = False  # the client has sent its FIN
         self._lost_early = False  # the transport is gone, but `_ahead` still waits for a backend
         self._broken = False  # the transport ended with an error
         self._encrypted = False  # whether the balancer decrypts the connection
@@ -139,12 +139,17 @@ class TcpConnection(ClientConnection):
         tunnel, can_answer = self.exchange.tunnel, self.transport.can_write_eof()
         if not self._over:
             if tunnel is not None and can_answer and tunnel.client_ended():
+                self._note_end()
                 return True
             if tunnel is None and self._hello is None and (can_answer or self._ahead):
-                self._client_ended = True
+                self._note_end()
                 return can_answer
         self._gone(broken=False)
         return False
+
+    def _note_end(self) -> None:
+        self._client_ended = True
+        self._watch_until(min(self._limit, monotonic() + END_POLL))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._broken = exc is not None
@@ -182,10 +187,11 @@ class TcpConnection(ClientConnection):
         """Called when a time limit has passed, or to check whether the client has closed the connection."""
         if self._limit <= now:
             self._limit_passed(now)
-        elif self._paused and not self._over:
+        elif (self._paused or self._client_ended) and not self._over:
             self._look_for_end()
         if not self.closed:
-            self._watch_until(min(self._limit, now + END_POLL if self._paused else math.inf))
+            polls = self._paused or (self._client_ended and not self._over)
+            self._watch_until(min(self._limit, now + END_POLL if polls else math.inf))
 
     def _limit_to(self, time: float) -> None:
         self._limit = time
@@ -217,12 +223,16 @@ class TcpConnection(ClientConnection):
 
     def _look_for_end(self) -> None:
         """Ask the kernel whether the client has reset the connection, which the event loop does not report while we do
-        not read. If so, read the rest, which the kernel's buffer bounds.
+        not read. If so, read the rest, which the kernel's buffer bounds. Behind a FIN, there is no rest.
         """
         if self.exchange.tunnel is None:
             return
         fd = self.transport.get_extra_info("socket").fileno()
-        if (fd >= 0 and hung_up(fd, half_close=True)) or not self.exchange.will_resume():
+        is_gone = fd >= 0 and hung_up(fd, half_close=True)
+        if is_gone and self._client_ended:
+            self._gone(broken=False)  # the client's data is complete
+            self.abort()
+        elif is_gone or (self._paused and not self.exchange.will_resume()):
             self.resume_reading()
 
     # The way to a pool.

@@ -71,6 +71,21 @@ def test_a_connection_waits_for_a_full_backend(scene: Scene, origins: list[Strea
             assert later.exactly(5) == b"early"
 
 
+@pytest.mark.parametrize("early", [False, True])
+def test_a_reset_behind_a_fin_frees_the_place_at_a_silent_backend(
+    scene: Scene, origins: list[StreamOrigin], early: bool
+) -> None:
+    with scene.connect("one") as first, scene.connect("one") as second:
+        if early:
+            first.finish()
+        with greeted(first, origins[0]) as backend:
+            if not early:
+                first.finish()
+            assert backend.rest() == (b"", "fin")
+            first.reset()
+            greeted(second, origins[0]).close()
+
+
 def test_new_connections_avoid_a_drained_backend(scene: Scene, origins: list[StreamOrigin]) -> None:
     with scene.connect("both") as first, scene.connect("both") as second:
         with origins[0].accept() as one, origins[1].accept() as other:  # `least_connections` gives one to each
