@@ -101,14 +101,21 @@ def test_queued_requests_of_disconnected_clients_reach_no_backend(virtual: Virtu
     assert serve(backend, 2) == ["first", "stays"]
 
 
-def test_a_queued_tcp_connection_that_was_reset_reaches_no_backend(virtual: VirtualDaemon) -> None:
+def test_a_queued_tcp_connection_that_was_reset_without_data_reaches_no_backend(virtual: VirtualDaemon) -> None:
     backend = occupied(virtual, listener="tcp")
-    leaves = virtual.connect("tcp").send(request("/left"))
+    leaves = virtual.connect("tcp")
     virtual.connect("tcp").send(request("/stays"))
     leaves.reset()
     backend.take().close()
     assert serve(backend, 1) == ["stays"]
     assert virtual.metric("balancer_terminations_total", listener="tcp", reason="client_gone_in_queue") == 1
+
+
+def test_the_data_of_a_queued_tcp_connection_is_delivered_after_its_reset(virtual: VirtualDaemon) -> None:
+    backend = occupied(virtual, listener="tcp")
+    virtual.connect("tcp").send(request("/left")).reset()
+    backend.take().close()
+    assert backend.take().asked.target == "/left"
 
 
 def test_metrics_and_the_log_show_the_length_of_a_queue_and_the_time_in_it(virtual: VirtualDaemon) -> None:

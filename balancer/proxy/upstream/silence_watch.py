@@ -94,9 +94,11 @@ class SilenceWatch:
         for backend, silence in pool.watch.suspects.items():
             if backend.silent and backend not in pool.held:
                 self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1
-                _log_silence(events.BACKEND_SILENT, pool, backend, silence, now)
-            if _hangs(silence, pool.watch.usual) and pool.plan.state.loads.own[backend.slot]:
-                _log_silence(events.BACKEND_HANGS, pool, backend, silence, now)
+                if _is_due(pool, events.BACKEND_SILENT, backend, now):
+                    _log_silent(backend, silence)
+            hangs = _hangs(silence, pool.watch.usual) and pool.plan.state.loads.own[backend.slot]
+            if hangs and _is_due(pool, events.BACKEND_HANGS, backend, now):
+                _log_hang(backend, silence)
         if pool.plan.state.overloaded and now >= pool.suspension_logged_at + LOG_EVERY:
             _log_suspension(pool, now)
         if changed:
@@ -121,12 +123,28 @@ def _hangs(silence: Silence, usual: float) -> bool:
     return silence.silent or is_fault
 
 
-def _log_silence(event: str, pool: _Pool, backend: BackendState, silence: Silence, now: float) -> None:
-    if now < pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY:
-        return
-    pool.logged_at[event, backend] = now
+def _is_due(pool: _Pool, event: str, backend: BackendState, now: float) -> bool:
+    """If so, the event counts as logged."""
+    is_due = now >= pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY
+    if is_due:
+        pool.logged_at[event, backend] = now
+    return is_due
+
+
+def _log_silent(backend: BackendState, silence: Silence) -> None:
     log.warning(
-        event,
+        events.BACKEND_SILENT,
+        pool=backend.pool,
+        backend=backend.name,
+        address=str(backend.address),
+        waiting=silence.evidence.waiting,
+        silent_ms=round(silence.seconds * 1000),
+    )
+
+
+def _log_hang(backend: BackendState, silence: Silence) -> None:
+    log.warning(
+        events.BACKEND_HANGS,
         pool=backend.pool,
         backend=backend.name,
         address=str(backend.address),
