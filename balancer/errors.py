@@ -503,7 +503,7 @@ FIRST_BYTE_TIMEOUT = _row(
     proxy_status="http_response_timeout",
     cause="the backend does not answer in time",
     remedy="Look for what the application waits for, such as a database. If it needs this time, raise "
-    "`timeouts.first_byte` of the pool.",
+    "`timeouts.first_byte` of the pool. If all backends are overloaded, add `adaptive_concurrency: true`.",
 )
 BACKEND_UNHEALTHY = _row(  # the health checks have already counted the failure
     "backend_unhealthy", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, proxy_status="http_response_timeout",

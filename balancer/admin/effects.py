@@ -103,6 +103,7 @@ _RULES = (
     _Rule(_RESTS, ATTEMPTS_FAIL, _POOL, _shows(Symptom.ERROR_STATUS, Symptom.NO_BACKEND)),
     _Rule(_HANGS, _names(kinds.BACKEND_SLOW), _BACKEND),
     _Rule(_OVERLOADED, _WAITING | _SLOW | _WASTED, _POOL),
+    _Rule(POOL_FAILS, _WASTED, _POOL, lambda cause, _: symptom_of(cause.reason) is Symptom.LATE),
     _Rule(_WASTED, _WAITING | _names(kinds.POOL_SLOW), _POOL),
     _Rule(_OVERLOADED | _WASTED, ATTEMPTS_FAIL, _POOL, _shows(Symptom.LATE)),
     _Rule(_names(kinds.POOL_SLOW), _names(kinds.POOL_SLOW), _POOL),

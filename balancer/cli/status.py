@@ -169,8 +169,8 @@ def _show_udp(console: Console, listeners: Sequence[UdpStatus]) -> None:
 
 def _clients(lately: Lately) -> str:
     requests = "1 request" if lately.requests == 1 else f"{lately.requests:,} requests"
-    unanswered = f"{lately.unanswered:,} ended without a response, " if lately.unanswered else ""
-    return f"{requests}, {unanswered}{_failed(lately.errors, lately.requests)} failed, {lately.client_errors:,} got 4xx"
+    unanswered = f", {lately.unanswered:,} ended without a response" if lately.unanswered else ""
+    return f"{requests}, {_failed(lately.errors, lately.requests)} failed, {lately.client_errors:,} got 4xx{unanswered}"
 
 
 def _all_clients(lately: Lately, pools: Sequence[PoolStatus]) -> str:

@@ -141,8 +141,8 @@ def test_long_polls_at_all_backends_do_not_move_other_requests(world: World) -> 
         world.send("/poll")
     assert eventually(lambda: [len(backend.origin.seen("/poll")) for backend in world.backends] == [10, 10])
     assert world.scene.ask("plain").status == 200
-    assert eventually(lambda: world.silences() >= 1), "the backend that did not get this request looks silent"
     assert eventually(world.shares_evenly, SOON)
+    assert world.silences() == 0
 
 
 @pytest.mark.ci
