@@ -183,7 +183,7 @@ class ProxyServer(ConnectionServer):
 
     def _new_connections(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:
         connections = self._connections_for(pool, backend, tls)
-        connections.flushing = self._flushing
+        connections.share_flushing(self._flushing)
         return connections
 
     def _connections_for(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:

@@ -236,6 +236,9 @@ class BackendConnections:
         if upstream in self.idle:
             self.idle.remove(upstream)
 
+    def share_flushing(self, flushing: dict[Upstream, None]) -> None:
+        self.flushing = flushing
+
     def configure(self, keepalive: Keepalive) -> None:
         self.keepalive = keepalive
         self.max_idle = keepalive.max_idle
