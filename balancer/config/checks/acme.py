@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from importlib.util import find_spec
 
+from balancer.config.checks.dns_providers import check_dns_provider
 from balancer.config.model.acme import public_names
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.acme import AUTHORITIES, Acme
@@ -20,6 +21,7 @@ def check_acme(file: File, source: Source) -> Iterator[Problem]:
             yield from _whole(acme, place, source)
             yield from _hosts(acme, listener, place, file, source)
             yield from _challenge(acme, listener, place, file, source)
+            yield from _dns(acme, place, source)
             yield from _several_balancers(acme, place, file, source)
 
 
@@ -63,7 +65,7 @@ def _hosts(acme: Acme, listener: Listener, place: Path, file: File, source: Sour
             yield source.problem(
                 spot,
                 f"authorities give certificates for wildcards such as {host} only with challenge: dns; write it with a "
-                "dns_program, or list the single names",
+                "dns_provider, or list the single names",
             )
     if acme.hosts or file.containers is not None or source.damaged(("routes",)) or source.damaged((*place, "hosts")):
         return
@@ -110,7 +112,19 @@ def _challenge(acme: Acme, listener: Listener, place: Path, file: File, source: 
             "the authority has no client certificate, so it cannot connect to this listener; add a listener for port "
             "80, or write client_auth: optional",
         )
-    if challenge == "dns" and acme.dns_program is None and not source.damaged((*place, "dns_program")):
-        yield source.problem((*place, "challenge"), "dns needs a dns_program, which creates the DNS record")
-    if challenge != "dns" and acme.dns_program is not None:
-        yield source.problem((*place, "dns_program"), "has no effect without challenge: dns; write both, or remove it")
+
+
+def _dns(acme: Acme, place: Path, source: Source) -> Iterator[Problem]:
+    written = [name for name in ("dns_provider", "dns_program") if source.given((*place, name))]
+    given = [name for name in written if getattr(acme, name) or source.damaged((*place, name))]
+    if acme.challenge != "dns":
+        for name in (name for name in given if getattr(acme, name)):
+            yield source.problem((*place, name), "has no effect without challenge: dns; write both, or remove it")
+    elif not given:
+        yield source.problem(
+            (*place, "challenge"), "dns needs a dns_provider or a dns_program, to create the DNS record"
+        )
+    elif len(given) > 1:
+        yield source.problem((*place, "dns_program"), "does the same as dns_provider; keep one of the two")
+    if acme.dns_provider is not None and not source.damaged((*place, "dns_provider", "name")):
+        yield from check_dns_provider(acme.dns_provider, (*place, "dns_provider"), source)

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Final, Literal
 
 from balancer.config.model.base import Struct
+from balancer.config.model.dns_providers import DnsProvider
 
 LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
 STORAGE: Final = "/var/lib/balancer-certificates"
@@ -28,6 +29,7 @@ class Acme(Struct, frozen=True, kw_only=True):
     external_account: ExternalAccount | None = None
     key_type: Literal["ecdsa", "rsa"] = "ecdsa"
     challenge: Literal["auto", "http", "tls", "dns"] = "auto"
+    dns_provider: DnsProvider | None = None
     dns_program: str | None = None
     storage: str = STORAGE
     shared_secret_file: str | None = None

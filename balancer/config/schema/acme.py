@@ -5,6 +5,7 @@ from typing import Annotated, ClassVar, Final
 
 from balancer.config.model.acme import LETS_ENCRYPT, STORAGE
 from balancer.config.schema.base import Base, OneOrMany, key
+from balancer.config.schema.dns_providers import DnsProvider
 from balancer.config.schema.fields import Boolean, FilePath, Host, Text, choice, did_you_mean, of
 from balancer.config.schema.scalars import shown
 
@@ -84,14 +85,20 @@ class Acme(Base):
     challenge: Annotated[str, choice("auto", "http", "tls", "dns")] = key(
         "auto",
         description="How the authority checks that the names are yours. http: it sends a request to port 80. tls: it "
-        "connects to port 443. dns: it looks up a DNS record, which `dns_program` creates; this also works for "
-        "wildcards. auto: http if a listener serves plain HTTP, and otherwise tls. If http fails, the next order uses "
+        "connects to port 443. dns: it looks up a DNS record, which `dns_provider` or `dns_program` creates; this "
+        "also works for wildcards. "
+        "auto: http if a listener serves plain HTTP, and otherwise tls. If http fails, the next order uses "
         "tls. With `coordination`, it uses http again, because other balancers can only answer http.",
+    )
+    dns_provider: DnsProvider | None = key(
+        None,
+        description="Provider at which the balancer creates a DNS record, for `challenge: dns`. Unset: the other "
+        "challenges need none.",
     )
     dns_program: FilePath | None = key(
         None,
-        description="Program that creates a DNS record, for `challenge: dns`. It is called as `PROGRAM present NAME "
-        "VALUE`, and later with `cleanup` in place of `present`. Unset: the other challenges need none.",
+        description="Program that creates a DNS record, in place of `dns_provider`. It is called as `PROGRAM present "
+        "NAME VALUE`, and later with `cleanup` in place of `present`. Unset: the other challenges need none.",
     )
     storage: FilePath = key(
         STORAGE,

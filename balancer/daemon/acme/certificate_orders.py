@@ -18,6 +18,7 @@ from balancer.clock import wall
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_process import CertificateProcess
 from balancer.daemon.acme.certificate_state import CertificateState
+from balancer.daemon.acme.dns_settings import SettingError, access_to
 from balancer.daemon.acme.messages import Advice, Authority, Challenge, Issued, Order, WhenToRenew
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import DAY, HOUR, Schedule, advised_renewal
@@ -113,6 +114,9 @@ class CertificateOrders:
                 return
             storage.write_schedule(wanted, state.schedule)
             order = _question(state)
+        except SettingError as error:
+            self._failed(state, f"dns_provider cannot be used: {error}")
+            return
         except (OSError, EncodingError) as error:
             path = getattr(error, "filename", None) or wanted.folder
             self._failed(state, f"{path} cannot be used: {why(error)}")
@@ -121,6 +125,8 @@ class CertificateOrders:
             answer = await self._process.ask(order, self._publish)
         finally:
             await self._withdraw()
+        if left := getattr(answer, "left", ""):
+            log.warning(events.CERTIFICATE_RECORD_LEFT, host=wanted.host, error=left)
         account = getattr(answer, "account", None)
         if account is not None and account != order.account:
             with suppress(OSError):  # if this fails, the next order creates another account
@@ -220,7 +226,7 @@ class CertificateOrders:
 
 
 def _question(state: CertificateState) -> Order:
-    """Return the order for the certificate process. Raises OSError and EncodingError if a file cannot be read."""
+    """Return the order for the certificate process. Raises OSError, EncodingError and SettingError."""
     wanted, settings = state.wanted, state.wanted.settings
     external = settings.external_account
     return Order(
@@ -231,6 +237,7 @@ def _question(state: CertificateState) -> Order:
         external_account=None if external is None else (external.key_id, storage.read_named(external.key_file).strip()),
         key_type=settings.key_type,
         challenge=wanted.challenges[state.schedule.failures % len(wanted.challenges)],
+        dns=None if settings.dns_provider is None else access_to(settings.dns_provider),
         dns_program=settings.dns_program,
         replaces="" if state.leaf is None else state.leaf.pem.decode("ascii"),
     )

@@ -9,6 +9,7 @@ from typing import Final
 
 from balancer.config.model import Config
 from balancer.config.model.acme import Acme
+from balancer.daemon.acme.dns_settings import SettingError, value_of
 from balancer.daemon.loading.tls_checks import Finding, check_authorities, unreadable_because
 from balancer.daemon.loading.tls_files import Purpose
 
@@ -27,6 +28,12 @@ def check_acme_files(config: Config, now: float) -> Iterator[Finding]:
             if acme.authority_ca is not None:
                 yield from check_authorities((*place, "authority_ca"), acme.authority_ca, Purpose.BACKEND_CA, now)
             yield from (((*place, *key.split(".")), problem, False) for key, problem in _problems(acme))
+            for name, setting in ({} if acme.dns_provider is None else acme.dns_provider.settings).items():
+                try:
+                    value_of(setting)
+                except SettingError as error:
+                    # A missing variable is only a warning, because the daemon may have another environment.
+                    yield (*place, "dns_provider", "settings", name), str(error), setting.env is not None
 
 
 def _problems(acme: Acme) -> Iterator[tuple[str, str]]:

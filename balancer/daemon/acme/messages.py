@@ -25,6 +25,16 @@ class Authority(msgspec.Struct, frozen=True):
     trusted: str = ""
 
 
+class DnsAccess(msgspec.Struct, frozen=True):
+    """A `DnsProvider` of the configuration, with the values of its settings. They include secrets."""
+
+    provider: str
+    settings: dict[str, str]
+    resolvers: tuple[str, ...]
+    name_servers: tuple[str, ...]
+    delay: float
+
+
 class Order(msgspec.Struct, frozen=True, tag=True):
     """Question: get a certificate for one host. `account` is None before the first order. If the authority serves only
     registered customers, `external_account` has the key ID and the HMAC key of the customer. For a renewal, `replaces`
@@ -40,6 +50,7 @@ class Order(msgspec.Struct, frozen=True, tag=True):
     challenge: ChallengeKind
     dns_program: str | None = None
     replaces: str = ""
+    dns: DnsAccess | None = None
 
 
 class WhenToRenew(msgspec.Struct, frozen=True, tag=True):
@@ -85,11 +96,14 @@ class Challenge(msgspec.Struct, frozen=True, tag=True):
 
 
 class Issued(msgspec.Struct, frozen=True, tag=True):
-    """Answer to Order: the certificate with its chain, and its key, both as PEM."""
+    """Answer to Order: the certificate with its chain, and its key, both as PEM. `left` is why a DNS record was not
+    removed, or "".
+    """
 
     chain: str
     key: str
     account: Account
+    left: str = ""
 
 
 class Advice(msgspec.Struct, frozen=True, tag=True):
@@ -107,12 +121,13 @@ class Made(msgspec.Struct, frozen=True, tag=True):
 
 class Failed(msgspec.Struct, frozen=True, tag=True):
     """Answer to any question that failed. `wait` is the pause in seconds that the authority demands before the next
-    order. `account` is set if an account exists at the authority despite the failure.
+    order. `account` is set if an account exists at the authority despite the failure. `left` is as in Issued.
     """
 
     reason: str
     wait: float = 0.0
     account: Account | None = None
+    left: str = ""
 
 
 Answer = Issued | Advice | Made | Failed

@@ -17,6 +17,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import get
 from tests.support.daemons.reloads import by_request
 from tests.support.network.ports import free_ports
+from tests.support.real_parts.knot import KEY, KEY_NAME, Knot
 from tests.support.real_parts.pebble import PATIENCE, Pebble
 
 pytestmark = pytest.mark.real_part("pebble")
@@ -81,6 +82,23 @@ def test_a_certificate_can_be_ordered_with_port_443_alone(tmp_path: Path, key_ty
         settings["listeners"]["https"]["tls"]["acme"]["hosts"] = "site.test"
         with Daemon(settings, tmp_path) as daemon:
             assert is_trusted(daemon, pebble), daemon.stderr + pebble.said
+
+
+@pytest.mark.ci
+@pytest.mark.real_part("knotd")
+def test_a_wildcard_certificate_is_issued_through_signed_dns_updates(tmp_path: Path) -> None:
+    (tmp_path / "tsig.key").write_text(f"{KEY}\n")
+    with Knot(tmp_path) as knot, Pebble(tmp_path, resolver=knot.address) as pebble:
+        settings = {"server": knot.address, "key_name": KEY_NAME, "key": {"file": "tsig.key"}}
+        servers = {"resolvers": knot.address, "name_servers": knot.address, "delay": "0s"}
+        provider = {"name": "rfc2136", "settings": settings, **servers}
+        acme = pebble.settings(tmp_path / "certificates", hosts="*.site.test", challenge="dns", dns_provider=provider)
+        with Daemon(configuration(free_ports(1)[0], acme), tmp_path) as daemon:
+            assert is_trusted(daemon, pebble, "any.site.test"), daemon.stderr + pebble.said + knot.said
+            assert knot.texts("_acme-challenge.site.test") == []
+            told = [get(daemon.admin_address, f"/api/v1/{name}") for name in ("config", "pools")]
+            assert [status for status, _ in told] == [200, 200]
+            assert KEY not in daemon.stderr + "".join(body.decode() for _, body in told)
 
 
 @pytest.mark.full

@@ -1,6 +1,5 @@
 """Backends with older TLS: the defaults refuse them without blaming them, and name the key that allows them."""
 
-import select
 import socket
 import ssl
 import threading
@@ -13,6 +12,7 @@ from OpenSSL import SSL
 from tests.integration.tls.test_tls import server_side
 from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, ok
 from tests.support.network.certificates import authority, issued
+from tests.support.network.readable import is_readable
 
 
 def with_ciphers(ciphers: str) -> Origin:
@@ -36,7 +36,7 @@ def renegotiate(sock: socket.socket, context: SSL.Context) -> None:
         connection.renegotiate()
         connection.do_handshake()
         sock.setblocking(False)
-        while connection.renegotiate_pending() and select.select([sock], [], [], PATIENCE)[0]:
+        while connection.renegotiate_pending() and is_readable(sock, PATIENCE):
             with suppress(SSL.WantReadError):
                 connection.recv(1)
         connection.sendall(ok(b"again", "Connection: close"))

@@ -24,7 +24,7 @@ class Pebble:
     """An authority that checks names at the ports `http` and `tls` of 127.0.0.1.
 
     `hosts` are the names that lead there; `dns` answers for them, and a test may add records. `environ` has pebble's
-    switches for faults, and `settings` more of its configuration.
+    switches for faults, and `settings` more of its configuration. `resolver` is a server to ask in place of `dns`.
     """
 
     def __init__(
@@ -36,6 +36,7 @@ class Pebble:
         hosts: tuple[str, ...] = ("site.test",),
         environ: Mapping[str, str] | None = None,
         settings: Mapping[str, Any] | None = None,
+        resolver: str = "",
     ) -> None:
         program = require_program("pebble")
         pair = issued("127.0.0.1")
@@ -59,7 +60,7 @@ class Pebble:
             self.dns.records.update({(f"{host}.", "A"): ["127.0.0.1"] for host in hosts})
             with self._log.open("wb") as log:
                 self._process = subprocess.Popen(
-                    [program, "-config", str(folder / "pebble.json"), "-dnsserver", self.dns.address],
+                    [program, "-config", str(folder / "pebble.json"), "-dnsserver", resolver or self.dns.address],
                     stdout=log,
                     stderr=log,
                     env={**os.environ, "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0", **(environ or {})},

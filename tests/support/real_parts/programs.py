@@ -21,6 +21,7 @@ PACKAGES = {
     "haproxy": "haproxy",
     "htpasswd": "apache2-utils",
     "javac": "default-jdk-headless",
+    "knotd": "knot",
     "mariadbd": "mariadb-server",
     "nginx": "nginx",
     "node": "nodejs",

@@ -4,6 +4,7 @@ import pytest
 
 from balancer.config.load import load
 from balancer.config.model.acme import STORAGE, Acme, ExternalAccount, public_names
+from balancer.config.model.private_files import private_files
 from balancer.errors import ConfigError, Problem
 
 HTTP = 'http: {bind: "127.0.0.1:80", redirect_to_https: true}'
@@ -70,7 +71,7 @@ def test_all_settings_are_converted() -> None:
         ("{agree_to_terms: true, authority: letsencript}", {}, ".authority", "did you mean letsencrypt?"),
         ("{agree_to_terms: true, authority: 'http://a/'}", {}, ".authority", "begins with https://"),
         ("{agree_to_terms: true, authority: google}", {}, ".authority", "needs external_account"),
-        ("{agree_to_terms: true, challenge: dns}", {}, ".challenge", "needs a dns_program"),
+        ("{agree_to_terms: true, challenge: dns}", {}, ".challenge", "needs a dns_provider or a dns_program"),
         ("{agree_to_terms: true, dns_program: x}", {}, ".dns_program", "without challenge: dns"),
         ("{agree_to_terms: true, shared_secret_file: x}", {}, ".shared_secret_file", "without coordination"),
         ("{agree_to_terms: true, domains: a.com}", {}, ".domains", "write hosts"),
@@ -133,3 +134,51 @@ def test_the_error_for_an_option_of_another_product_shows_our_option(word: str) 
         load(whole, "f", {})
     (problem,) = caught.value.problems
     assert "write acme" in problem.message or "or acme with" in problem.message
+
+
+TOKEN = "auth_token: {file: token}"
+
+
+@pytest.mark.parametrize(
+    ("provider", "place", "right"),
+    [
+        ("cloudflare", "", "its keys are name, settings"),
+        ("{name: cloudflair}", ".name", "did you mean cloudflare?"),
+        ("{name: cloudflare}", "", "needs settings: {auth_token: {file: FILE}}"),
+        ("{name: route53}", "", "write credentials: machine"),
+        ("{name: route53, settings: {credentials: machine, auth_access_key: a}}", ".settings.credentials", "replaces"),
+        ("{name: cloudflare, settings: {token: hunter2}}", ".settings.token", "it has auth_token, "),
+        ("{name: cloudflare, settings: {auth_token: hunter2}}", ".settings.auth_token", "write {file: FILE} or"),
+        ("{name: cloudflare, settings: {auth_token: {}}}", ".settings.auth_token", "exactly one of"),
+        ("{name: cloudflare, settings: {auth_token: {env: hunter2-}}}", ".settings.auth_token.env", "only the name"),
+        (
+            "{name: cloudflare, settings: {auth_token: {env: '${A:-hunter2}'}}}",
+            ".settings.auth_token.env",
+            "NAME instead of ${NAME}",
+        ),
+        (
+            f"{{name: cloudflare, settings: {{{TOKEN}}}, resolvers: 'dns.example:53'}}",
+            ".resolvers",
+            "not an IP address",
+        ),
+        ("{name: rfc2136, settings: {server: 'a:b', key_name: k, key: {env: K}}}", ".settings.server", "192.0.2.1:53"),
+        (
+            "{name: rfc2136, settings: {server: '::1', key_name: k, key: {env: K}, key_algorithm: rsa}}",
+            ".settings.key_algorithm",
+            "hmac-sha256",
+        ),
+    ],
+)
+def test_the_error_for_a_dns_provider_shows_the_remedy_and_no_secret(provider: str, place: str, right: str) -> None:
+    (problem,) = problems(f"{{agree_to_terms: true, challenge: dns, dns_provider: {provider}}}")
+    assert problem.path == f"listeners.web.tls.acme.dns_provider{place}"
+    assert right in problem.message
+    assert "hunter2" not in problem.message
+
+
+def test_a_dns_provider_needs_its_challenge_and_no_program() -> None:
+    provider = f"agree_to_terms: true, dns_provider: {{name: cloudflare, settings: {{{TOKEN}}}}}"
+    assert "without challenge: dns" in problems(f"{{{provider}}}")[0].message
+    assert "keep one of the two" in problems(f"{{{provider}, challenge: dns, dns_program: a}}")[0].message
+    config = load(text(f"{{{provider}, challenge: dns}}"), "f", {}, base="/etc/balancer").config
+    assert "/etc/balancer/token" in private_files(config)

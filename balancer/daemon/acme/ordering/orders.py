@@ -27,6 +27,7 @@ from requests.adapters import HTTPAdapter
 
 from balancer import __version__
 from balancer.daemon.acme.messages import Account, Advice, Authority, Challenge, Failed, Issued, Order, WhenToRenew
+from balancer.daemon.acme.ordering.dns_records import Record, RecordError
 from balancer.daemon.acme.ordering.keys import new_key, validation_certificate
 from balancer.scripts import through_shell
 from balancer.transport.tls.memory_file import memory_file
@@ -70,7 +71,7 @@ def order(wanted: Order, publish: Publish) -> Issued | Failed:
         try:
             return _order(connection, wanted, key, publish)
         except _FAILURES as error:
-            return Failed(_reason(error), connection.wait, connection.account)
+            return Failed(_reason(error), connection.wait, connection.account, connection.left)
 
 
 def when_to_renew(question: WhenToRenew) -> Advice | Failed:
@@ -135,11 +136,14 @@ class _PartialChains(HTTPAdapter):
 
 
 class _Connection:
-    """The connection to an authority. `wait` is the pause in seconds that the authority demanded in its last answer."""
+    """The connection to an authority. `wait` is the pause in seconds that the authority demanded in its last answer.
+    `left` is why a DNS record of the order was not removed.
+    """
 
     def __init__(self, authority: Authority, trusted: str | None) -> None:
         self._url = authority.url
         self.wait = 0.0
+        self.left = ""
         self.account: Account | None = None
         self.net = _Network(
             alg=ES256,
@@ -194,11 +198,12 @@ def _order(connection: _Connection, wanted: Order, key: JWK, publish: Publish) -
     with ExitStack() as afterwards:
         for authorization in placed.authorizations:
             if authorization.body.status != messages.STATUS_VALID:
-                _meet(client, authorization.body, wanted, publish, afterwards)
+                create = partial(_create_record, connection, wanted, afterwards)
+                _meet(client, authorization.body, wanted, publish, create)
         placed = client.poll_authorizations(placed, datetime.now() + _CHECKED_WITHIN)
     placed = client.finalize_order(placed, datetime.now() + _ISSUED_WITHIN)
     assert connection.account is not None
-    return Issued(placed.fullchain_pem, private, connection.account)
+    return Issued(placed.fullchain_pem, private, connection.account, connection.left)
 
 
 def _identifier(certificate: str) -> str:
@@ -246,7 +251,11 @@ def _register(connection: _Connection, client: ClientV2, wanted: Order, key: JWK
 
 
 def _meet(
-    client: ClientV2, authorization: messages.Authorization, wanted: Order, publish: Publish, afterwards: ExitStack
+    client: ClientV2,
+    authorization: messages.Authorization,
+    wanted: Order,
+    publish: Publish,
+    create_record: Callable[[str, str], None],
 ) -> None:
     """Prepare the answer to one challenge, whose kind is given in `wanted`. Then ask the authority to check it."""
     key = client.net.key
@@ -257,10 +266,7 @@ def _meet(
         if wanted.challenge == "http" and isinstance(challenge, challenges.HTTP01):
             publish(Challenge("http", challenge.encode("token"), challenge.validation(key)))
         elif wanted.challenge == "dns" and isinstance(challenge, challenges.DNS01):
-            record = f"{challenge.validation_domain_name(host)}."
-            value = challenge.validation(key)
-            afterwards.callback(partial(_run, wanted.dns_program, "cleanup", record, value, needed=False))
-            _run(wanted.dns_program, "present", record, value)
+            create_record(f"{challenge.validation_domain_name(host)}.", challenge.validation(key))
         elif wanted.challenge == "tls" and challenge.to_partial_json().get("type") == _TLS_ALPN:
             # The library does not support this challenge. But the token and the answer have the same form as for
             # HTTP-01.
@@ -272,6 +278,24 @@ def _meet(
         client.answer_challenge(offered, challenge.response(key))
         return
     raise _OrderError(f"the authority does not offer the challenge {wanted.challenge} for {host}")
+
+
+def _create_record(connection: _Connection, wanted: Order, afterwards: ExitStack, name: str, value: str) -> None:
+    """Create a DNS record. `afterwards` removes it, even if this fails."""
+    if wanted.dns is None:
+        afterwards.callback(partial(_run, wanted.dns_program, "cleanup", name, value, needed=False))
+        _run(wanted.dns_program, "present", name, value)
+        return
+    record = Record(wanted.dns, name, value)
+    afterwards.callback(_remove_record, connection, record)
+    record.create()
+
+
+def _remove_record(connection: _Connection, record: Record) -> None:
+    try:
+        record.remove()
+    except RecordError as error:
+        connection.left = _reason(error)
 
 
 def _run(program: str | None, action: str, record: str, value: str, *, needed: bool = True) -> None:
@@ -303,7 +327,7 @@ def _run(program: str | None, action: str, record: str, value: str, *, needed: b
 # ---- reasons
 
 _FAILURES: Final = (
-    *(errors.Error, requests.RequestException, JoseError, _OrderError),
+    *(errors.Error, requests.RequestException, JoseError, _OrderError, RecordError),
     *(AttributeError, KeyError, TypeError, ValueError, ExtensionNotFound),
 )
 """The library raises these exceptions if the authority cannot be reached, refuses an order, or sends an invalid
@@ -331,7 +355,7 @@ def _reasons(error: Exception) -> Iterator[str]:
         yield "the authority did not finish the order in time"
     elif isinstance(error, requests.RequestException):
         yield f"the authority cannot be reached: {_cause(error)}"
-    elif isinstance(error, _OrderError):
+    elif isinstance(error, _OrderError | RecordError):
         yield str(error)
     else:
         yield f"the authority sent an unusable answer: {type(error).__name__} {error}"

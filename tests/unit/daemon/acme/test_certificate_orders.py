@@ -224,6 +224,7 @@ def test_a_new_daemon_notices_the_certificate_that_the_old_daemon_has_ordered(tm
     run(later, work)
 
 
+@pytest.mark.ci
 def test_a_request_to_the_certificate_process_fails_if_this_process_is_killed() -> None:
     async def work() -> None:
         process = CertificateProcess()
@@ -241,6 +242,7 @@ def test_a_request_to_the_certificate_process_fails_if_this_process_is_killed() 
     asyncio.run(work())
 
 
+@pytest.mark.ci
 def test_the_failure_reason_contains_the_exception_of_the_certificate_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

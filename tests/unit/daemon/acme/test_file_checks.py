@@ -43,3 +43,25 @@ def test_a_private_authority_that_has_expired_is_reported(tmp_path: Path) -> Non
     ((place, problem),) = found(tmp_path, f"authority_ca: {authority().cert_path}", now=9e9)
     assert place == "authority_ca"
     assert "the certificate of test authority expired on" in problem
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("{file: missing}", "missing cannot be read: No such file or directory"),
+        ("{file: lines}", "lines must have only the value, as one line of ASCII"),
+        ("{env: UNSET_DNS_TOKEN}", "the variable UNSET_DNS_TOKEN is not set"),
+        ("{env: DNS_TOKEN}", ""),
+    ],
+)
+def test_secrets_of_a_dns_provider_must_be_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str, message: str
+) -> None:
+    monkeypatch.setenv("DNS_TOKEN", "token")
+    (tmp_path / "lines").write_text("# Cloudflare\ntoken\n")
+    problems = found(
+        tmp_path, f"challenge: dns, dns_provider: {{name: cloudflare, settings: {{auth_token: {setting}}}}}"
+    )
+    assert [(key, text.removeprefix(f"{tmp_path}/")) for key, text in problems] == [("auth_token", message)] * bool(
+        message
+    )

@@ -176,6 +176,7 @@ def test_an_encrypted_key_can_be_decrypted_only_with_the_same_purpose_and_secret
             keys.unseal(secret, purpose, text)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("first_line", "said"),
     [("", "exit code 3: present a b"), ("#!/bin/sh\r\n", "carriage return"), ("\0", "Exec format error")],

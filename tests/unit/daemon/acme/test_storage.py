@@ -57,6 +57,7 @@ print(open(f"{sys.argv[1]}/authority/a.com.pem").read())
 """
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
 def test_a_daemon_with_a_new_user_takes_over_the_files() -> None:
     with TemporaryDirectory() as name:
