@@ -7,6 +7,7 @@ import msgspec
 from balancer.config import model
 from balancer.config.model.errors import BUILT_IN
 from balancer.config.model.tcp_routes import for_tcp
+from balancer.config.model.value_names import named
 from balancer.config.schema import addresses
 from balancer.config.schema.access_log import listener_log, log_path, plain_access_log
 from balancer.config.schema.base import same
@@ -16,11 +17,12 @@ from balancer.config.schema.coordination import Coordination, ZooKeeper
 from balancer.config.schema.errors import ErrorPages
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
+from balancer.config.schema.forward_auth import plain_services
 from balancer.config.schema.listeners import BindForm
 from balancer.config.schema.match import plain_match
 from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.rate_limits import plain_limits
-from balancer.config.schema.routes import Route
+from balancer.config.schema.routes import Rewrite, Route
 from balancer.config.schema.tables import plain_table
 from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools
 
@@ -55,6 +57,7 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         hosts={name: same(host.headers, model.RouteHeaders) for name, host in file.hosts.items()},
         maps={name: plain_table(table) for name, table in file.maps.items()},
         rate_limits=plain_limits(listener.rate_limits, file.rate_limits),
+        forward_auth=plain_services(listener.forward_auth),
         error_pages=_error_pages(listener.error_pages, base),
         access_log=listener_log(listener.access_log, file.log.access, file.plain_conditions, base),
     )
@@ -80,18 +83,28 @@ def _action(route: Route, base: str) -> model.Action:
     return model.PoolAction(pool=route.pool or "")
 
 
+def _rewrite(rewrite: Rewrite | None, path_regex: str | None) -> model.Rewrite | None:
+    if rewrite is None:
+        return None
+    of_route = rewrite.regex is None and any(named(rewrite.to or ""))
+    regex = path_regex if of_route else rewrite.regex
+    return same(rewrite, model.Rewrite, strip_prefix=rewrite.strip_prefix or "", regex=regex, must_match=of_route)
+
+
 def _route(route: Route, file: File, base: str) -> model.Route:
-    log = route.access_log
+    log, match = route.access_log, plain_match(route.match, file.plain_conditions)
     return same(
         route,
         model.Route,
         base,
-        match=plain_match(route.match, file.plain_conditions),
+        match=match,
         action=_action(route, base),
+        rewrite=_rewrite(route.rewrite, match.path_regex),
         timeouts={name: getattr(route.timeouts, name) for name in sorted(route.timeouts.model_fields_set)},
         cache=plain_cache(route.cache),
         unlimited=route.exempt,
         rate_limits=plain_limits(route.rate_limits, file.rate_limits),
+        forward_auth=plain_services(route.forward_auth),
         error_pages=_error_pages(route.error_pages, base),
         access_log=None if log is None else plain_access_log(log, file.plain_conditions, base),
     )

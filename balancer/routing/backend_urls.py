@@ -63,6 +63,8 @@ class BackendUrls:
         names: Callable[[], Mapping[bytes, Name]],
         serves: Callable[[RequestValues, bytes], bool],
     ) -> None:
+        if rewrite is not None and not rewrite.strip_prefix:
+            rewrite = None  # only the change of a prefix can be undone
         self._rewrites = rewrite is not None
         self._prefix, self._replacement = (
             (b"", b"") if rewrite is None else normal_prefixes(rewrite.strip_prefix, rewrite.replace_prefix)

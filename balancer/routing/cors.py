@@ -35,6 +35,15 @@ def requested_method(head: RequestHead) -> bytes:
     return b"".join(head.field(b"access-control-request-method")[:1])
 
 
+def requested_fields(head: RequestHead) -> frozenset[bytes]:
+    """Return the names of the fields that a preflight request asks for, in lower case."""
+    return _names(b",".join(head.field(b"access-control-request-headers")))
+
+
+def _names(listed: bytes) -> frozenset[bytes]:
+    return frozenset(name.strip() for name in listed.lower().split(b",")) - {b""}
+
+
 class CorsLines:
     """Replaces the CORS fields of a response by `added`. With `by_origin`, it also adds `Origin` to Vary."""
 
@@ -173,6 +182,16 @@ class PreflightFields:
         self._rest = _CREDENTIALS if cors.credentials else b""
         self._rest += b"\r\nAccess-Control-Max-Age: %d" % (cors.max_age or 0)
         self.unknown = CorsLines(b"", by_origin=True)
+
+    def permits(self, head: RequestHead) -> bool:
+        """Whether a browser sends the announced request after this answer."""
+        methods = (*self._methods.split(b", "), b"GET", b"HEAD", b"POST")  # browsers need no permission for these three
+        fields = _names(self._headers + (_GRPC_WEB if self._allows_calls else b""))
+        return (
+            bool(self._origins.allowed(head))
+            and (not self._methods or requested_method(head) in methods)
+            and (not self._headers or requested_fields(head) <= fields)
+        )
 
     def for_head(self, head: RequestHead) -> CorsLines:
         origin = self._origins.allowed(head)

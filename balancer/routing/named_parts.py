@@ -39,6 +39,11 @@ def query_values(query: bytes) -> Mapping[bytes, Sequence[bytes]]:
     return values
 
 
+def raw_query_value(query: bytes, name: bytes) -> bytes:
+    """Return the first parameter `name` with its escapes, or b"" if there is none. Names are not decoded either."""
+    return (b"&" + query).partition(b"&%b=" % name)[2].partition(b"&")[0]
+
+
 @functools.lru_cache(maxsize=1)
 def cookie_values(fields: tuple[bytes, ...]) -> Mapping[bytes, Sequence[bytes]]:
     """Return the values of all cookies by name. Only the last result is remembered, as in `query_values`."""

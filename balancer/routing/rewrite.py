@@ -1,14 +1,93 @@
-"""The path for the backend if a route removes or replaces a prefix."""
+"""The path for the backend if a route removes or replaces a prefix, or builds a new path from a pattern."""
 
 import functools
+import re
+from typing import Final
+from urllib.parse import quote
 
 from balancer.config.model import Rewrite
+from balancer.config.model.value_names import PLACEHOLDER
+from balancer.config.schema.path_pattern import Groups
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.target import normalise_path, other_readings, split_query, without_parameters
 from balancer.routing.match import normal_pattern
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
 PREFIXES_REMEMBERED = 1024
+# A segment `.` or `..`, also for backends that decode slashes or ignore parameters.
+_DOT_SEGMENT: Final = re.compile(rb"(?:/|%2F|%5C)\.\.?(?:/|%2F|%5C|;|%3B|\Z)").search
+_CUT_ESCAPE: Final = re.compile(rb"%.?\Z").search
+_SLASHES: Final = re.compile(rb"//+")
+
+
+class Rewriter:
+    """The `rewrite` of one route. With `strict`, it refuses ambiguous paths, as `rewrite_target` describes."""
+
+    __slots__ = ("_new_path", "_rewrite", "_strict")
+
+    def __init__(self, rewrite: Rewrite, *, strict: bool) -> None:
+        self._rewrite = rewrite
+        self._strict = strict
+        self._new_path = None if rewrite.to is None else _NewPath(rewrite.regex, rewrite.to, rewrite.must_match)
+
+    def target(self, target: bytes) -> bytes:
+        """Return the path and the query for the backend. Raises ProtocolError."""
+        if self._rewrite.strip_prefix:
+            target = rewrite_target(self._rewrite, target, strict=self._strict)
+        return target if self._new_path is None else self._new_path.target(target)
+
+
+class _NewPath:
+    """Fills the groups of a pattern into a new path.
+
+    Invariant: a group adds text only at its own place. It cannot add a dot segment, an escape, parameters of a segment,
+    a query, or a parameter of the query. Groups come from the normalised path, which has only visible ASCII characters.
+    """
+
+    __slots__ = ("_groups", "_keeps_query", "_must_match", "_path", "_query", "_sees_parameters")
+
+    def __init__(self, regex: str | None, to: str, must_match: bool) -> None:
+        self._groups = Groups(".*" if regex is None else regex, always=True)
+        self._must_match = must_match
+        self._sees_parameters = ";" in (regex or "")
+        self._keeps_query = not to.endswith("?")
+        path, _, query = to.removesuffix("?").partition("?")
+        self._path, self._query = _pieces(path), _pieces(query)
+
+    def target(self, target: bytes) -> bytes:
+        raw, own_query = target.partition(b"?")[::2]
+        if not raw.startswith(b"/"):
+            return target  # the target `*` of OPTIONS
+        normal = normalise_path(raw)
+        groups = self._groups.match(normal if self._sees_parameters else without_parameters(normal))
+        if groups is None:
+            if self._must_match:
+                raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
+            return target
+        path, query = b"/", b""
+        for text, name in self._path:
+            path += text + self._checked(groups.get(name, b""))
+        for text, name in self._query:
+            query += text + quote(self._checked(groups.get(name, b"")), safe="%/:@,").encode("ascii")
+        if _DOT_SEGMENT(path) is not None:
+            raise ProtocolError(BAD_REQUEST, "the rewritten path has a segment . or ..")
+        query = b"&".join([part for part in (query, own_query if self._keeps_query else b"") if part])
+        return _SLASHES.sub(b"/", path) + (b"?" + query if query else b"")
+
+    def _checked(self, group: bytes) -> bytes:
+        if _CUT_ESCAPE(group) is not None or (b";" in group and not self._sees_parameters):
+            raise ProtocolError(BAD_REQUEST, "a group for the rewritten path has a parameter or half an escape")
+        return group
+
+
+def _pieces(template: str) -> list[tuple[bytes, str]]:
+    """Return each fixed text of `template` with the name of the group after it. The last name is ""."""
+    pieces, start = [], 0
+    for found in PLACEHOLDER.finditer(template):
+        if not found["literal"]:
+            pieces.append((template[start : found.start()].encode("ascii"), found["name"]))
+            start = found.end()
+    return [*pieces, (template[start:].encode("ascii"), "")]
 
 
 def rewrite_target(rewrite: Rewrite, target: bytes, *, strict: bool = False) -> bytes:

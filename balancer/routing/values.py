@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from balancer.config.model.value_names import PLACEHOLDER, VALUES, is_known
 from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.message import RequestHead
-from balancer.routing.named_parts import query_values
+from balancer.routing.named_parts import query_values, raw_query_value
 
 if TYPE_CHECKING:
     from balancer.routing.lookup_tables import LookupTables
@@ -181,6 +181,7 @@ _GETTERS: Final[dict[str, Getter]] = {
     "method": lambda values: values.head.method,
     "path": lambda values: values.head.path_with_parameters,
     "query": _query,
+    "raw_query": lambda values: values.head.query,
     "target": lambda values: values.head.target,
     "request_id": lambda values: values.request_id,
     "user": _user,
@@ -203,6 +204,8 @@ def getter(name: str) -> Getter:
         return lambda values: cookie(values.head, wanted)
     if family == "query" and member:
         return lambda values: next(iter(query_values(values.head.query).get(wanted, ())), b"")
+    if family == "raw_query" and member:
+        return lambda values: raw_query_value(values.head.query, wanted)
     if family == "map" and member:
         return lambda values: b"" if values.tables is None else values.tables.get(member, values)
     return lambda values: values.captured(name)

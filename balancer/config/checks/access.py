@@ -66,9 +66,9 @@ def _one_is_enough(part: Listener | Route, listener: Listener, place: Path, sour
 
 def has_login(part: Listener | Route, listener: Listener) -> bool:
     """Whether clients need a login for `part`, which is `listener` or one of its routes. `off` means no login."""
-    password, service = part.basic_auth or listener.basic_auth, part.forward_auth or listener.forward_auth
+    password, services = part.basic_auth or listener.basic_auth, part.forward_auth or listener.forward_auth
     by_password = password is not None and bool(password.file or password.users)
-    return by_password or (service is not None and service.pool is not None)
+    return by_password or any(service.pool is not None for service in services)
 
 
 def _invented(file: File, source: Source) -> Iterator[Problem]:

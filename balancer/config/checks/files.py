@@ -45,6 +45,11 @@ def check_files(route: Route, place: Path, pools: Mapping[str, Pool], source: So
             yield source.problem(where, f"{shown(name)} is not the name of a file in each folder; {advice}")
         elif name.endswith(".php") and files.php is None:
             yield source.problem(where, f"{shown(name)} is never used, because there is no `php` pool", warning=True)
+    for index, name in enumerate(() if files.listing is None else files.listing.hide):
+        if "/" in name:
+            hide = (*spot, "listing", "hide")
+            message = f"{shown(name)} is a path, and patterns match single names; write for example '*.log' or drafts"
+            yield source.problem((*hide, index) if source.given((*hide, index)) else hide, message)
     extension = files.default_extension
     if extension is not None and _EXTENSION(extension) is None:
         right = f".{extension}" if _EXTENSION(f".{extension}") else ".html"

@@ -21,8 +21,7 @@ _NGINX: Final = {
     "request_method": "{method}",
     "request_uri": "{target}",
     **dict.fromkeys(("uri", "document_uri"), "{path}"),
-    "is_args": "",  # {query} includes the question mark
-    **dict.fromkeys(("args", "query_string"), "{query}"),
+    **dict.fromkeys(("args", "query_string"), "{raw_query}"),
     "remote_user": "{user}",
     "ssl_client_s_dn": "{tls.subject}",
     "ssl_client_i_dn": "{tls.issuer}",
@@ -35,13 +34,13 @@ _HAPROXY: Final = {
     "src": "{client}",
     "method": "{method}",
     "path": "{path}",
-    "query": "{query}",
+    "query": "{raw_query}",
     "base": "{host}{path}",
     "ssl_fc_sni": "{host}",
     "pathq": "{target}",
     **dict.fromkeys(("url", "capture.req.uri"), "{target}"),
     "dst_port": "{port}",
-    "unique-id": "{request_id}",
+    **dict.fromkeys(("unique-id", "uuid", "uuid()", "uuid(4)"), "{request_id}"),
     "ssl_c_s_dn": "{tls.subject}",
     "ssl_c_s_dn(cn)": "{tls.common_name}",
     "ssl_c_i_dn": "{tls.issuer}",
@@ -54,13 +53,15 @@ _CADDY: Final = {
     ),
     **dict.fromkeys(("http.request.remote.host", "http.request.remote"), "{client}"),
     **dict.fromkeys(("hostport", "http.request.hostport"), "{header.Host}"),
+    **dict.fromkeys(("uuid", "http.request.uuid"), "{request_id}"),
     "http.request.host": "{host}",
     "http.request.scheme": "{scheme}",
     "http.request.method": "{method}",
     "http.request.port": "{port}",
     **dict.fromkeys(("uri", "http.request.uri", "http.request.orig_uri"), "{target}"),
     **dict.fromkeys(("http.request.uri.path", "http.request.orig_uri.path"), "{path}"),
-    **dict.fromkeys(("http.request.uri.query", "http.request.orig_uri.query"), "{query}"),
+    **dict.fromkeys(("http.request.uri.query", "http.request.orig_uri.query"), "{raw_query}"),
+    **dict.fromkeys(("?query", "http.request.uri.prefixed_query", "http.request.orig_uri.prefixed_query"), "{query}"),
     "http.auth.user.id": "{user}",
     **dict.fromkeys(("tls_client_subject", "http.request.tls.client.subject"), "{tls.subject}"),
     **dict.fromkeys(("tls_client_issuer", "http.request.tls.client.issuer"), "{tls.issuer}"),
@@ -69,23 +70,29 @@ _CADDY: Final = {
 _OTHERS: Final = (
     *("hostname", "server_addr", "server_protocol", "remote_port", "request", "proxy_host", "request_length"),
     *("proxy_add_x_forwarded_for", "request_time", "status", "time_iso8601", "time_local", "msec", "connection"),
-    *("connection_upgrade", "upstream", "body_bytes_sent", "bytes_sent"),
+    *("connection_upgrade", "upstream", "body_bytes_sent", "bytes_sent", "is_args"),
 )
-_FAMILIES: Final = {"http_": "header", "cookie_": "cookie", "arg_": "query"}
+_FAMILIES: Final = {"http_": "header", "cookie_": "cookie", "arg_": "raw_query"}
 _OTHER_FAMILIES: Final = ("proxy_", "sent_http_", "ssl_", "upstream_")
 _CADDY_FAMILIES: Final = ("http.", "tls.", "env.", "system.")
 _VARIABLE: Final = re.compile(
-    r"\$\$|\$\{(?P<braced>[a-z_][a-z0-9_]*|[1-9])\}|\$(?P<plain>[a-z_][a-z0-9_]*|[1-9])(?![A-Za-z0-9_])"
-    r"|%\[(?P<fetch>[a-z][^\]]*)\]|\{(?P<caddy>[a-z][\w.-]*)\}",
+    r"(?P<query>\$(?:is_args|\{is_args\})\$(?:(?:args|query_string)\b|\{(?:args|query_string)\}))"
+    r"|\$\$|\$\{(?P<braced>[a-z_][a-z0-9_]*|[1-9])\}|\$(?P<plain>[a-z_][a-z0-9_]*|[1-9])(?![A-Za-z0-9_])"
+    r"|%\[(?P<fetch>[a-z][^\]]*)\]|\{(?P<caddy>[a-z][\w.-]*|\?query)\}",
     re.ASCII,
 )
-_FETCHED_FIELD: Final = re.compile(r"(?:req\.)?f?hdr\(([\w-]+)\)|(?:req\.)?cook\(([\w-]+)\)|url_param\(([\w-]+)\)")
+_FETCHED_FIELD: Final = re.compile(
+    r"(?:req\.)?f?hdr\(([\w-]+)\)|(?:req\.)?cook\(([\w-]+)\)|url(?:p|_param)\(([\w-]+)\)"
+)
+_QUERY_AT_END: Final = re.compile(r"^([^?]*)\?\{raw_query\}$")
+"""`{query}` can replace this, and leaves no lone question mark. Text behind it would need the question mark."""
 _CONVERTED: Final = re.compile(
     r",(?:map|regsub|in_table|table_|sha|digest|hmac|crc|xxh|djb|sdbm|wt6|(?:ub64|base64|b64)|jwt_|json|iif|ltime|utime)"
 )
 """Converters of HAProxy that change the meaning of a value. For example, `map` can turn an address into a country."""
 _INSTEAD: Final = {
     "proxy_add_x_forwarded_for": "the addresses are sent in X-Forwarded-For anyway: remove this",
+    "is_args": "{query} is the query with its question mark, and {raw_query} is the query without it",
     "proxy_host": "the pool's host: backend sends that name",
 }
 
@@ -99,6 +106,8 @@ def translated(text: str, *, groups: bool = True) -> tuple[str, list[str]]:
     unknown: list[str] = []
 
     def ours(found: re.Match[str]) -> str:
+        if found["query"]:
+            return "{query}"
         name, fetch, caddy = found["braced"] or found["plain"], found["fetch"], found["caddy"]
         if name and (groups or not name.isdigit()):
             value, known = _of_nginx(name), _is_nginx(name)
@@ -112,7 +121,18 @@ def translated(text: str, *, groups: bool = True) -> tuple[str, list[str]]:
             unknown.append(found[0])
         return found[0] if value is None else value
 
-    return _VARIABLE.sub(ours, text).replace("?{query}", "{query}"), unknown
+    made = _VARIABLE.sub(ours, text)
+    return text if made == text else with_optional_query(made), unknown
+
+
+def with_optional_query(text: str) -> str:
+    """Replace `?{raw_query}` at the end of a URL by `{query}`."""
+    return _QUERY_AT_END.sub(r"\1{query}", text)
+
+
+def with_decoded_parameters(text: str) -> str:
+    """Return `text` with `{query.NAME}`. Keys need this, or a client could get another key by another spelling."""
+    return text.replace("{raw_query.", "{query.")
 
 
 def hint(text: str, *, groups: bool = True) -> str:
@@ -143,7 +163,7 @@ def _of_haproxy(fetch: str) -> str | None:
         return None
     found = _FETCHED_FIELD.match(fetch)
     if found is not None:
-        families = ("header", "cookie", "query")
+        families = ("header", "cookie", "query" if ",url_dec" in fetch else "raw_query")
         return next(f"{{{family}.{name}}}" for family, name in zip(families, found.groups(), strict=True) if name)
     return _HAPROXY.get(fetch.partition(",")[0])
 

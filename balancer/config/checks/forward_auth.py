@@ -10,6 +10,7 @@ from balancer.config.model.value_names import named
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
 from balancer.config.schema.forward_auth import ForwardAuth
+from balancer.config.schema.headers import HeaderEdits
 from balancer.config.schema.routes import Route
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
@@ -20,19 +21,34 @@ _FOR_SIGN_IN = ("url", "location")  # only `sign_in` can contain these values
 
 
 def check_forward_auth(file: File, source: Source) -> Iterator[Problem]:
-    places: list[tuple[Path, ForwardAuth | None]] = [
+    places: list[tuple[Path, list[ForwardAuth]]] = [
         (("listeners", name, "forward_auth"), listener.forward_auth) for name, listener in file.listeners.items()
     ]
     places += [(("routes", index, "forward_auth"), route.forward_auth) for index, route in enumerate(file.routes)]
-    for place, login in places:
-        if login is not None:
-            yield from _pool(login, place, file, source)
-            yield from _fields(login, place, source)
-            yield from _sign_in(login, place, source)
+    for place, services in places:
+        if source.given(place):
+            yield from _services(services, place, file, source)
     for index, route in enumerate(file.routes):
         logins = _logins_of(route, file)
         yield from _service_itself(route, logins, ("routes", index), source)
-        yield from _forged(route, logins, ("routes", index), source)
+        yield from _forged(route.headers.request, logins, ("routes", index, "headers", "request"), source)
+
+
+def _services(services: list[ForwardAuth], place: Path, file: File, source: Source) -> Iterator[Problem]:
+    if not services and not source.damaged(place):
+        yield source.problem(place, "the list has no service; add one, or write off if clients need no login")
+    is_list = source.given((*place, 0))
+    for index, login in enumerate(services):
+        spot = (*place, index) if is_list else place
+        earlier = services[:index]
+        if login.pool is None and len(services) > 1 and not source.names(spot) and not source.damaged(spot):
+            yield source.problem(spot, "names no service, but all services of a list must agree; remove this item")
+        if login.user is not None and any(other.user is not None for other in earlier):
+            yield source.problem((*spot, "user"), "an earlier service already names the user; remove one of the two")
+        yield from _pool(login, spot, file, source)
+        yield from _fields(login, spot, source)
+        yield from _sign_in(login, spot, source)
+        yield from _forged(login.headers, earlier, (*spot, "headers"), source)
 
 
 def _pool(login: ForwardAuth, place: Path, file: File, source: Source) -> Iterator[Problem]:
@@ -78,15 +94,11 @@ def _sign_in(login: ForwardAuth, place: Path, source: Source) -> Iterator[Proble
 
 def _logins_of(route: Route, file: File) -> list[ForwardAuth]:
     """Return the login services for `route`. Each listener can set a different service."""
-    if route.forward_auth is not None:
-        found = [route.forward_auth]
+    if route.forward_auth:
+        found = route.forward_auth
     else:
         listeners = file.listeners.values()
-        found = [
-            listener.forward_auth
-            for listener in listeners
-            if listener.forward_auth is not None and listener.serves(route.name)
-        ]
+        found = [login for one in listeners if one.serves(route.name) for login in one.forward_auth]
     return [login for login in found if login.pool is not None]
 
 
@@ -101,12 +113,11 @@ def _service_itself(route: Route, logins: list[ForwardAuth], place: Path, source
         )
 
 
-def _forged(route: Route, logins: list[ForwardAuth], place: Path, source: Source) -> Iterator[Problem]:
+def _forged(request: HeaderEdits, logins: list[ForwardAuth], place: Path, source: Source) -> Iterator[Problem]:
     """Warn about `{header.NAME}` in a request field if `copy_headers` has the same NAME. The user probably wants the
     value from the login service, but this placeholder is the value that the client sent.
     """
     copied = {name.lower() for login in logins for text in login.copy_headers for name in text.split(">")}
-    request = route.headers.request
     for key, fields in (("set", request.set), ("add", request.add), ("default", request.default)):
         for name, text in fields.items():
             family_and_member = [value.partition(".") for value in named(text)]
@@ -114,7 +125,7 @@ def _forged(route: Route, logins: list[ForwardAuth], place: Path, source: Source
             for member in found:
                 if member.lower() in copied:
                     yield source.problem(
-                        (*place, "headers", "request", key, name),
+                        (*place, key, name),
                         f"{{header.{member}}} is what the client sent, and not the answer of the login service; write "
                         f"copy_headers: [{member}>{name}] in forward_auth",
                         warning=True,

@@ -60,7 +60,9 @@ _HAPROXY: Final = {
     "T": "{time}",
 }
 _VARIABLE: Final = re.compile(
-    r"\$\$|\$([a-z][a-z0-9_]*)|%(?:\{[^}]*\})?([A-Za-z]{1,3})(?![A-Za-z])|%\[[^\]]*\]", re.ASCII
+    r"\$\$|\$is_args\$(?:args|query_string)\b|\$([a-z][a-z0-9_]*)"
+    r"|%(?:\{[^}]*\})?([A-Za-z]{1,3})(?![A-Za-z])|%\[[^\]]*\]",
+    re.ASCII,
 )
 # Apache uses some of HAProxy's short codes with other meanings. This pattern has only the codes that are unique to
 # HAProxy.

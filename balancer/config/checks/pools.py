@@ -48,6 +48,8 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
             pool = pool.model_copy(update={"health_check": None})  # the problem of the health check is already reported
     if pool.protocol == "http2":
         yield from _http2(pool, place, source)
+    elif source.given((*place, "http2")) and not any(source.damaged((*place, key)) for key in ("http2", "protocol")):
+        yield source.problem((*place, "http2"), "has no effect with HTTP/1.1; write protocol: http2, or remove it")
     yield from check_resilience(pool, place, source)
     if pool.tls is not None:
         yield from _pool_tls(pool.tls, (*place, "tls"), source)

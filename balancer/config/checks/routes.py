@@ -10,15 +10,17 @@ from balancer.config.checks.headers import edits, nearest, own_field, same_name,
 from balancer.config.checks.match import captures, check_match, conditions_fit
 from balancer.config.checks.queue import check_priority
 from balancer.config.checks.resilience import written
+from balancer.config.checks.rewrite import check_rewrite
 from balancer.config.checks.unknown_pool import no_such_pool
-from balancer.config.checks.unreachable_routes import below_prefix, first_covers
+from balancer.config.checks.unreachable_routes import first_covers
 from balancer.config.model.value_names import PLACEHOLDER, is_known, named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.file import File
 from balancer.config.schema.match import plain_match
 from balancer.config.schema.pools import Pool
 from balancer.config.schema.routes import ACTIONS, Redirect, Respond, Route
-from balancer.config.schema.scalars import shown
+from balancer.config.schema.scalars import is_off, shown
+from balancer.config.schema.tcp_pools import pools_of
 from balancer.errors import Problem
 
 _EXAMPLES = {"scheme": "https", "path": "/", "target": "/", "query": ""}
@@ -46,12 +48,13 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
         groups = captures(route.match, file.conditions)
         yield from _action(route, place, pools, source, groups)
         yield from check_files(route, place, file.pools, source)
+        yield from _mirror_protocols(route, (*place, "mirror"), file, source)
         yield from _timeout(route, place, file, source)
         yield from check_priority(route, place, file.pools, source, groups)
         yield from check_match(route.match, (*place, "match"), source, file)
         yield from edits(route.headers, (*place, "headers"), source, groups)
         yield from cors(route, place, source)
-        yield from _rewrite(route, place, source)
+        yield from check_rewrite(route, (*place, "rewrite"), source, groups)
     looping = _looping(file)
     for index in looping:
         message = f"a request by https is redirected to its own URL, without end; {_INSTEAD}"
@@ -77,12 +80,13 @@ def _action(
         yield from _pool_name(route.split.write, (*place, "split", "write"), pools, source)
     if route.fallback is not None:
         yield from _fallback(route, place, pools, source)
+    yield from _mirrors(route, (*place, "mirror"), pools, source)
     if route.redirect is not None:
         yield from _redirect(route.redirect, (*place, "redirect"), source, groups)
     if route.respond is not None:
         yield from _respond(route.respond, (*place, "respond"), source, groups)
     if given[:1] in (["redirect"], ["respond"]):
-        for path in (*FOR_BACKENDS, ("rewrite",)):
+        for path in (*FOR_BACKENDS, ("rewrite",), ("mirror",)):
             if source.given((*place, *path)):
                 message = f"has no effect: {given[0]} sends nothing upstream; remove it"
                 yield source.problem((*place, *path), message, warning=True)
@@ -150,6 +154,25 @@ def _fallback(route: Route, place: Path, pools: list[str] | None, source: Source
         )
 
 
+def _mirrors(route: Route, place: Path, pools: list[str] | None, source: Source) -> Iterator[Problem]:
+    own = pools_of(route)
+    for index, mirror in enumerate(route.mirror):
+        spot = (*place, index, "pool")
+        if is_off(mirror.pool) and mirror.pool not in (pools or ()):
+            yield source.problem(spot, "a route has no mirror by default; remove the key")
+        elif mirror.pool in own:
+            message = f"{shown(mirror.pool)} answers the clients of this route, so copies would slow them down"
+            yield source.problem(spot, f"{message}; name another pool")
+        else:
+            yield from _pool_name(mirror.pool, spot, pools, source)
+
+
+def _mirror_protocols(route: Route, place: Path, file: File, source: Source) -> Iterator[Problem]:
+    for index, mirror in enumerate(route.mirror):
+        if mirror.pool in file.pools and file.pools[mirror.pool].fastcgi is not None:
+            yield source.problem((*place, index, "pool"), f"{shown(mirror.pool)} speaks FastCGI; a mirror needs HTTP")
+
+
 def _redirect(redirect: Redirect, place: Path, source: Source, captures: Collection[str]) -> Iterator[Problem]:
     wrong = [name for name in named(redirect.to) if not is_known(name, captures)]
     foreign = hint(source.written((*place, "to")))
@@ -187,19 +210,6 @@ def _respond(respond: Respond, place: Path, source: Source, captures: Collection
     yield from same_name(list(respond.headers), (*place, "headers"), source)
     for name, value in respond.headers.items():
         yield from values(value, (*place, "headers", name), source, captures)
-
-
-def _rewrite(route: Route, place: Path, source: Source) -> Iterator[Problem]:
-    if route.rewrite is None:
-        return
-    strip = route.rewrite.strip_prefix
-    paths = [*route.match.path, *route.match.path_prefix]
-    if paths and not any(below_prefix(strip, path) or below_prefix(path, strip) for path in paths):
-        yield source.problem(
-            (*place, "rewrite", "strip_prefix"),
-            f"{shown(strip)} is no prefix of {shown(paths[0])}, which the route matches; correct one of the two",
-            warning=True,
-        )
 
 
 def _unreachable(file: File, source: Source, reported: list[int]) -> Iterator[Problem]:

@@ -21,6 +21,7 @@ _INSTEAD: Final = {
     "trusted_proxies": "TCP has no header fields; write proxy_protocol if the load balancer in front sends it",
     "half_close": "a client that closes its side always gets the rest of the answer; remove it",
     "ambiguous_path": "remove it",
+    "request_id": "remove it",
     "http10_keepalive": "remove it",
     "http2": "remove it; to balance each request or gRPC call, replace tcp by a route to a pool with protocol: http2",
     "forwarded": "write proxy_protocol in the pool, if its backends read it",

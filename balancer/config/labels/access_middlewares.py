@@ -3,7 +3,7 @@
 from typing import Final
 from urllib.parse import urlsplit
 
-from balancer.config.labels.draft import Draft
+from balancer.config.labels.draft import Draft, in_a_row
 from balancer.config.labels.matchers import network
 from balancer.config.labels.options import LabelError, Options
 from balancer.config.model.containers import SUFFIX
@@ -112,4 +112,4 @@ def forward_auth(draft: Draft, name: str, options: Options) -> None:
         settings["user"] = field
     if page := options.text("authsigninurl"):
         settings["sign_in"] = page
-    draft.set_once("forward_auth", settings)
+    draft.route["forward_auth"] = in_a_row(draft.route.get("forward_auth"), settings)

@@ -73,6 +73,7 @@ class Definitions:
         self.middlewares: dict[str, Definition] = {}
         self.members: dict[str, list[Definition]] = {}
         self.problems: list[LabelProblem] = []
+        self.has_traefik_defaults = settings.defaults == "traefik"
         self._of_file = defined_by(settings.file_labels).middlewares
         # Conflicts as (container id, middleware): an older container has a different definition of this middleware.
         self._others: set[tuple[str, str]] = set()

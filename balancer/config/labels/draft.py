@@ -29,6 +29,7 @@ class Draft(msgspec.Struct):
     reports_prefix: bool = False
     replacement: str = ""  # the text that replaces the removed prefix
     prefix: str = ""  # a prefix that is added to all paths afterwards
+    new_path: Section = {}  # `regex` and `to` of a rewrite, which come last
     retry: Section = {}
     sections: dict[str, Section] = {}  # additions to `pools`, `rate_limits` and `maps`, by section and name
 
@@ -74,6 +75,12 @@ class Draft(msgspec.Struct):
         """Return a copy of the route for each possible change of the path. The first copy that matches a request is
         used.
         """
+        routes = self._with_prefixes()
+        if self.new_path:
+            routes = [{**route, "rewrite": {**route.get("rewrite", {}), **self.new_path}} for route in routes]
+        return routes
+
+    def _with_prefixes(self) -> list[Section]:
         # If the rule tests more than the host, assume that it matches only paths that have the prefix to strip.
         all_have_it = not self.reports_prefix or bool(self.match.keys() - {"hosts"})
         if len(self.strips) == 1 and not self.prefix and all_have_it:
@@ -93,3 +100,20 @@ class Draft(msgspec.Struct):
             fields = route.setdefault("headers", {}).setdefault("request", {}).setdefault("set", {})
             fields.setdefault("X-Forwarded-Prefix", prefix)
         return route
+
+
+def services_of(setting: Section | list[Section] | None) -> list[Section]:
+    """Return the services in a value of `forward_auth`, which is one mapping or a list."""
+    return [] if setting is None else [setting] if isinstance(setting, dict) else setting
+
+
+def in_a_row(*settings: Section | list[Section] | None) -> Section | list[Section]:
+    """Return a new value of `forward_auth` that asks the services of all `settings`. The last `user` counts."""
+    found: list[Section] = []
+    for service in (service for setting in settings for service in services_of(setting)):
+        if [service] == found[-1:]:
+            continue
+        if "user" in service:
+            found = [{key: each[key] for key in each if key != "user"} for each in found]
+        found.append(service)
+    return found[0] if len(found) == 1 else found

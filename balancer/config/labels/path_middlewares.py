@@ -1,10 +1,11 @@
-"""The middlewares that change paths. The balancer can replace only the beginning of a path."""
+"""The middlewares that change paths. A route first changes prefixes, and then applies at most one pattern."""
 
 import re
 from typing import Final
 
 from balancer.config.labels.draft import Draft
 from balancer.config.labels.options import LabelError, Options
+from balancer.config.labels.replacements import regex_rewrite
 
 _PREFIX: Final = r"((?:/(?:[\w~-]|\\[.-])+)*)"
 _REST: Final = r"(?:(/?)\(\.\*\)|\(\?:(/)\(\.\*\)\)\?|\(/\.\*\)(\??))"
@@ -19,6 +20,7 @@ def add_prefix(draft: Draft, _name: str, options: Options) -> None:
     prefix = options.text("prefix")
     if not prefix:
         raise LabelError("addprefix has no prefix")
+    _refuse_after_pattern(draft)
     draft.prefix = "/" + prefix.strip("/") + draft.prefix
 
 
@@ -41,16 +43,17 @@ def strip_prefix_regex(draft: Draft, name: str, options: Options) -> None:
 
 
 def replace_path(draft: Draft, _name: str, options: Options) -> None:
-    """Replace the whole path. The rule must require one exact path, because only a known beginning can be replaced."""
+    """Replace the whole path."""
     wanted, path = draft.match.get("path", ()), options.text("path")
     # If the old path ended with a slash, this slash would remain after the new path.
     if len(wanted) != 1 or (wanted[0][-1] == "/" and path[-1:] != "/"):
-        raise LabelError("replacepath is only possible if the rule has one Path(`...`), without a slash at its end")
-    _replace(draft, [wanted[0]], path)
+        _by_pattern(draft, "^.*", path)
+    else:
+        _replace(draft, [wanted[0]], path)
 
 
 def replace_path_regex(draft: Draft, name: str, options: Options) -> None:
-    """Replace the beginning of the path."""
+    """Replace a part of the path. Prefer a prefix, because only its change can be undone in redirects."""
     pattern, replacement = options.text("regex"), options.text("replacement")
     found, target = _PREFIX_PATTERN.fullmatch(pattern), _PREFIX_TARGET.fullmatch(replacement)
     if found is not None and target is not None and (found[2] or found[3] or "") == target[2]:
@@ -62,11 +65,26 @@ def replace_path_regex(draft: Draft, name: str, options: Options) -> None:
     elif (prefixes := _prefixes(pattern)) and "$" not in replacement:
         _replace(draft, prefixes, replacement)
     else:
-        raise LabelError("replacepathregex can only replace the beginning of a path here, as in ^/a/(.*) and /b/$1")
+        _by_pattern(draft, pattern, replacement)
+
+
+def _by_pattern(draft: Draft, pattern: str, replacement: str) -> None:
+    _refuse_after_pattern(draft)
+    made = None if "?" in replacement else regex_rewrite(pattern, replacement, partly=True)
+    if made is None:
+        raise LabelError(
+            "the pattern must be valid and begin with ^ or end with $, and the result must be a path with its groups"
+        )
+    draft.new_path = made
+
+
+def _refuse_after_pattern(draft: Draft) -> None:
+    if draft.new_path:
+        raise LabelError("an earlier middleware replaces the path, and must be the last one that changes it")
 
 
 def _replace(draft: Draft, prefixes: list[str], replacement: str) -> None:
-    if draft.strips or draft.prefix:
+    if draft.strips or draft.prefix or draft.new_path:
         raise LabelError("it must be the first middleware that changes the path")
     draft.strips, draft.replacement = prefixes, replacement
 

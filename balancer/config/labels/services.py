@@ -65,6 +65,14 @@ def pool_of(settings: Mapping[str, str]) -> dict[str, Any]:
     return pool
 
 
+def with_traefik_defaults(pool: Mapping[str, Any]) -> dict[str, Any]:
+    """Complete the settings of a pool: no time limits for backends, and no repetition of a request that was sent."""
+    timeouts = {"first_byte": "off", "body_idle": "off", **pool.get("timeouts", {})}
+    retry = pool.get("retry", {})
+    retry = {**retry, "when": retry.get("when", ["connect_failure"])} if isinstance(retry, dict) else retry
+    return {**pool, "timeouts": timeouts, "tunnel_idle": pool.get("tunnel_idle", "off"), "retry": retry}
+
+
 def _health_check(options: Options, scheme: str, mode: str) -> dict[str, Any]:
     own = options.text("scheme").lower() or scheme
     if own not in ("http", "https", "h2c"):

@@ -21,7 +21,7 @@ from balancer.config.labels.https_sites import HttpsSites, needs_https
 from balancer.config.labels.middlewares import CHAIN, apply, kind_of
 from balancer.config.labels.options import LabelError, Options
 from balancer.config.labels.rules import conditions_of
-from balancer.config.labels.services import address_of, pool_of, weight_of
+from balancer.config.labels.services import address_of, pool_of, weight_of, with_traefik_defaults
 from balancer.config.model.containers import SUFFIX
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import shown
@@ -387,7 +387,8 @@ def _parts(one: _Planned, known: Definitions, retry: Section) -> tuple[Parts, Ma
         settings = pool_of(known.services[one.service].settings)
         if any("loadbalancer.server.weight" in member.settings for member in known.members[one.service]):
             settings.setdefault("strategy", "weighted")
-        pools[one.service + SUFFIX] = {**settings, **_STUB, **({"retry": retry} if retry else {})}
+        settings |= {**_STUB, **({"retry": retry} if retry else {})}
+        pools[one.service + SUFFIX] = with_traefik_defaults(settings) if known.has_traefik_defaults else settings
     else:
         pools[one.action["pool"]] = _STUB
     return {**one.draft.sections, "routes": routes, "pools": pools}, listeners

@@ -39,13 +39,23 @@ from balancer.config.model.pools import (
     BackendsFrom,
     Keepalive,
     Pool,
+    PoolHttp2,
     PoolTimeouts,
     ResolvedBackend,
     StrategyName,
 )
 from balancer.config.model.rate_limits import RateLimit
 from balancer.config.model.resilience import HealthCheck, OutlierDetection, Retry
-from balancer.config.model.routes import Action, PoolAction, RedirectAction, RespondAction, Rewrite, Route, SplitAction
+from balancer.config.model.routes import (
+    Action,
+    Mirror,
+    PoolAction,
+    RedirectAction,
+    RespondAction,
+    Rewrite,
+    Route,
+    SplitAction,
+)
 from balancer.config.model.sticky import Sticky
 from balancer.config.model.tables import LookupTable
 from balancer.config.model.tcp import Tcp
@@ -95,9 +105,11 @@ __all__ = [
     "Log",
     "LookupTable",
     "Match",
+    "Mirror",
     "OutlierDetection",
     "Pool",
     "PoolAction",
+    "PoolHttp2",
     "PoolTimeouts",
     "PoolTls",
     "RateLimit",

@@ -1,6 +1,6 @@
 """Routes from the labels of containers, as plain structures."""
 
-from typing import Final
+from typing import Final, Literal
 
 from balancer.config.model.base import Struct
 
@@ -23,6 +23,7 @@ class Containers(Struct, frozen=True, kw_only=True):
     before: str | None = None
     entry_points: dict[str, str] = {}
     default_host: str = "{name}"
+    defaults: Literal["balancer", "traefik"] = "balancer"
     file_labels: dict[str, str] = {}
     network: str | None = None
     published_ports: bool = False

@@ -3,6 +3,13 @@
 from balancer.config.model.base import Struct
 
 
+class Listing(Struct, frozen=True, kw_only=True):
+    """Listings of folders without an index. `format` is auto, html or json. `hide` has patterns for names."""
+
+    format: str = "auto"
+    hide: tuple[str, ...] = ()
+
+
 class FilesAction(Struct, frozen=True, kw_only=True, tag="files"):
     """Answer with files below `root`.
 
@@ -15,6 +22,7 @@ class FilesAction(Struct, frozen=True, kw_only=True, tag="files"):
     index: tuple[str, ...] = ("index.html",)
     default_extension: str = ""
     fallback_file: str | None = None  # the answer to requests for which there is no file, such as /index.html
+    listing: Listing | None = None
     links: str = "inside"
     php: str | None = None
     otherwise: str | None = None

@@ -9,6 +9,8 @@ class ForwardAuth(Struct, frozen=True, kw_only=True):
 
     `copy_headers` has the header fields that are copied from the answer of the service to the backend. An item is the
     name of a field, or `FROM>TO` to rename the field FROM to TO.
+
+    `later` has the services that must agree after this one. Read `chain` to get all of them.
     """
 
     pool: str | None = None
@@ -18,3 +20,26 @@ class ForwardAuth(Struct, frozen=True, kw_only=True):
     sign_in: str | None = None
     headers: HeaderEdits = HeaderEdits()
     timeout: float = 10.0
+    later: "tuple[ForwardAuth, ...]" = ()
+
+    @property
+    def chain(self) -> "tuple[ForwardAuth, ...]":
+        """All services, in the order in which they are asked."""
+        return () if self.pool is None else (self, *self.later)
+
+    @property
+    def pools(self) -> list[str]:
+        return [service.pool for service in self.chain if service.pool is not None]
+
+    @property
+    def copied(self) -> list[str]:
+        """The names of the fields that any of the services may set for backends."""
+        names = (name.rpartition(">")[2] for service in self.chain for name in service.copy_headers)
+        return list({name.lower(): name for name in names}.values())
+
+    @property
+    def user_position(self) -> int:
+        """The position in `chain` of the service that names the user. It never depends on the answers."""
+        explicit = [position for position, service in enumerate(self.chain) if service.user is not None]
+        copying = [position for position, service in enumerate(self.chain) if service.copy_headers]
+        return (explicit or copying or [0])[0]

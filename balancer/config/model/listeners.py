@@ -99,6 +99,7 @@ class Listener(Struct, frozen=True, kw_only=True):
     plain_routes: tuple[str, ...] = ()  # the routes that are served over http in spite of `redirect_to_https`
     half_close: Literal["cancel", "allow"] = "cancel"
     ambiguous_path: Literal["reject", "keep"] = "reject"
+    request_id: Literal["keep", "replace"] = "keep"
     http10_keepalive: bool = False
     http2: Http2 | None = None  # None means that clients cannot use HTTP/2
     forwarded: bool = False  # whether to send the field Forwarded (RFC 7239)

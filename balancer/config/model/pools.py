@@ -29,6 +29,13 @@ class Keepalive(Struct, frozen=True, kw_only=True):
     max_age: float = 3600.0
 
 
+class PoolHttp2(Struct, frozen=True, kw_only=True):
+    """How requests share HTTP/2 connections to backends."""
+
+    share: bool = False  # whether a connection may carry the streams of several clients at the same time
+    max_streams: int = 1000
+
+
 SERVICE = "srv:"
 """A host with this prefix is the name of SRV records."""
 
@@ -84,6 +91,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     hash_by: str = "{client}"
     sticky: Sticky | None = None  # None means off
     protocol: Literal["http1", "http2"] = "http1"
+    http2: PoolHttp2 = PoolHttp2()
     proxy_protocol: Literal["off", "v1", "v2"] = "off"
     host: str = "keep"  # keep, backend, or a host name
     tls: PoolTls | None = None

@@ -29,6 +29,7 @@ def private_files(config: Config) -> Iterator[str]:
                 account = acme.external_account
                 found += [acme.storage, acme.dns_program, acme.shared_secret_file]
                 found += [] if account is None else [account.key_file]
+                found += [] if acme.dns_provider is None else [one.file for one in acme.dns_provider.settings.values()]
     for pool in config.pools:
         found += [tls.key for tls in pool.tls_sections.values()]
         found += [] if pool.sticky is None else [pool.sticky.secret_file]

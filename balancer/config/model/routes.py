@@ -47,10 +47,29 @@ Action = PoolAction | SplitAction | RedirectAction | RespondAction | FilesAction
 
 
 class Rewrite(Struct, frozen=True, kw_only=True):
-    """Replace the prefix `strip_prefix` of the path by `replace_prefix`. Only whole segments are replaced."""
+    """Replace the prefix `strip_prefix` of the path by `replace_prefix`. Only whole segments are replaced.
 
-    strip_prefix: str
+    Then, if `regex` matches the whole path, replace the path by `to`, which can contain its groups. With `must_match`,
+    `regex` is the pattern of the route, and a path that it does not match is refused.
+    """
+
+    strip_prefix: str = ""
     replace_prefix: str = ""
+    regex: str | None = None
+    to: str | None = None
+    must_match: bool = False
+
+
+class Mirror(Struct, frozen=True, kw_only=True):
+    """A pool that gets copies of requests. `share` is from 0.0 to 1.0."""
+
+    pool: str
+    share: float = 1.0
+    unsafe_methods: bool = False
+    body: bool = True
+    max_body: int = 1 << 20
+    max_in_flight: int = 100
+    timeout: float = 10.0
 
 
 class Route(Struct, frozen=True, kw_only=True):
@@ -62,6 +81,7 @@ class Route(Struct, frozen=True, kw_only=True):
     priority: str = "0"  # a number, or a text with values of the request
     max_body: int | None = None
     fallback: str | None = None  # the pool to use if no backend of the action's pool is usable
+    mirror: tuple[Mirror, ...] = ()
     cache: Cache | None = None  # None means off
     internal_files: dict[str, str] = {}  # maps internal paths to folders for X-Accel-Redirect
     internal_deny: tuple[str, ...] = ()  # patterns of internal paths that get 403

@@ -16,6 +16,7 @@ VALUES: Final = {
     "method": "method, such as `GET`",
     "path": "normalised path, without the query",
     "query": "query with its question mark, or nothing if there is none",
+    "raw_query": "query without its question mark",
     "target": "path and query as the client sent them",
     "request_id": "X-Request-Id of the request",
     "user": "name of the user who logged in ([access](logins.md#the-users-name))",
@@ -33,6 +34,7 @@ FAMILIES: Final = {
     "header": "header field `NAME` of the request",
     "cookie": "cookie `NAME` of the request",
     "query": "first query parameter `NAME`, decoded",
+    "raw_query": "first query parameter `NAME` as the client sent it, with its escapes",
     "map": "value that the lookup table `NAME` has for the request",
 }
 """Values whose names have a second part, as in `{header.User-Agent}`."""

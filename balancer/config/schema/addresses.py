@@ -159,6 +159,14 @@ def name_server(text: str) -> tuple[str, int]:
         raise ValueError(f"{shown(host)} is not an IP address, and this server is needed to look up names") from None
 
 
+def server_with_port(text: str, port: int) -> tuple[str, int]:
+    """Parse a host name or an IP address that may have a port. `port` is the default."""
+    bare = text.removeprefix("[").removesuffix("]")
+    if _is_ipv6(bare):
+        return bare, port
+    return backend_address(text if ":" in text else f"{text}:{port}")
+
+
 def _host_name(text: str) -> str:
     """Check a host name (RFC 1123). Underscores are allowed, because real host names have them."""
     name = text.lower().removesuffix(".")

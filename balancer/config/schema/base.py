@@ -115,15 +115,21 @@ def element(annotation: Any) -> tuple[str, Any]:
 def model_at(root: type[Base], path: tuple[str | int, ...]) -> type[Base] | None:
     """Return the model for the mapping at `path` in the file. Returns None if the schema has no mapping there."""
     annotation: Any = root
+    is_single = False  # whether a single item may stand for the list in `annotation`
     for step in path:
         kind, inner = element(annotation)
+        if kind == "list" and is_single and isinstance(step, str):
+            kind, inner = element(inner)
         if kind in ("list", "dict"):
-            annotation = inner
+            annotation, is_single = inner, False
         elif kind == "model" and isinstance(step, str) and step in inner.model_fields:
-            annotation = inner.model_fields[step].annotation
+            field = inner.model_fields[step]
+            annotation, is_single = field.annotation, any(isinstance(each, OneOrMany) for each in field.metadata)
         else:
             return None
     kind, inner = element(annotation)
+    if kind == "list" and is_single:
+        kind, inner = element(inner)
     return inner if kind == "model" else None
 
 

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 from balancer.config.schema import addresses
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import Boolean, Name, Reference, Text, of
+from balancer.config.schema.fields import Boolean, Name, Reference, Text, choice, of
 from balancer.config.schema.scalars import shown
 
 _URL: Final = re.compile(r"https?://(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{1,5})?/?", re.ASCII)
@@ -69,6 +69,12 @@ class Containers(Base):
         "{name}",
         description="Host for containers whose labels have no rule, such as {name}.example.com. {name} is SERVICE-"
         "PROJECT for containers of Compose, and otherwise the name of the container. {name}: as in Traefik.",
+    )
+    defaults: Annotated[str, choice("balancer", "traefik")] = key(
+        "balancer",
+        description="Whose defaults the pools of containers have. With traefik, responses and tunnels have no time "
+        "limits, and only requests that were not sent are repeated. balancer: as in the pools of this file, so that a "
+        "container that hangs is noticed.",
     )
     file_labels: dict[Annotated[str, of("label", _middleware_label)], Text] = key(
         dict,

@@ -3,8 +3,9 @@
 import re
 from typing import Annotated, Any, ClassVar
 
+from balancer.config import model
 from balancer.config.schema import addresses
-from balancer.config.schema.base import Base, OneOrMany, key
+from balancer.config.schema.base import Base, OneOrMany, key, same
 from balancer.config.schema.fields import HeaderName, Reference, duration, of
 from balancer.config.schema.headers import HeaderEdits
 from balancer.config.schema.resilience import check_target
@@ -72,3 +73,13 @@ class ForwardAuth(Base):
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:
         return {} if is_off(text) else {cls.short: text}
+
+
+Services = Annotated[list[ForwardAuth], OneOrMany()]
+
+
+def plain_services(services: list[ForwardAuth]) -> model.ForwardAuth | None:
+    if not services:
+        return None
+    later = tuple(same(service, model.ForwardAuth, later=()) for service in services[1:])
+    return same(services[0], model.ForwardAuth, later=later)

@@ -29,7 +29,7 @@ from balancer.config.schema.fields import (
     size,
     size_or_off,
 )
-from balancer.config.schema.forward_auth import ForwardAuth
+from balancer.config.schema.forward_auth import Services
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import AnyMethod
 from balancer.config.schema.scalars import boolean, shown
@@ -314,6 +314,11 @@ class Listener(Base):
         "the client is gone, as in other proxies. allow: the client still reads the response. With TLS, this "
         "needs the socket layer.",
     )
+    request_id: Annotated[str, choice("keep", "replace")] = key(
+        "keep",
+        description="What happens to the X-Request-Id of a client. keep: a valid one becomes the id of the request. "
+        "replace: each request gets a new id, for backends and logs.",
+    )
     ambiguous_path: Annotated[str, choice("reject", "keep")] = key(
         "reject",
         description="What to do with a path that backends may read in another way, so that another route would "
@@ -379,10 +384,10 @@ class Listener(Base):
         description="File with the users who may log in with a password, or a mapping. Unset: no login, because most "
         "sites are public.",
     )
-    forward_auth: ForwardAuth | None = key(
-        None,
-        description="Let another service decide who is logged in: its pool, or a mapping. Unset: no login, because "
-        "most sites are public.",
+    forward_auth: Services = key(
+        list,
+        description="Let another service decide who is logged in: its pool, or a mapping. With a list of these, all "
+        "services must agree, one after the other. Empty: no login, because most sites are public.",
     )
     satisfy: Annotated[str, choice("all", "any")] = key(
         "all",

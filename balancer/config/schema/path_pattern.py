@@ -34,11 +34,11 @@ class Groups:
 
     __slots__ = ("_fullmatch", "_numbers", "names")
 
-    def __init__(self, pattern: str | None) -> None:
-        """`pattern` must be valid."""
+    def __init__(self, pattern: str | None, *, always: bool = False) -> None:
+        """`pattern` must be valid. Without `always`, a pattern without groups is not compiled and cannot match."""
         self.names: tuple[str, ...] = ()
         self._numbers: dict[str, int] = {}
-        if pattern is not None and "(" in pattern:
+        if pattern is not None and (always or "(" in pattern):
             compiled = _compiled(pattern, capture=True)
             self._fullmatch = compiled.fullmatch
             self._numbers = {str(number): number for number in range(1, compiled.groups + 1)}
@@ -47,9 +47,13 @@ class Groups:
 
     def capture(self, path: bytes) -> dict[str, bytes]:
         """Return the text of each group in `path`. A group that matched nothing is left out. O(len(path))."""
+        return self.match(path) or {}
+
+    def match(self, path: bytes) -> dict[str, bytes] | None:
+        """Like `capture`, but return None if the pattern does not match."""
         found = self._fullmatch(path)
         if found is None:
-            return {}
+            return None
         texts = ((name, found[number]) for name, number in self._numbers.items())
         return {name: text for name, text in texts if text is not None}
 

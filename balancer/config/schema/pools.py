@@ -128,6 +128,29 @@ class Keepalive(Base):
     )
 
 
+class PoolHttp2(Base):
+    """How requests share the connections of a pool with `protocol: http2`."""
+
+    share: Boolean = key(
+        False,
+        description="Let one connection carry the requests of several clients at the same time. This needs fewer "
+        "connections and less memory. false: servers limit or end a connection as a whole, so one client could "
+        "stall or cut the requests of others.",
+    )
+    max_streams: Annotated[int, integer(1, 1000)] = key(
+        1000,
+        description="Requests under way on one connection, if the backend allows so many. Further ones get another "
+        "connection. 1000: servers of gRPC announce no limit, and a lost connection ends all its requests.",
+    )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _refuse_switch(cls, value: Any) -> Any:
+        if isinstance(value, str):
+            raise ValueError("write protocol: http2; this key takes only a mapping such as {share: true}")  # noqa: TRY004
+        return value
+
+
 class Backend(Base):
     """One server. A single value is its address."""
 
@@ -199,7 +222,7 @@ class Pool(Base):
     @model_validator(mode="before")
     @classmethod
     def _defaults_for_http2(cls, value: Any) -> Any:
-        """Keep shared connections for longer. Each replaced connection stays open until its last stream ends."""
+        """Keep connections for longer. Each replaced connection stays open until its last stream ends."""
         if (
             isinstance(value, dict)
             and value.get("protocol") == "http2"
@@ -231,9 +254,10 @@ class Pool(Base):
     protocol: Annotated[str, Kind(" or ".join(_PROTOCOLS), _protocol, {"enum": list(_PROTOCOLS)})] = key(
         "http1",
         description="The protocol of the backends: http1, or http2, which gRPC needs. With `tls`, ALPN announces "
-        "http2. Without, it is spoken at once (h2c). Clients can use either protocol. http1: all servers speak it, and "
-        "WebSockets need it.",
+        "http2. Without, it is spoken at once (h2c). Clients can use either protocol, and WebSockets always use "
+        "HTTP/1.1. http1: all servers speak it.",
     )
+    http2: PoolHttp2 = key(PoolHttp2, description="How requests share connections, with `protocol: http2`.")
     proxy_protocol: Annotated[str, choice("off", "v1", "v2")] = key(
         "off",
         description="Report the client's address to the backends with the PROXY protocol: v1 (text) or v2 (binary). "

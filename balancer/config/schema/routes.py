@@ -1,9 +1,10 @@
 """The schema of routes."""
 
+import re
 from typing import Annotated, ClassVar
 
 from balancer.config.model.routes import PRIORITY_MAX
-from balancer.config.model.value_names import named
+from balancer.config.model.value_names import PLACEHOLDER, named
 from balancer.config.schema import addresses
 from balancer.config.schema.access import BasicAuth, Clients
 from balancer.config.schema.access_log import AccessLog
@@ -28,16 +29,31 @@ from balancer.config.schema.fields import (
     integer,
     of,
     one_status,
+    share,
     size,
 )
-from balancer.config.schema.forward_auth import ForwardAuth
+from balancer.config.schema.forward_auth import Services
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import Match
 from balancer.config.schema.scalars import is_off, shown
 
+_Share = Annotated[float, share("0%", "100%")]
+
 
 def _prefix_or_nothing(text: str) -> str:
     return addresses.url_path(text) if text else ""
+
+
+def _new_target(text: str) -> str:
+    if found := re.search(r"\$\{?(\d)\}?|\\(\d)", text):
+        raise ValueError(f"{shown(found[0])} is no group here; write {{{found[1] or found[2]}}}")
+    if "://" in text.partition("?")[0]:
+        raise ValueError(f"{shown(text)} is a URL; write only a path, or use `redirect` to send clients there")
+    path, _, query = PLACEHOLDER.sub("x", text).partition("?")
+    addresses.url_path(f"/{path}" if PLACEHOLDER.match(text) else path)
+    if re.search(r"[^!-~]|#", path + query):
+        raise ValueError(f"{shown(text)} has a character that no URL has; write it with escapes, such as %20")
+    return text
 
 
 def _priority(text: str) -> str:
@@ -85,6 +101,20 @@ class Respond(Base):
     headers: dict[HeaderName, HeaderValue] = key(dict, description="More header fields. Empty: none.")
 
 
+class Listing(Base):
+    """List the files of folders that have no index."""
+
+    format: Annotated[str, choice("auto", "html", "json")] = key(
+        "auto",
+        description="Format of the listing. auto: JSON for clients that prefer application/json, and otherwise HTML.",
+    )
+    hide: Annotated[list[Text], OneOrMany()] = key(
+        list,
+        description="Names that listings leave out, with * for any text and ? for any character, such as '*.log'. "
+        "Clients that know such a name still get the file. Empty: all files that clients can get are listed.",
+    )
+
+
 class Files(Base):
     """Answer with files. A single value is the folder."""
 
@@ -107,6 +137,11 @@ class Files(Base):
         description="Path of the file that answers requests for which there is no file, such as /index.html of a "
         "single-page application. Unset: such requests go to the `pool` of the route, or get 404.",
     )
+    listing: Annotated[Listing | None, OrOff()] = key(
+        "off",
+        description="Answer requests for a folder without an index with the list of its files: on or a mapping. off: "
+        "clients get only the files whose names they know.",
+    )
     links: Annotated[str, choice("inside", "owner")] = key(
         "inside",
         description="Symbolic links that are followed: inside (those that stay in the folder) or owner (also those "
@@ -123,11 +158,56 @@ class Files(Base):
 class Rewrite(Base):
     """Change the path before the request is sent to a backend."""
 
-    strip_prefix: UrlPath = key(
-        description="Prefix to remove, on a segment boundary. Paths without it are not changed.", example="/api"
+    strip_prefix: UrlPath | None = key(
+        None,
+        description="Prefix to remove, on a segment boundary. Paths without it are not changed. Unset: only `to` "
+        "changes the path.",
+        example="/api",
     )
     replace_prefix: Annotated[str, of("URL path", _prefix_or_nothing)] = key(
         "", description="Text to insert instead of the prefix. Empty: nothing."
+    )
+    regex: Text | None = key(
+        None,
+        description="Regular expression (RE2 syntax) for the whole path, after `strip_prefix`. `to` replaces only the "
+        "paths that it matches. Unset: `to` replaces every path, and has the groups of the route's `path_regex`.",
+    )
+    to: Annotated[str, of("path", _new_target)] | None = key(
+        None,
+        description="New path, with groups such as {1} and {name}. If it has a query, the client's query follows, "
+        "unless it ends with a question mark. Unset: only the prefix changes.",
+        example="/users/{1}/profile",
+    )
+
+
+class Mirror(Base):
+    """Send copies of requests to another pool, and drop its responses. A single value is the pool."""
+
+    short: ClassVar[str] = "pool"
+
+    pool: Reference = key(description="Pool that gets the copies.", example="staging")
+    share: _Share = key(
+        "100%",
+        description="Share of the requests that are copied, chosen at random. 100%: the same load as the original.",
+    )
+    unsafe_methods: Boolean = key(
+        False,
+        description="Also copy POST and all other methods besides GET, HEAD and OPTIONS. false: a copy could send an "
+        "order or an email a second time.",
+    )
+    body: Boolean = key(True, description="Whether copies have the body of the request. true: they equal the original.")
+    max_body: Annotated[int, size("1B", "16MiB")] = key(
+        "1MiB", description="Requests with a larger body are not copied. 1MiB: a copy keeps its whole body in memory."
+    )
+    max_in_flight: Annotated[int, integer(1, 1000)] = key(
+        100,
+        description="No request is copied while a worker has this number of copies for the pool. 100: each copy needs "
+        "a connection, and a pool that hangs must not use them up.",
+    )
+    timeout: Annotated[float, duration("1ms", "10m")] = key(
+        "10s",
+        description="Time for a copy and its response, and also for the client's body before that. 10s: slow copies "
+        "soon make room for new ones.",
     )
 
 
@@ -221,10 +301,11 @@ class Route(Base):
         description="File with the users who may log in with a password, or a mapping, or off. Unset: the setting of "
         "the listener.",
     )
-    forward_auth: ForwardAuth | None = key(
-        None,
-        description="Let another service decide who is logged in: its pool, or a mapping, or off. Unset: the "
-        "setting of the listener.",
+    forward_auth: Services = key(
+        list,
+        description="Let another service decide who is logged in: its pool, or a mapping, or off. With a list, all "
+        "services must agree, one after the other. They replace all services of the listener. Empty: the setting of "
+        "the listener.",
     )
     satisfy: Annotated[str, choice("all", "any")] | None = key(
         None,
@@ -235,6 +316,11 @@ class Route(Base):
         None,
         description="Pool to use if no backend of the route's own pool is usable, or if all of them failed for a "
         "request. Unset: such requests get 503 or 502.",
+    )
+    mirror: Annotated[list[Mirror], OneOrMany()] = key(
+        list,
+        description="Pools that get copies of the requests, for example to try a new version. Clients never wait for "
+        "them. Empty: no copies.",
     )
     cache: Annotated[Cache | None, OrOff()] = key(
         "off",

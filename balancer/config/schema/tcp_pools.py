@@ -30,6 +30,7 @@ def pools_of(route: Route) -> set[str]:
 
 def http_pools(file: File) -> set[str]:
     found = {name for route in file.routes for name in pools_of(route)}
-    services = (part.forward_auth for parts in (file.listeners.values(), file.routes) for part in parts)
-    found |= {service.pool or "" for service in services if service is not None}
+    found |= {mirror.pool for route in file.routes for mirror in route.mirror}
+    lists = (part.forward_auth for parts in (file.listeners.values(), file.routes) for part in parts)
+    found |= {service.pool or "" for services in lists for service in services}
     return found - {""}

@@ -46,6 +46,7 @@ def filled(text: str, **how: str) -> bytes:
         ("[{header.X-None}]", b"[]"),
         ("{cookie.a}{cookie.b}{cookie.c}{cookie.d}", b"12=34"),
         ("{query.b}{query.c}", b"2"),
+        ("{raw_query} {raw_query.b}{raw_query.c}", b"b=2 2"),
         ("{{client}} is {client}", b"{client} is 192.0.2.7"),
         ('{"a":{"b":1}}', b'{"a":{"b":1}}'),
         ("{} { } {client", b"{} { } {client"),
@@ -55,10 +56,15 @@ def test_each_value_has_the_text_of_its_request(text: str, expected: bytes) -> N
     assert filled(text) == expected
 
 
+def test_a_raw_parameter_keeps_its_escapes() -> None:
+    request = values(b"GET /?auto=0&to=a%26b+c&to=2 HTTP/1.1\r\nHost: a\r\n\r\n")
+    assert (request.get("raw_query.to"), request.get("query.to")) == (b"a%26b+c", b"a&b c")
+
+
 def test_every_value_has_a_name_in_the_list() -> None:
     for name in VALUES:
         assert filled(f"{{{name}}}"), name
-    assert set(FAMILIES) == {"header", "cookie", "query", "map"}
+    assert set(FAMILIES) == {"header", "cookie", "query", "raw_query", "map"}
 
 
 def test_a_request_keeps_its_host_if_an_edit_would_set_an_empty_host() -> None:

@@ -202,3 +202,39 @@ def test_the_old_setting_share_checks_causes_a_warning() -> None:
     (warning,) = load(text.encode(), "f.yaml", {}, cores=1, base="/etc/balancer").warnings
     assert warning.warning
     assert "has no effect: every balancer checks" in str(warning)
+
+
+@pytest.mark.parametrize(
+    ("settings", "error", "warning"),
+    [
+        ("bind: 127.0.0.1:2181", "", ""),
+        ("bind: 127.0.0.1:2181, min_session_timeout: 50s, max_session_timeout: 10s", "is above max_session", ""),
+        ("bind: 0.0.0.0:2181", "", "coordination.embedded.zookeeper"),
+    ],
+)
+def test_the_port_for_zookeeper_needs_fitting_timeouts_and_warns_of_an_open_address(
+    settings: str, error: str, warning: str
+) -> None:
+    errors, warnings = checked(f"{ALONE}, zookeeper: {{{settings}}}")
+    assert [error in each for each in errors] == [True] * bool(error)
+    assert [warning in each for each in warnings] == [True] * bool(warning)
+
+
+def registering(*sources: str, coordination: str = f"coordination: {{embedded: {{{ALONE}}}}}\n") -> list[str]:
+    """The errors of a file that has a pool for each value of `backends_from`."""
+    pools = "".join(f"  p{number}: {{backends_from: {source}}}\n" for number, source in enumerate(sources))
+    try:
+        load(f"{HEAD}{coordination}pools:\n{pools}".encode(), "f.yaml", {}, cores=1, base="/etc/balancer")
+    except ConfigError as error:
+        return [one.message for one in error.problems if not one.warning]
+    return []
+
+
+def test_registered_backends_need_coordination_and_a_prefix_of_their_own() -> None:
+    assert registering("{prefix: /a/}", "{prefix: /b/}") == []
+    [overlap] = registering("{prefix: /a/}", "{prefix: /a/b/}")
+    assert overlap.startswith("pool p0 has /a/, and one of the two contains the other")
+    [alone] = registering("{prefix: /a/}", coordination="")
+    assert alone.startswith("there is no cluster in which backends could register")
+    [empty] = registering("{}")
+    assert empty.startswith("has no prefix")

@@ -23,6 +23,8 @@ def problems(route: str) -> list[Problem]:
     "route",
     [
         "files: /srv",
+        "files: {root: /srv, listing: on}",
+        "files: {root: /srv, listing: {format: json, hide: '*.log'}}",
         "files: /srv, pool: app, timeout: 5s",
         "files: {root: /srv, index: [index.php, index.html], fallback_file: /index.php, php: fpm}",
         "files: {root: /srv, index: home.html, fallback_file: /index.html}, rewrite: {strip_prefix: /s}",
@@ -36,6 +38,8 @@ def test_valid_settings_cause_no_problem(route: str) -> None:
     ("route", "path", "right"),
     [
         ("files: {root: /srv, php: fmp}", "files.php", "did you mean fpm?"),
+        ("files: {root: /srv, listing: {hide: [a, /b/c]}}", "files.listing.hide[1]", "match single names"),
+        ("files: {root: /srv, listing: {format: xml}}", "files.listing.format", "html"),
         ("files: {root: /srv, php: app}", "files.php", "add `fastcgi` to the pool"),
         ("files: {root: /srv, index: pages/index.html}", "files.index", "use fallback_file"),
         ("files: {root: /srv, default_extension: html}", "files.default_extension", "write .html"),

@@ -77,3 +77,24 @@ def test_reading_a_client_header_that_the_login_service_also_sets_causes_a_warni
     route = "headers: {request: {set: {X-User: '{header.remote-user}'}}}"
     (problem,) = problems("{pool: login, copy_headers: Remote-User}", route=route)
     assert "copy_headers: [remote-user>X-User]" in problem
+
+
+@pytest.mark.parametrize(
+    ("login", "problem"),
+    [
+        ("[]", ": the list has no service"),
+        ("[login, off]", "[1]: names no service"),
+        ("[{}, login]", "[0]: names no service"),
+        ("[login, {path: /a}]", "[1].pool: has no pool"),
+        ("[login, php]", "[1]: `php` speaks FastCGI"),
+        ("[login, {pool: login, paht: /a}]", "[1].paht: unknown key `paht`; did you mean"),
+        ("[{pool: login, user: A}, {pool: login, user: B}]", "[1].user: an earlier service"),
+        (
+            "[{pool: login, copy_headers: A}, {pool: login, headers: {set: {B: '{header.A}'}}}]",
+            "[1].headers.set.B: {header.A} is what the client sent",
+        ),
+    ],
+)
+def test_a_mistake_in_a_list_is_reported_at_its_item(login: str, problem: str) -> None:
+    [found] = problems(login)
+    assert found.startswith(f"routes[0].forward_auth{problem}")

@@ -106,6 +106,13 @@ def test_a_grpc_check_at_the_port_of_the_requests_needs_a_protocol() -> None:
     assert problems("health_check: {type: grpc, port: 2, host: a, headers: {Authorization: b}}") == []
 
 
+def test_the_section_http2_needs_the_protocol() -> None:
+    assert problems("protocol: http2, http2: {share: true, max_streams: 20}") == []
+    assert "write protocol: http2" in only("http2: {share: true}").message
+    assert "write protocol: http2" in only("http2: true").message
+    assert "1000" in only("protocol: http2, http2: {max_streams: 0}").message.replace(",", "")
+
+
 def test_the_http_check_of_a_pool_with_http2_is_validated() -> None:
     assert "use the method GET" in only("protocol: http2, health_check: {method: HEAD, expect_text: a}").message
 

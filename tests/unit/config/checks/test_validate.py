@@ -310,3 +310,9 @@ def test_two_pools_may_have_backends_of_the_same_name() -> None:
 def test_a_pool_that_is_only_a_fallback_is_not_reported_as_unused() -> None:
     routes = "routes: [{name: all, pool: a, fallback: b}]\n"
     assert problems(WEB + routes + 'pools: {a: {backends: ["x:1"]}, b: {backends: ["x:1"]}}\n') == []
+
+
+def test_two_ways_to_type_a_name_do_not_make_two_pools() -> None:
+    pools = "".join(f'  {name}: {{backends: ["127.0.0.1:9001"]}}\n' for name in ("caf\u00e9", "cafe\u0301"))
+    problem = only(f"{WEB}routes: [{{name: all, pool: caf\u00e9}}]\npools:\n{pools}")
+    assert (problem.line, "of line 4, typed in another way" in problem.message) == (5, True)

@@ -194,7 +194,7 @@ def test_chains_of_middlewares_are_translated() -> None:
     [
         ({"digestauth__users": "a:b:c"}, "digestauth has no counterpart here"),
         ({"plugin__x__y": "1"}, "plugin has no counterpart here"),
-        ({"replacepathregex__regex": "^/a[bc]", "replacepathregex__replacement": "/d"}, "the beginning of a path"),
+        ({"replacepathregex__regex": "/a[bc]", "replacepathregex__replacement": "/d"}, "begin with ^ or end with $"),
         ({"stripprefixregex__regex": "^/[a-z]+/"}, "can only remove fixed prefixes"),
         ({"inflightreq__amount": "10"}, "inflightreq has no counterpart here"),
         ({"ipallowlist__sourcerange": "::1", "ipallowlist__ipstrategy__depth": "2"}, "ipstrategy.depth is not"),
@@ -229,7 +229,9 @@ def test_labels_cannot_name_a_file_of_users() -> None:
     assert "users is missing" in Made(container("a", RULE, *labels)).problems[0]
 
 
-def test_replacepath_is_refused_for_a_path_that_ends_in_a_slash() -> None:
-    """The slash at the end of the old path would remain after the new path."""
-    with pytest.raises(LabelError, match="without a slash at its end"):
-        apply(Draft("web", {"path": ["/a/"]}), "m", {"replacepath.path": "/index.html"})
+def test_replacepath_replaces_any_path_and_must_be_the_last_change() -> None:
+    made = Draft("web", {"path": ["/a/"]})
+    apply(made, "m", {"replacepath.path": "/index.html"})
+    assert [route["rewrite"] for route in made.rewritten()] == [{"regex": ".*", "to": "/index.html"}]
+    with pytest.raises(LabelError, match="must be the last one"):
+        apply(made, "n", {"addprefix.prefix": "/b"})

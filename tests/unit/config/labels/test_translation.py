@@ -50,6 +50,14 @@ def test_names_and_hosts_of_compose_services_are_used() -> None:
     assert made.routes["web-app-shop"].match.hosts == ("web-app-shop.example.com",)
 
 
+def test_pools_can_have_the_defaults_of_traefik() -> None:
+    assert Made(container("a")).pools["a"].timeouts.first_byte == 60
+    pool = Made(container("a"), file=with_file(containers={"defaults": "traefik"})).pools["a"]
+    assert (pool.timeouts.first_byte, pool.timeouts.body_idle, pool.tunnel_idle) == (None, None, None)
+    assert pool.retry is not None
+    assert pool.retry.when == ("connect_failure",)
+
+
 def test_containers_are_exposed_only_by_a_label_or_the_file() -> None:
     hidden = container("b", "traefik.enable=false")
     silent = container("c")
@@ -401,3 +409,11 @@ def test_a_container_cannot_replace_a_login_service() -> None:
     )
     assert [one.host for one in made.pools["login/auth"].backends] == ["login"]
     assert made.problems == ["b: the name `login/auth` is not possible; write one without `/`, `:` and `@`"]
+
+
+def test_several_login_services_are_asked_in_the_order_of_the_middlewares() -> None:
+    labels = [f"traefik.http.middlewares.{name}.forwardauth.address=http://{name}:91/{name}" for name in ("x", "y")]
+    router = "traefik.http.routers.a.rule=Host(`a.example`)", "traefik.http.routers.a.middlewares=y,x"
+    login = Made(container("a", *router, *labels)).routes["a"].forward_auth
+    assert login is not None
+    assert [service.path for service in login.chain] == ["/y", "/x"]
