@@ -15,6 +15,7 @@ from balancer.proxy.files.disk.file_cache import Entries, Entry
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.file_responses import READING, ReadyForms, Refusal, respond
 from balancer.proxy.files.file_stream import FileStream
+from balancer.proxy.files.folder_listing import FolderListing
 from balancer.proxy.upstream.request import ScriptFile
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
@@ -29,12 +30,21 @@ log = get_logger()
 LINES_PER_MINUTE: Final = 5  # per folder
 PATH_BYTES: Final = 300
 FALLBACK: Final = b""  # the key of the fallback file in the cache; all other keys begin with a slash
+_WITHOUT_INDEX: Final = (Nothing.FORBIDDEN, Nothing.BARE_FOLDER)
+
+
+def _below_root(exchange: "Exchange") -> bytes:
+    """Return the decoded path of a request after the route's rewrite."""
+    assert exchange.route is not None
+    head, rewrite = exchange.head, exchange.route.rewrite
+    path = head.path_with_parameters if rewrite is None else normalise_path(split_query(rewrite(head))[0])
+    return unquote_to_bytes(path)
 
 
 class Folder:
     """The folder of one route. `php` runs its PHP scripts. Requests that match no file go to `otherwise`."""
 
-    __slots__ = ("_entries", "_fallback", "_limit", "_lookup", "_otherwise", "_php", "_through_cache")
+    __slots__ = ("_entries", "_fallback", "_limit", "_listing", "_lookup", "_otherwise", "_php", "_through_cache")
 
     def __init__(
         self,
@@ -50,6 +60,7 @@ class Folder:
             scripts=php is not None,
             by_owner=action.links == "owner",
         )
+        self._listing = None if action.listing is None else FolderListing(action.listing, self._lookup)
         self._php = php
         self._through_cache = through_cache
         self._otherwise = otherwise
@@ -80,12 +91,11 @@ class Folder:
     def _search(self, exchange: "Exchange", path: bytes) -> Callable[[], Look]:
         """Return the function that finds the file for `path`."""
         assert exchange.route is not None
-        rewrite = exchange.route.rewrite
         if b"%2F" in path:  # no name of a file contains a slash
             return lambda: Look(Nothing.MISSING, (), path)
-        if rewrite is None:
+        if exchange.route.rewrite is None:
             return partial(self._lookup.find, unquote_to_bytes(path))
-        below = unquote_to_bytes(normalise_path(split_query(rewrite(exchange.head))[0]))
+        below = _below_root(exchange)
         if below == b"/" and not path.endswith(b"/"):
             # Only the prefix was requested: a slash must be added, because relative links on the index page need it.
             below = b""
@@ -120,12 +130,26 @@ class Folder:
             self._send(exchange, entry, result)
         elif result is Nothing.FOLDER and reads:
             self._add_slash(exchange)
+        elif self._listing is not None and result in _WITHOUT_INDEX and reads and not (last or entry.problem):
+            # With a problem, the folder or its index cannot be read. Such an index may be meant to hide the names.
+            if exchange.head.path_with_parameters.endswith(b"/"):
+                exchange.prepare(self._list(exchange, self._listing))
+            else:
+                self._add_slash(exchange)
         elif self._fallback is not None and isinstance(result, Nothing) and not last:
             self._fall_back(exchange, self._fallback)
         elif self._otherwise is not None:
             self._pass_on(exchange, self._otherwise)
         else:
             self._refuse(exchange, result)
+
+    async def _list(self, exchange: "Exchange", listing: FolderListing) -> Callable[[], None]:
+        try:
+            entry = await listing.load(exchange, _below_root(exchange).rstrip(b"/") + b"/")
+        except OSError as error:
+            self._log(exchange.head.path_with_parameters, str(error))
+            return partial(exchange.reply_with, 500)
+        return partial(listing.send, exchange, entry)
 
     def _fall_back(self, exchange: "Exchange", path: bytes) -> None:
         entry = exchange.server.files.get(self._entries, FALLBACK, exchange.started)

@@ -201,7 +201,7 @@ def test_a_changed_error_page_is_used_without_a_reload_unless_it_is_invalid(scen
     page = folder / "sorry.txt"
     page.write_text("second")
     assert eventually(lambda: shown() == {b"second"})
-    assert scene.daemon.events("config.reloaded")[-1]["changes"] == [f"error page {page} has changed"]
+    assert eventually(lambda: scene.daemon.events("config.reloaded", changes=[f"error page {page} has changed"]))
     page.write_bytes(b"\xff")
     scene.daemon.process.send_signal(signal.SIGHUP)
     assert eventually(lambda: scene.daemon.events("config.reload_refused"))

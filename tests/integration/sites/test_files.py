@@ -1,5 +1,6 @@
 """Files of a folder while they change, for slow clients, and beside a pool. test_files_like_nginx.py has the rest."""
 
+import gzip
 import json
 import os
 from collections.abc import Iterator
@@ -11,6 +12,11 @@ from tests.support.daemons.scripted import CutError, Origin, Scene, eventually, 
 
 LARGE = 24 * 1024 * 1024  # bytes; more than the buffers of a connection
 CHANGED = {"response": {"set": {"Cache-Control": "max-age=60", "X-Path": "{path}"}, "remove": ["ETag"]}}
+LISTED = {
+    "listed": {"compress": "on", "headers": {"response": {"set": {"X-Listed": "1"}}}},
+    "listed-office": {"allow": ["192.0.2.0/24"]},
+    "listed-users": {"basic_auth": {"users": ["ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="]}},  # secret
+}
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +62,16 @@ def scene(site: Path, origin: Origin, tmp_path_factory: pytest.TempPathFactory) 
                 },
                 # Each route logs only a few missing files per minute, so tests that cause more have their own route.
                 {"name": "cors", "match": {"path_prefix": "/cors"}, "pool": "app", "internal_files": given},
+                *(
+                    {
+                        "name": name,
+                        "match": {"path_prefix": f"/{name}"},
+                        "rewrite": {"strip_prefix": f"/{name}"},
+                        "files": {"root": str(site), "listing": "on"},
+                        **more,
+                    }
+                    for name, more in LISTED.items()
+                ),
                 {"name": "hidden", "match": {"path_prefix": "/hidden"}, "pool": "app"},
                 {
                     "name": "all",
@@ -358,3 +374,18 @@ def test_internal_paths_are_hidden_from_clients_and_shown_to_trusted_proxies(sce
     assert answer.all("x-accel-redirect") + answer.all("x-sendfile") == []
     assert eventually(lambda: "internal_files of route hidden" in str(scene.daemon.events("file.not_sent")))
     assert scene.ask("inner", "/hidden/a").field("x-accel-redirect") == "/secret/a"
+
+
+def test_a_listing_has_the_settings_of_its_route(scene: Scene, site: Path) -> None:
+    (site / "many").mkdir()
+    names = [f"{number:0100}" for number in range(400)]  # more than one write sends
+    for name in names:
+        (site / "many" / name).touch()
+    answer = scene.ask("web", "/listed/many/", "Accept: application/json")
+    assert ([item["name"] for item in json.loads(answer.body)], answer.field("x-listed")) == (names, "1")
+    compressed = scene.ask("web", "/listed/many/", "Accept-Encoding: gzip")
+    assert {each.strip() for each in ",".join(compressed.all("vary")).split(",")} == {"Accept", "Accept-Encoding"}
+    assert names[-1].encode() in gzip.decompress(compressed.body)
+    assert scene.ask("web", "/listed-office/many/").status == 403
+    assert scene.ask("web", "/listed-users/many/", "Authorization: Basic YW5uOnNlY3JldA==").status == 200
+    assert scene.ask("web", "/listed-users/many/").status == 401

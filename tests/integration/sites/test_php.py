@@ -296,9 +296,8 @@ def test_sessions_of_scripts_are_kept(scene: Scene, php: PhpFpm) -> None:
 def test_errors_of_scripts_are_logged(scene: Scene, php: PhpFpm) -> None:
     php.script("fatal.php", "trigger_error('careful', E_USER_WARNING); nothing();")
     assert scene.ask("web", "/fatal.php").status == 500
-    assert eventually(lambda: scene.daemon.events("script.reported_errors"))
-    event = scene.daemon.events("script.reported_errors")[-1]
-    assert "careful" in event["message"]
+    assert eventually(lambda: "careful" in str(scene.daemon.events("script.reported_errors")))
+    event = next(each for each in scene.daemon.events("script.reported_errors") if "careful" in each["message"])
     assert "undefined function nothing()" in event["message"]
     assert event["pool"] == "php"
 
@@ -370,6 +369,7 @@ def test_scripts_get_the_same_parameters_over_http2(scene: Scene, php: PhpFpm) -
 
 def test_a_reload_can_change_the_folder_of_the_scripts(scene: Scene, php: PhpFpm) -> None:
     php.script("next/new.php", "echo 'new';")
+    scene.daemon.forget()
     file = scene.daemon.config_path
     file.write_text(file.read_text().replace(str(php.root), f"{php.root}/next"))
     os.kill(scene.daemon.pid, signal.SIGHUP)

@@ -32,6 +32,10 @@ DESCRIPTORS_MAX: Final = 64
 """The maximum number of large files that are kept open. A worker reserves 256 descriptors for everything except
 connections. Sending a file needs at most one more descriptor, the same as a request to a backend.
 """
+SCANS_MAX: Final = 2
+"""The maximum number of folders that a worker reads for listings at the same time. The other threads stay free for
+files.
+"""
 _OVERHEAD: Final = 1024  # bytes of an entry without its key and its content
 _OUTDATED: Final = float("-inf")  # the time `fresh_until` of an entry that must not be used any more
 
@@ -92,8 +96,9 @@ class FileCache:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.threads = FileThreads(loop)
+        self.scans = asyncio.Semaphore(SCANS_MAX)
         self._loop = loop
-        self._private = PrivateFiles()
+        self.private = PrivateFiles()
         self._all: dict[Entry, None] = {}  # in the order in which they were added or kept, the oldest first
         self._size = 0
         self._descriptors = 0
@@ -102,8 +107,8 @@ class FileCache:
 
     def withhold(self, paths: Sequence[str]) -> None:
         """Never send the files at `paths` (see PrivateFiles). Cached paths are looked up again."""
-        if self._private.paths != tuple(paths):
-            self._private = PrivateFiles(paths)
+        if self.private.paths != tuple(paths):
+            self.private = PrivateFiles(paths)
             for entry in self._all:
                 entry.fresh_until = _OUTDATED
 
@@ -130,11 +135,11 @@ class FileCache:
         waiting = self._waiting.get(key)
         if waiting is None:
             waiting = self._waiting[key] = []
-            now, private = monotonic(), self._private
+            now, private = monotonic(), self.private
             self.threads.run(
                 lambda: without_private(find(), private),
                 lambda look, error: self._found(
-                    entries, path, now if private is self._private else _OUTDATED, look, error
+                    entries, path, now if private is self.private else _OUTDATED, look, error
                 ),
             )
         # Each client gets its own future. So if one client leaves, the others still get the result.
@@ -207,7 +212,7 @@ class FileCache:
         now = monotonic()
         entries = list(self._all)
         looks = [entry.facts for entry in entries]
-        private = self._private
+        private = self.private
         self.threads.run(lambda: changed(looks, private), lambda wrong, _: self._end_check(entries, now, wrong or ()))
 
     def _end_check(self, entries: Sequence[Entry], now: float, wrong: Sequence[int]) -> None:

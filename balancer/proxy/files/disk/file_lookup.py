@@ -57,11 +57,14 @@ class Nothing(Enum):
 
 
 class Found(NamedTuple):
-    """A file, and its precompressed forms by content coding."""
+    """A file, and its precompressed forms by content coding. A listing may have more header `fields`, each after a
+    CRLF.
+    """
 
     file: StoredFile
     media_type: bytes
     compressed: dict[bytes, StoredFile]
+    fields: bytes = b""
 
     def all_files(self) -> Iterable[StoredFile]:
         return (self.file, *self.compressed.values())
@@ -201,7 +204,7 @@ class Lookup:
             return self._unopened(path, error)
         try:
             status = os.fstat(descriptor)
-            outside = self._outside(whole, status, descriptor)
+            outside = self.outside(whole, status, descriptor)
             if outside:
                 return _refused(path, whole, outside)
             fact = whole, _state(status, now_ns)
@@ -245,11 +248,11 @@ class Lookup:
     def refusal(self, path: bytes) -> str:
         """Return why the links in `path` are not followed, or "" if they are."""
         try:
-            return self._outside(self._root + path, os.stat(self._root + path))
+            return self.outside(self._root + path, os.stat(self._root + path))
         except OSError:  # the link leads nowhere
             return ""
 
-    def _outside(self, path: bytes, status: os.stat_result, descriptor: int = -1) -> str:
+    def outside(self, path: bytes, status: os.stat_result, descriptor: int = -1) -> str:
         """Follow all links in `path`, which leads to a file with this `status`.
 
         Return "" if the links stay in the folder, or are allowed to leave it. Otherwise return the reason why the file
@@ -302,7 +305,7 @@ class Lookup:
             whole = self._root + path[:end]
             status = _file_status(whole) if path[end : end + 1] in (b"", b"/") else None
             if status is not None:
-                outside = self._outside(whole, status)
+                outside = self.outside(whole, status)
                 if outside:
                     return _refused(path, whole, outside)
                 return Look(Script(path[:end], path[end:]), [(whole, state(whole, time.time_ns()))], path)
@@ -334,7 +337,7 @@ class Lookup:
         descriptor = os.open(whole, _OPEN)
         try:
             status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode) or self._outside(whole, status, descriptor):
+            if not stat.S_ISREG(status.st_mode) or self.outside(whole, status, descriptor):
                 return None
             file = _stored(descriptor, status, coding)
             if file.descriptor >= 0:
@@ -351,6 +354,11 @@ def _refused(path: bytes, whole: bytes, problem: str) -> Look:
     The result never counts as fresh, because the owner of a link can change while its target stays the same.
     """
     return Look(Nothing.MISSING, ((whole, "refused"),), path, problem)
+
+
+def is_withheld(path: bytes) -> bool:
+    """Whether clients never get the file at `path` because of its name."""
+    return _is_hidden(path) or _CONTROLS.search(path) is not None or _SOURCE.search(path) is not None
 
 
 def _is_hidden(path: bytes) -> bool:
