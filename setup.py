@@ -35,7 +35,7 @@ routing: condition table
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
 balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice response_times room
-       round_robin strategy track_record waiters weighted weighted_random
+       round_robin strategy track_record unary_methods waiters weighted weighted_random
 balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections connection_server downstream http2_connection http2_ending
@@ -45,8 +45,9 @@ proxy/files: file_stream
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results
 proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel
 proxy/upstream: accounting attempt backend_counters context hedge journal judging local_stream long_responses
-       own_request pool_plan request requester stopwatch stream wait_queue
-proxy/upstream/connections: fastcgi http1 http2 http2_pool pool tcp upstream
+       mirror own_request pool_plan request requester stopwatch stream wait_queue
+proxy/upstream/connections: fastcgi http1 http2 http2_backend_stream http2_liveness http2_pool http2_window pool tcp
+       upstream
 """
 """The modules that mypyc compiles: all that a usual request runs through, and the classes that inherit from those.
 An interpreted class cannot inherit from a compiled one.

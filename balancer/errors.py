@@ -156,6 +156,11 @@ HEAD_TOO_LARGE = _row(
     cause="the head of the request is too large",
     remedy="Raise `limits.head_bytes` or `limits.header_count` of the listener if these clients are wanted.",
 )
+BACKEND_HEAD_LIMIT = _row(
+    "backend_head_limit", _D, Phase.REQUEST_HEAD, 431,
+    cause="the head of the request is larger than the backend's limit for HTTP/2",
+    remedy="Let the clients send smaller cookies or metadata, or raise the limit of the backend.",
+)
 MISDIRECTED = _row(
     "misdirected", _D, Phase.REQUEST_HEAD, 421,
     cause="a browser uses an HTTP/2 connection for a name in `tls.passthrough` of the listener",
@@ -498,6 +503,12 @@ UPSTREAM_RESET = _row(
     remedy="Look into the log of the application for crashes, and for timeouts of its own. If no request works, check "
     "whether the backend expects TLS: the pool then needs `tls`. With TLS 1.2, it may need `tls.renegotiation`.",
 )
+GOAWAY_ERROR = _row(  # the request may be the cause, so no other backend gets it
+    "goaway_error", _U, Phase.RESPONSE_HEAD, 502, counts=True, proxy_status="http_protocol_error",
+    cause="the backend answers requests by ending their HTTP/2 connection with an error",
+    remedy="Look into the log of the backend. Often a header field is above its limit, such as "
+    "`large_client_header_buffers` of nginx.",
+)
 FIRST_BYTE_TIMEOUT = _row(
     "first_byte_timeout", _U, Phase.RESPONSE_HEAD, 504, Retryable.IDEMPOTENT, counts=True,
     proxy_status="http_response_timeout",
@@ -541,6 +552,11 @@ BODY_IDLE_TIMEOUT = _row(
     "body_idle_timeout", _U, Phase.RESPONSE_BODY, 0, counts=True,
     cause="the backend stops in the middle of its answers for `timeouts.body_idle`",
     remedy=_LATE,
+)
+BACKEND_FROZEN = _row(
+    "backend_frozen", _U, Phase.RESPONSE_BODY, 504, counts=True, proxy_status="http_response_timeout",
+    cause="the backend no longer reacts on an HTTP/2 connection with open streams",
+    remedy="Check whether its process is stopped or blocked, and whether a proxy before it loses connections.",
 )
 
 # The backend lost the role that its pool requires (`health_check.role`). This does not count as a failure.

@@ -30,7 +30,7 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.scrape import Scrapes
-from balancer.admin.status import CertificateStatus, Lately, PoolStatus
+from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
 from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config.schema.addresses import normal_name
@@ -61,6 +61,9 @@ class SupervisorView(Protocol):
 
     async def problems(self) -> list[Problem]:
         """Return all problems that an operator should look at, except those derived from the state of the pools."""
+
+    def removed_backends(self) -> dict[str, list[BackendStatus]]:
+        """Return the removed backends that still have work, by the names of their pools."""
 
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
         """Return one problem for each cause, from the results of `problems` and `pools`."""
@@ -211,6 +214,8 @@ class AdminApi:
         }
         if (cache := self._view.cache_status()) is not None:
             known["cache"] = cache
+        if removed := self._view.removed_backends():
+            known["removed"] = removed
         if udp := self._view.udp_listeners():
             known["udp"] = udp
         return msgspec.json.encode(known) + b"\n"

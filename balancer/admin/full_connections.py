@@ -1,6 +1,7 @@
-"""Finds the connection limits that caused new clients to be refused in the last minute."""
+"""Finds the connection limits that caused new clients to be refused, or requests to wait, in the last minute."""
 
-from balancer.admin.problem_kinds import CONNECTIONS_FULL, DESCRIPTORS_SHORT, Problem
+from balancer.admin.problem_kinds import CONNECTIONS_FULL, DESCRIPTORS_SHORT, STREAMS_FULL, Problem
+from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
 from balancer.telemetry.metrics import IDLE_CLOSED, LIMIT_REJECTIONS
@@ -18,7 +19,8 @@ class FullConnections:
     def __init__(self, counted: Aggregate, now: float) -> None:
         self._refused = LastMinute(counted, now, LIMIT_REJECTIONS)
         self._closed = LastMinute(counted, now, IDLE_CLOSED)
-        self.counts = (self._refused, self._closed)
+        self._streams = LastMinute(counted, now, metrics.STREAMS_FULL)
+        self.counts = (self._refused, self._closed, self._streams)
 
     def problems(self) -> list[Problem]:
         """Return one problem for each limit that was reached.
@@ -34,6 +36,14 @@ class FullConnections:
             if self._refused.of(limit) is not None:
                 found.append(CONNECTIONS_FULL.problem(f"{name} is reached: {self._text(limit)}", reason=limit))
         return found
+
+    def stream_problems(self) -> list[Problem]:
+        text = "connections were at `http2.max_streams` for {:,.0f} s in the last minute, so further requests wait"
+        return [
+            STREAMS_FULL.problem(text.format(cells[0]), listener=listener)
+            for (listener,), cells in self._streams.each()
+            if cells
+        ]
 
     def _text(self, limit: str) -> str:
         refused, closed = self._refused.of(limit), self._closed.of(limit)

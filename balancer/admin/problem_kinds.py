@@ -212,6 +212,14 @@ CONNECTIONS_FULL = _kind(
     "New clients were refused because of a configured limit of connections.",
     "Raise the limit, then run `balancer reload`.",
 )
+STREAMS_FULL = _kind(
+    "streams_full",
+    "connections",
+    "In the last minute, a connection of HTTP/2 was at `http2.max_streams` for a second in which none of its requests "
+    "ended. Its client holds further requests back, so they are in no log.",
+    "Raise `http2.max_streams` of the listener, then run `balancer reload`; new connections get the new limit. Or let "
+    "the client open more connections.",
+)
 SESSIONS_FULL = _kind(
     "sessions_full",
     "udp",

@@ -20,6 +20,7 @@ UP = "up"
 UNCHECKED = "unchecked"  # the backend is in use, but no health check and no request has ended there yet
 FAILING = "failing"  # the backend is in use, but its last attempts failed, and nothing has succeeded since
 DRAINING = "draining"
+REMOVED = "removed"  # the source of a backend that the configuration no longer has, but that still has work
 UNRESOLVED = "unresolved"  # the host name of the backend has no address
 PARTLY = "partly"  # some addresses of the backend are in use, and others are not
 MIXED = "mixed"  # no address of the backend is in use, and the addresses have different reasons for this
@@ -133,7 +134,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     health: str = ""
     since: str | None = None
     evidence: str = ""
-    source: str = "file"  # the origin of the backend: file, api, cluster or container
+    source: str = "file"  # the origin of the backend: file, api, cluster, container or REMOVED
     weight: int = 1
     weight_by: str | None = None  # where the live weight was set: "balancer" or "cluster"
     file_weight: int | None = 1

@@ -17,6 +17,7 @@ from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.room import Room
 from balancer.balancing.round_robin import RoundRobin
 from balancer.balancing.strategy import NamedStrategy, Strategy
+from balancer.balancing.unary_methods import UnaryMethods
 from balancer.balancing.waiters import Waiters
 from balancer.balancing.weighted import Weighted
 from balancer.balancing.weighted_random import WeightedRandom
@@ -150,6 +151,7 @@ class PoolState:
         "recent_failures",
         "strategy",
         "trials",
+        "unary_methods",
         "waiters",
     )
 
@@ -168,6 +170,7 @@ class PoolState:
         self.waiters = Waiters(self.limiter)
         self.trials: dict[BackendState, float] = {}
         self.page_faults: PageFaults[BackendState] = PageFaults(BackendState.last_target)
+        self.unary_methods = UnaryMethods()
         self.failed_pages = self.page_faults.pages
         self.recent_failures: RecentFailures[BackendState] = RecentFailures(BackendState.answers)
         self.failed_lately = self.recent_failures.backends

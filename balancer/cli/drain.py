@@ -39,6 +39,15 @@ class _Pool(msgspec.Struct):
 
 class _Pools(msgspec.Struct):
     pools: list[_Pool]
+    removed: dict[str, list[_Backend]] = {}
+
+    def with_removed(self) -> list[_Pool]:
+        """Return the pools, and then the removed backends whose names no other backend has taken."""
+        taken = {(pool.name, each.name) for pool in self.pools for each in pool.backends}
+        return self.pools + [
+            _Pool(name, [each for each in backends if (name, each.name) not in taken])
+            for name, backends in self.removed.items()
+        ]
 
 
 @click.command("drain")
@@ -82,7 +91,7 @@ def command(
     """
     if timeout is not None and not wait:
         raise click.UsageError("--timeout needs --wait")
-    selected = _selected(daemon, pool, backend, server)
+    selected = _selected(daemon, pool, backend, server, also_removed=not (everywhere or keep_sessions))
     where = " in the whole cluster" if everywhere else ""
     for name, each in selected:
         change = {"state": "drain"} | ({"tunnels": "end"} if end_tunnels else {})
@@ -147,12 +156,13 @@ def undrain(daemon: RunningDaemon, pool: str | None, backend: str | None, server
 
 
 def _selected(
-    daemon: RunningDaemon, pool: str | None, backend: str | None, server: str | None
+    daemon: RunningDaemon, pool: str | None, backend: str | None, server: str | None, *, also_removed: bool = False
 ) -> Sequence[tuple[str, str]]:
     if server is not None:
         if pool is not None:
             raise click.UsageError(f"give POOL BACKEND or --all-pools {server}, not both")
-        return in_all_pools(_pools_of(daemon), server)
+        known = _pools_of(daemon)
+        return in_all_pools(known.with_removed() if also_removed else known.pools, server)
     if pool is None or backend is None:
         raise click.UsageError("give POOL BACKEND, or --all-pools SERVER")
     return [(pool, backend)]
@@ -213,13 +223,10 @@ class RemainingWork:
         """Count the work again. Add 1 for each backend that keeps sessions, and 1 for each balancer without a
         report.
         """
-        found = [
-            each
-            for pool in _pools_of(self._daemon)
-            for each in pool.backends
-            if (pool.name, each.name) in self._backends
-        ]
-        self._here = sum(each.in_flight + each.keeps_sessions for each in found)
+        now = _pools_of(self._daemon)
+        found = [each for pool in now.pools for each in pool.backends if (pool.name, each.name) in self._backends]
+        removed = [each for pool, some in now.removed.items() for each in some if (pool, each.name) in self._backends]
+        self._here = sum(each.in_flight + each.keeps_sessions for each in found + removed)
         if self._everywhere and not all(each.drained for each in found):
             raise RefusedError("another command has ended the drain")
         before, self._elsewhere = self._elsewhere, {}
@@ -250,5 +257,5 @@ def wait_until_empty(count: Callable[[], int], timeout: float | None) -> int:
     return 0
 
 
-def _pools_of(daemon: RunningDaemon) -> list[_Pool]:
-    return daemon.decoded(daemon.ask("/api/v1/pools"), _Pools).pools
+def _pools_of(daemon: RunningDaemon) -> _Pools:
+    return daemon.decoded(daemon.ask("/api/v1/pools"), _Pools)

@@ -17,6 +17,7 @@ from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
 from balancer.admin.status import (
     FAILING,
+    REMOVED,
     UNCHECKED,
     UNRESOLVED,
     UP,
@@ -68,6 +69,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
     udp: list[UdpStatus] = []
+    removed: dict[str, list[BackendStatus]] = {}
     last_minute: Lately | None = None
     pools: list[PoolStatus]
 
@@ -94,7 +96,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
         sys.stdout.write(body.decode())
         sys.exit(1 if only_problems and msgspec.json.decode(body)["problems"] else 0)
     known = daemon.decoded(daemon.ask("/api/v1/pools"), _Answer)
-    chosen = [pool for pool in known.pools if not pools or pool.name in pools]
+    chosen = [pool for pool in _with_removed(known) if not pools or pool.name in pools]
     unknown = set(pools) - {pool.name for pool in chosen}
     if unknown:
         raise RefusedError(f"unknown pool {', '.join(sorted(unknown))}; `balancer status` lists all pools")
@@ -131,6 +133,15 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     if known.certificates and not pools:
         console.print()
         console.print(_certificates(known.certificates if every else known.certificates[:_ROWS_MAX], wall()))
+
+
+def _with_removed(known: _Answer) -> list[PoolStatus]:
+    """Return the pools together with the removed backends that still have work."""
+    pools = {pool.name: pool for pool in known.pools}
+    for name, backends in known.removed.items():
+        pool = pools.get(name) or PoolStatus(name=name, strategy=REMOVED)
+        pools[name] = msgspec.structs.replace(pool, backends=(*pool.backends, *backends))
+    return list(pools.values())
 
 
 def _show_problems(console: Console, problems: Sequence[Problem], *, every: bool, margin: str = "  ") -> None:
@@ -267,7 +278,8 @@ def _why(backend: BackendStatus) -> str:
         return f"{backend.name}: {backend.word}{since}; {less}"
     # If the operator has set the state, the backend's last event did not cause it. So do not show that event as a
     # reason.
-    joint = ": " if backend.state in OUT or backend.share < 1 else "; the last event there: "
+    is_cause = backend.state in OUT or backend.share < 1 or backend.source == REMOVED
+    joint = ": " if is_cause else "; the last event there: "
     return f"{backend.name}: {backend.state}{since}" + (f"{joint}{backend.evidence}" if backend.evidence else "")
 
 

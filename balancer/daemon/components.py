@@ -11,12 +11,13 @@ from random import Random
 
 from balancer.admin.api import AdminApi
 from balancer.admin.tokens import Tokens
-from balancer.clock import monotonic
+from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
 from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
@@ -105,6 +106,7 @@ class Components:
             self._live,
             self.standings,
             self.reloader,
+            RemovedBackends(lambda slot: self.memory.total(Area.IN_FLIGHT, slot)),
             upgrade=upgrade,
             end_tunnels=lambda slots: self.workers.send_all(EndTunnels(slots)),
             reopen_logs=self.reopen_moved_logs,
@@ -199,6 +201,7 @@ class Components:
         self.traces.configure(config.tracing)
         self.workers.cache.configure(config)
         self.view.serve_generation(generation.generation, config, backends)
+        self.operator.removed.configure(backends, wall())
         yield
         yield from self.standings.configure_in_slices(config, backends, starting=generation.generation == 1)
         yield

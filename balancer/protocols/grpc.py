@@ -52,6 +52,7 @@ _OF_OWN: Final = _OF_HTTP | {0: UNAVAILABLE, 405: 12, 413: 8, 429: 8, 431: 8, 49
 NEAR: Final = 0.1
 TIMEOUT_LINE: Final = re.compile(rb"\r\ngrpc-timeout:[^\r]*", re.IGNORECASE)
 _TYPE: Final = re.compile(rb"\r\ncontent-type:[ \t]*application/grpc(-web(?:-text)?)?[+; \t\r]", re.IGNORECASE)
+_CONNECT_STREAM: Final = re.compile(rb"\r\ncontent-type:[ \t]*application/connect\+", re.IGNORECASE)
 _TIMEOUT: Final = re.compile(rb"\r\n(?i:grpc-timeout):[ \t]*([0-9]{1,9})([HMSmun])[ \t]*\r")  # Go allows only 8 digits
 _UNITS: Final = {b"n": 1e-9, b"u": 1e-6, b"m": 1e-3, b"S": 1.0, b"M": 60.0, b"H": 3600.0}
 _STATUS: Final = re.compile(rb"^grpc-status:[ \t]*([^\r]*?)[ \t]*\r", re.IGNORECASE | re.MULTILINE)
@@ -113,6 +114,13 @@ def call_of(head: RequestHead, now: float) -> Call | None:
         return None
     found = _TIMEOUT.search(head.raw)
     return Call(kind[1] is not None, math.inf if found is None else int(found[1]) * _UNITS[found[2]], now)
+
+
+def is_connect_stream(head: RequestHead) -> bool:
+    """Whether this is a streaming call of the Connect protocol (connectrpc.com/docs/protocol). It may be as quiet and
+    as long as a call of gRPC. In all other ways it is ordinary HTTP, with its status in the body. O(head).
+    """
+    return head.method == b"POST" and _CONNECT_STREAM.search(head.raw) is not None
 
 
 def without_socket_path(raw: bytes) -> bytes:

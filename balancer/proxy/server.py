@@ -34,6 +34,7 @@ from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
 from balancer.proxy.upstream.connections.http2_pool import Http2Connections
+from balancer.proxy.upstream.connections.http2_window import WindowBudget
 from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
 from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
@@ -90,6 +91,7 @@ class ProxyServer(ConnectionServer):
         self.silence_watch = SilenceWatch(registry, self.live.limit_changed)
         self.challenges = Challenges()
         self.tickets = TicketSecret()
+        self._windows = WindowBudget()
         self._flushing: dict[Upstream, None] = {}  # see `BackendConnections`
         # The times at which the worker ends all remaining exchanges, and all remaining tunnels.
         self._finish_by = math.inf, math.inf
@@ -195,6 +197,7 @@ class ProxyServer(ConnectionServer):
                 registry=self.registry,
                 wheel=self.wheel,
                 age_limit=self._age_limit,
+                windows=self._windows,
             )
         factory: Callable[[BackendConnections], Upstream] = self._new_upstream
         if pool.fastcgi is not None:
@@ -284,7 +287,7 @@ class ProxyServer(ConnectionServer):
         for exchange in _under_way(list(self.downstreams), slots):
             if exchange.tunnel is not None:
                 exchange.tunnel.end(TUNNEL_CLOSED)
-            elif exchange.call is not None:
+            elif exchange.is_stream():
                 exchange.limit_time(CALL_SECONDS if exchange.head_s < 0.0 else 0.0, DRAINED)
 
     def apply_standings(self, changes: Sequence[Standing], down: Sequence[str]) -> None:

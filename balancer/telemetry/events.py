@@ -187,6 +187,11 @@ CERTIFICATE_NOT_SAVED = _event(
     "An automatic certificate is in use, but could not be saved. The daemon tries it again every minute.",
     *("file", "error"),
 )
+CERTIFICATE_RECORD_LEFT = _event(
+    "certificate.record_left",
+    "The DNS record of a challenge could not be removed. It does no harm, and you can delete it at the provider.",
+    *("host", "error"),
+)
 PLACEHOLDER_USED = _event(
     "certificate.placeholder_used",
     "A listener has no certificate yet. It uses a self-signed one, which clients do not trust, until the first "

@@ -62,6 +62,12 @@ REQUESTS = _family(
 HTTP2_REQUESTS = _family(
     "balancer_http2_requests_total", Kind.COUNTER, "Requests that clients sent over HTTP/2.", "listener"
 )
+STREAMS_FULL = _family(
+    "balancer_http2_streams_full_seconds_total",
+    Kind.COUNTER,
+    "Whole seconds in which a client could begin no request, because its connection was at `http2.max_streams`.",
+    "listener",
+)
 GRPC_CALLS = _family(
     "balancer_grpc_calls_total",
     Kind.COUNTER,
@@ -168,6 +174,15 @@ HEDGES = _family(
     Kind.COUNTER,
     "Late requests in pools with `hedge`, by the result of their copy: won, lost or failed. With no_backend and "
     "no_budget, no copy was sent.",
+    "pool",
+    "result",
+)
+MIRRORED = _family(
+    "balancer_mirrored_total",
+    Kind.COUNTER,
+    "Requests that were chosen for a `mirror`, by the result of their copy: answered, error (a status from 500) or "
+    "failed (no complete response). With busy, too_large and incomplete, no copy was sent.",
+    "route",
     "pool",
     "result",
 )

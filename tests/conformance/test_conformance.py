@@ -60,7 +60,7 @@ def test_all_cases_of_a_rule(session: Session, rule: str, modes: Modes) -> None:
     assert not failures, "\n".join(failures)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_all_cases_of_a_rule")
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_case_in_every_way(session: Session, case: Case) -> None:
     modes = all_modes(case)

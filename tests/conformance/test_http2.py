@@ -10,10 +10,8 @@ from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING)
 
-_OLD = [int(part) for part in VERSION.split(".")[:2] if part] < [1, 50]  # old versions accept white space around values
-CASES = [
-    case for case in HTTP2_CASES if not (_OLD and case.name.startswith(("http2-value-space", "http2-value-tab-b")))
-]
+_REFUSES_PADDING = VERSION.startswith("1.49.")
+CASES = [case for case in HTTP2_CASES if not (_REFUSES_PADDING and case.name.startswith("http2-padded-"))]
 RULES = by_rule(CASES)
 
 
@@ -25,7 +23,7 @@ def test_all_cases_of_a_rule(session: Session, rule: str, modes: Modes) -> None:
     assert not failures, "\n".join(failures)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_all_cases_of_a_rule")
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_case_in_every_way(session: Session, case: Http2Case) -> None:
     modes = all_modes(case)

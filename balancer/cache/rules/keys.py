@@ -57,7 +57,7 @@ _NOTED: Final = re.compile(
 )
 _COOKIE_LINE: Final = re.compile(rb"\ncookie:([^\r]*)", re.IGNORECASE)
 _COOKIE_VALUE: Final = re.compile(rb"=[^;]*")
-_OF_URL: Final = frozenset(("scheme", "host", "port", "method", "path", "query", "target"))
+_OF_URL: Final = frozenset(("scheme", "host", "port", "method", "path", "query", "raw_query", "target"))
 _OF_ONE_CLIENT: Final = frozenset(("client", "request_id"))
 _REPORTED_URL: Final = re.compile(rb"(?:host|proto)=[^;,]*", re.IGNORECASE)
 
@@ -87,7 +87,7 @@ class Keys:
         chosen = set(named(cache.key))
         names = chosen | ({name for text in passed for name in named(text)} - _OF_ONE_CLIENT)
         self.value_names = sorted(names - _OF_URL)
-        self.whole_query = "target" in chosen or "query" in chosen
+        self.whole_query = not chosen.isdisjoint(("target", "query", "raw_query"))
         self._getters = [_getter(name) for name in self.value_names]
         self._bypass = [Text(text, unescaped) for text in cache.bypass]
         self._bypass_cookie = _cookie_names(cache.bypass_cookies)
@@ -100,7 +100,7 @@ class Keys:
         # With `*`, only `Vary: Cookie` keeps the sessions apart that `bypass_cookies` does not list.
         self._unvaried_cookie = _cookie_names([name for name in cache.ignore_cookies if name.strip("*")])
         self._harmless_fields = self.replaced | _members("header", chosen)
-        self._parameters = _members("query", names)
+        self._parameters = _members("query", names) | _members("raw_query", names)
         cors = listener.cors if route.cors is None else route.cors
         self._by_origin = (cors is None or not cors.origins) and b"origin" not in self.replaced
 
@@ -116,7 +116,7 @@ class Keys:
             or any(is_login(name.lower().encode()) for name in written)
         )
         self.needs_values = bool(self._getters or self._bypass) or self._may_have_certificate
-        written += [] if forward_auth is None else [name.rpartition(">")[2] for name in forward_auth.copy_headers]
+        written += [] if forward_auth is None else forward_auth.copied
         self.written = frozenset([name.strip().lower().replace("_", "-").encode() for name in written])
         self._meaning = meaning(listener, route, pool)
 
@@ -264,11 +264,17 @@ def _getter(name: str) -> Getter:
     wanted = member.encode().lower()
     if family == "query":
         return partial(_all_parameters, wanted)
+    if family == "raw_query":
+        return partial(_all_raw_parameters, wanted)
     return partial(_all_cookies, wanted) if family == "cookie" else getter(name)
 
 
 def _all_parameters(name: bytes, values: RequestValues) -> bytes:
     return msgspec.msgpack.encode([pair for pair in query_values(values.head.query).items() if pair[0].lower() == name])
+
+
+def _all_raw_parameters(name: bytes, values: RequestValues) -> bytes:
+    return b"&".join([pair for pair in values.head.query.split(b"&") if _parameter_name(pair) == name])
 
 
 def _all_cookies(name: bytes, values: RequestValues) -> bytes:

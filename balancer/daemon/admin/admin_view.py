@@ -27,6 +27,7 @@ from balancer.admin.rejected_requests import rejected_requests
 from balancer.admin.silent_backends import SilentBackends
 from balancer.admin.status import (
     MEDIAN_OF,
+    BackendStatus,
     CertificateStatus,
     Lately,
     PoolFacts,
@@ -232,6 +233,9 @@ class AdminView:
             "the member of the cluster stays down: its data cannot be trusted, and its log says why" if suspect else ""
         )
 
+    def removed_backends(self) -> dict[str, list[BackendStatus]]:
+        return self._operator.removed.statuses()
+
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
         return self._udp.reworded(await self.problem_view.listed(own, pools))
 
@@ -241,7 +245,7 @@ class AdminView:
 
     async def problems(self) -> list[Problem]:
         found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
-        found += self._silent.problems()
+        found += self._silent.problems() + self._full.stream_problems()
         found += await self._refusals.problems(RECENT, wall())
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)

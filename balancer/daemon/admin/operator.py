@@ -13,6 +13,7 @@ from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
 from balancer.config.diff import slow_start_of
 from balancer.config.schema.scalars import shown
+from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.reloading.reload import Reloader
@@ -52,6 +53,7 @@ class Operator:
         live: AppliedLiveChanges,
         standings: Standings,
         reloader: Reloader,
+        removed: RemovedBackends,
         *,
         upgrade: Callable[[], Awaitable[str]],
         end_tunnels: Callable[[frozenset[int]], None],
@@ -60,6 +62,7 @@ class Operator:
         self._live = live
         self._standings = standings
         self._reloader = reloader
+        self.removed = removed
         self._upgrade = upgrade
         self._end_tunnels = end_tunnels
         self._reopen_logs = reopen_logs
@@ -89,7 +92,12 @@ class Operator:
             await self._change_everywhere(pool, name, weight, drained, keep_sessions=keep_sessions)
             return self._notes(pool, name, weight, drained) + (self._less_work(pool, name) if expects_work else [])
         async with self._one_at_a_time:
-            self._live.entry(pool, name)
+            try:
+                self._live.entry(pool, name)
+            except UnknownBackendError:
+                if drained and weight is None and self.removed.slots(pool, name):
+                    return ["it was removed, so it drains already"]
+                raise
             self._refuse_overruled(pool, name, weight, drained)
             self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
             return self._less_work(pool, name) if expects_work else []
@@ -109,7 +117,13 @@ class Operator:
         return list(dict.fromkeys(notes))
 
     async def end_tunnels(self, pool: str, name: str) -> None:
-        self._end_tunnels(frozenset(facts.slot for facts in self._standings.facts(pool, name)))
+        slots = self.removed.slots(pool, name)
+        try:
+            slots += [facts.slot for facts in self._standings.facts(pool, name)]
+        except UnknownBackendError:
+            if not slots:
+                raise
+        self._end_tunnels(frozenset(slots))
 
     async def add(self, pool: str, spec: NewBackend) -> list[str]:
         self._refuse_during_upgrade()

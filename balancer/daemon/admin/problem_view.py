@@ -38,9 +38,9 @@ class ProblemView:
         self._due = 0.0
 
     def configure(self, config: Config) -> None:
-        shared = [*{each.forward_auth.pool for each in config.listeners if each.forward_auth} - {None}]
+        shared = [*{pool for each in config.listeners if each.forward_auth for pool in each.forward_auth.pools}]
         self._logins = {
-            route.name: [pool for pool in (shared if own is None else [own.pool]) if pool]
+            route.name: shared if own is None else own.pools
             for route in config.routes
             if (own := route.forward_auth) or shared
         }

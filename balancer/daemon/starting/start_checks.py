@@ -157,7 +157,8 @@ def _closed_to_us(folder: str) -> str | None:
 def _needed(files: model.FilesAction) -> list[tuple[str, int]]:
     """Return the folder and the existing index files of a route, each with the permission that workers need for it."""
     pages = ((os.path.join(files.root, name), os.R_OK) for name in files.index)
-    return [(path, mode) for path, mode in ((files.root, os.X_OK), *pages) if os.path.exists(path)]
+    of_root = os.X_OK if files.listing is None else os.R_OK | os.X_OK
+    return [(path, mode) for path, mode in ((files.root, of_root), *pages) if os.path.exists(path)]
 
 
 def _in_child(find: Callable[[], list[Finding]]) -> list[Finding]:

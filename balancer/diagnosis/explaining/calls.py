@@ -11,9 +11,16 @@ from balancer.proxy.plans.routes import pools_of
 
 def call_at(case: Case, route: model.Route | None, head: RequestHead) -> grpc.Call | None:
     """Return the call if the route has a pool with HTTP/2. Otherwise the request is like any other."""
+    return grpc.call_of(head, 0.0) if _carries_calls(case, route) else None
+
+
+def is_stream_at(case: Case, route: model.Route | None, head: RequestHead) -> bool:
+    return _carries_calls(case, route) and (grpc.call_of(head, 0.0) is not None or grpc.is_connect_stream(head))
+
+
+def _carries_calls(case: Case, route: model.Route | None) -> bool:
     names = () if route is None else pools_of(route)
-    carries_calls = any(pool.protocol == "http2" for pool in case.config.pools if pool.name in names)
-    return grpc.call_of(head, 0.0) if carries_calls else None
+    return any(pool.protocol == "http2" for pool in case.config.pools if pool.name in names)
 
 
 def call_notes(listener: model.Listener, pool: model.Pool, head: RequestHead) -> Iterator[str]:

@@ -54,7 +54,8 @@ class RouteGates:
             elif isinstance(settings, model.BasicAuth):
                 gate = _password(settings, request)
             else:
-                gate = self._login_service(settings, request)
+                self._case.found.gates.extend(self._login_services(settings, request))
+                continue
             self._case.found.gates.append(gate)
             if gate.verdict == "refuses":
                 raise _refusal(settings)
@@ -70,12 +71,15 @@ class RouteGates:
         text += f"; the key is {visible}"
         return Gate(kind="rate_limit", verdict="passes" if limit.observe else "assumed", text=text)
 
-    def _login_service(self, service: model.ForwardAuth, request: RequestValues) -> Gate:
-        names_user = service.user is not None or bool(service.copy_headers)
+    def _login_services(self, first: model.ForwardAuth, request: RequestValues) -> list[Gate]:
+        names_user = any(service.user is not None or service.copy_headers for service in first.chain)
         request.user = (self._case.asked.user or "").encode("utf-8") if names_user else b""
-        path = service.path.partition("?")[0]  # the query may contain a key
-        text = f"passes if the login service in the pool {service.pool} answers GET {path} with 2xx"
-        return Gate(kind="forward_auth", verdict="assumed", text=text)
+        gates = []
+        for service in first.chain:
+            path = service.path.partition("?")[0]  # the query may contain a key
+            text = f"passes if the login service in the pool {service.pool} answers GET {path} with 2xx"
+            gates.append(Gate(kind="forward_auth", verdict="assumed", text=text))
+        return gates
 
 
 def _password(login: model.BasicAuth, request: RequestValues) -> Gate:

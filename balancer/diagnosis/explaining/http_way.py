@@ -9,14 +9,15 @@ from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
 from balancer.config.schema.scalars import shown
 from balancer.diagnosis.explaining.cache import cache_notes
-from balancer.diagnosis.explaining.calls import call_at, call_notes
+from balancer.diagnosis.explaining.calls import call_at, call_notes, is_stream_at
 from balancer.diagnosis.explaining.case import Case, RefusalError
 from balancer.diagnosis.explaining.explanation import Action, Client
 from balancer.diagnosis.explaining.gates import RouteGates
 from balancer.diagnosis.explaining.limits import client_limits, max_body_of, pool_limits, size_text
 from balancer.diagnosis.explaining.messages import Messages, unread_refusal
-from balancer.diagnosis.explaining.notes import route_notes
+from balancer.diagnosis.explaining.notes import mirror_notes, route_notes
 from balancer.diagnosis.explaining.question import UNIX
+from balancer.diagnosis.explaining.reasons import meets
 from balancer.diagnosis.explaining.route_search import RouteSearch
 from balancer.errors import (
     BAD_REQUEST,
@@ -36,7 +37,7 @@ from balancer.protocols.http1.client_fields import Forwarder
 from balancer.protocols.http1.host_fields import HostFields
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.partial import LINE_SLACK
-from balancer.protocols.http1.request import parse_request_head
+from balancer.protocols.http1.request import RequestParser
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.proxy.exchange.route_plan import SAFE
 from balancer.proxy.plans.route_edits import cors_of
@@ -44,7 +45,8 @@ from balancer.proxy.plans.snapshot_builder import to_https_route
 from balancer.proxy.server import loop_mark_of
 from balancer.routing.cors import AllowedOrigins, requested_method
 from balancer.routing.destinations import destination_paths
-from balancer.routing.rewrite import rewrite_target
+from balancer.routing.preflight_routes import PreflightRoutes
+from balancer.routing.rewrite import Rewriter
 from balancer.routing.route_answer import RouteAnswer
 from balancer.routing.values import RequestValues
 
@@ -105,7 +107,7 @@ class HttpWay:
         if len(raw) > limits.head_bytes:
             long_line = raw.find(b"\r\n") > limits.uri_bytes + LINE_SLACK
             raise ProtocolError(URI_TOO_LONG if long_line else HEAD_TOO_LARGE, "the head is longer than head_bytes")
-        return parse_request_head(raw, limits)
+        return RequestParser(limits, self._listener.request_id == "keep").parse(raw)
 
     def _refuse(self, refusal: RefusalError) -> None:
         status = refusal.outcome.status
@@ -141,8 +143,13 @@ class HttpWay:
         route, tested = None, request
         if method := requested_method(request.head):
             later = request.with_method(method)
-            route = self._search.find(later)
+            routes = PreflightRoutes((each.match, cors_of(listener, each), each) for each in served)
+            route = routes.find(request, request.view.address, self._search.find)
             self._is_preflight = cors_of(listener, route) is not None
+            if route is not None and route is not self._search.find(later):
+                found.notes.append("The route is chosen by the names of the fields that the preflight announces.")
+                rest = [each for each in served if each is route or not meets(each.match, later)]
+                self._search = RouteSearch(rest, strict=self._strict)
             tested = later if self._is_preflight else request
         if not self._is_preflight:
             route = self._search.find(request)
@@ -167,7 +174,8 @@ class HttpWay:
     def _serve(self) -> Action:
         route, head = self._route, self._request.head
         self._call = call_at(self._case, route, head)
-        self._found.limits = client_limits(self._listener, route, is_stream=self._call is not None and head.length <= 0)
+        is_stream = head.length <= 0 and is_stream_at(self._case, route, head)
+        self._found.limits = client_limits(self._listener, route, is_stream=is_stream)
         max_body = max_body_of(self._listener, route)
         if head.length and max_body is not None and head.length > max_body:
             raise RefusalError(BODY_TOO_LARGE, f"Content-Length is over max_body, which is {size_text(max_body)}")
@@ -218,6 +226,9 @@ class HttpWay:
             self._found.notes += cache_notes(self._listener, route, self._case.backends(pool).pool, self._request)
         parts = [f"the file {shown(path)} in the folder {action.root}"]
         parts += [] if action.php is None else [f"the pool {action.php} runs PHP scripts"]
+        if action.listing is not None:
+            formats = {"auto": "HTML or JSON"}.get(action.listing.format, action.listing.format.upper())
+            parts.append(f"a folder without an index is listed in {formats}")
         instead = [] if action.fallback_file is None else [f"the file {action.fallback_file}"]
         instead.append("404" if action.otherwise is None else f"the pool {action.otherwise}")
         return Action(kind="files", text="; ".join([*parts, f"if it is missing: {', then '.join(instead)}"]))
@@ -235,6 +246,7 @@ class HttpWay:
         target = self._target(route, head)
         action = Action(kind=kind, text=text)
         backends = self._case.backends(name)
+        found.notes += mirror_notes(route, head)
         found.notes += cache_notes(self._listener, route, backends.pool, request)
         unavailable = backends.unavailable(request)
         found.fallback = route.fallback
@@ -263,7 +275,8 @@ class HttpWay:
 
     def _target(self, route: model.Route, head: RequestHead) -> bytes:
         """Return the path and the query for the backend. Raises ProtocolError."""
-        return head.target if route.rewrite is None else rewrite_target(route.rewrite, head.target, strict=self._strict)
+        rewrite = route.rewrite
+        return head.target if rewrite is None else Rewriter(rewrite, strict=self._strict).target(head.target)
 
     def _path_for(self, target: bytes) -> bytes | None:
         """Return the backend's path for a path in a WebDAV field, or None if another route serves it."""

@@ -8,7 +8,7 @@ import msgspec
 from balancer.config import model
 from balancer.config.schema.path_pattern import Groups
 from balancer.health.retry import IDEMPOTENT, SAFE, RetryRule
-from balancer.protocols.grpc import Call
+from balancer.protocols.grpc import Call, is_connect_stream
 from balancer.proxy.upstream.pool_plan import OF_CALLS
 from balancer.proxy.upstream.queue_keys import key_text, priority_in
 from balancer.routing.values import RequestValues
@@ -17,7 +17,7 @@ _SIZES: Final = (("GiB", 1024**3), ("MiB", 1024**2), ("KiB", 1024), ("B", 1))
 
 
 def max_body_of(listener: model.Listener, route: model.Route | None, *, is_stream: bool = False) -> int | None:
-    """`is_stream` means a gRPC call without a Content-Length, to which the limit of the listener does not apply."""
+    """`is_stream` means a call without a Content-Length, to which the limit of the listener does not apply."""
     if route is not None and route.max_body is not None:
         return route.max_body
     return None if is_stream else listener.limits.max_body
@@ -44,7 +44,8 @@ def pool_limits(
 ) -> dict[str, str]:
     """Return the limits for the attempts at a pool. `method` is None for a TCP connection."""
     is_call = call is not None and pool.protocol == "http2"
-    timeouts = {**msgspec.structs.asdict(pool.timeouts), **(OF_CALLS if is_call else {}), **route.timeouts}
+    is_stream = is_call or (pool.protocol == "http2" and is_connect_stream(request.head))
+    timeouts = {**msgspec.structs.asdict(pool.timeouts), **(OF_CALLS if is_stream else {}), **route.timeouts}
     if method is None:
         timeouts = {"connect": timeouts["connect"], "attempt": timeouts["attempt"], "tunnel_idle": pool.tunnel_idle}
     limits = {

@@ -21,7 +21,7 @@ from balancer.proxy.exchange.call_errors import as_status
 from balancer.proxy.exchange.local_replies import NO_CACHE, edited, for_outcome
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits
 from balancer.proxy.upstream.connections.http1 import request_head
-from balancer.proxy.upstream.connections.http2 import as_grpc, field_lines
+from balancer.proxy.upstream.connections.http2_backend_stream import as_grpc, field_lines
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.destinations import PathFor, with_backend_urls
 from balancer.routing.edits import lines_of, without_lines
@@ -56,10 +56,10 @@ class Messages:
         self, target: bytes, pool: model.Pool, ours: bytes, service: model.ForwardAuth | None
     ) -> BackendRequest:
         """Return the request for a backend of `pool`. `ours` are the fields about the client. `service` is the route's
-        login service. Fields that this service may set are replaced.
+        first login service. Fields that any of its services may set are replaced.
         """
         head, configured = self._request.head, self._edits.edit_request
-        names = [] if service is None else [name.rpartition(">")[2] for name in service.copy_headers]
+        names = [] if service is None else service.copied
         replaced = lines_of([name.lower() for name in names])
         asked = any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in self._gates)
         copied = b"".join(b"\r\n%b: %b" % (name.encode("ascii"), OF_SERVICE) for name in names if asked)
@@ -79,7 +79,8 @@ class Messages:
         request = self._request
         if pool.protocol == "http2" and forwarded.is_grpc_web:
             forwarded = as_grpc(forwarded)[0]
-        sent = _http2_head(forwarded) if pool.protocol == "http2" else request_head(forwarded)
+        is_http2 = pool.protocol == "http2" and not forwarded.upgrade
+        sent = _http2_head(forwarded) if is_http2 else request_head(forwarded)
         if request.head.rare.destination and self._translates:
             backend = (b"http://" if pool.tls is None else b"https://") + forwarded.host
             sent = with_backend_urls(sent, request.view.authority, backend, path_for)

@@ -53,6 +53,7 @@ def action_of(route: model.Route, *, values: bool) -> str:
         case model.FilesAction(root=root, php=php, otherwise=otherwise):
             parts = [f"files of {root}" if values else "files"]
             parts += [f"{word} pool {pool}" for word, pool in (("PHP", php), ("otherwise", otherwise)) if pool]
+    parts += [f"mirror pool {mirror.pool}" for mirror in route.mirror]
     return ", ".join([*parts, f"fallback pool {route.fallback}"] if route.fallback else parts)
 
 

@@ -76,9 +76,11 @@ class HeadLimits(Protocol):
 class RequestParser:
     """Parses the heads of one listener."""
 
-    __slots__ = ("_header_count", "_host", "_host_field", "_limits", "_uri_bytes")
+    __slots__ = ("_header_count", "_host", "_host_field", "_keeps_id", "_limits", "_uri_bytes")
 
-    def __init__(self, limits: HeadLimits) -> None:
+    def __init__(self, limits: HeadLimits, keeps_id: bool = True) -> None:
+        """Without `keeps_id`, the X-Request-Id of a client is treated like an invalid one."""
+        self._keeps_id = keeps_id
         self._limits = limits
         self._uri_bytes = limits.uri_bytes
         self._header_count = limits.header_count
@@ -93,11 +95,13 @@ class RequestParser:
         plain = plain_request(raw, self._uri_bytes, self._header_count)
         if plain is None:
             _check_grammar(raw, self._limits)
-            return _read_head(raw, self._uri_bytes, self._header_count)
+            return _read_head(raw, self._uri_bytes, self._header_count, self._keeps_id)
         return self._plain_head(raw, plain)
 
     def _plain_head(self, raw: bytes, plain: PlainRequest) -> RequestHead:
         line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers = plain
+        if not self._keeps_id and request_id:
+            return _read_head(raw, self._uri_bytes, self._header_count, False)
         if host_field != self._host_field:  # a plain head never has an empty one
             self._host = check_host(host_field)
             self._host_field = host_field
@@ -124,7 +128,7 @@ class RequestParser:
         """
         start = len(raw) - len(_WITHOUT_LENGTH)
         plain = plain_request(raw[:start] + b"\r\n\r\n", self._uri_bytes, self._header_count - 1)
-        if plain is None or b"\ncontent-length:" in raw:
+        if plain is None or b"\ncontent-length:" in raw or (not self._keeps_id and plain[5]):
             return self.parse(raw)
         head = self._plain_head(raw, plain)
         head.length = CHUNKED
@@ -162,7 +166,7 @@ def _accept_extra_method(raw: bytes, limits: HeadLimits, error: Exception) -> No
         raise _verdict(raw, other) from None
 
 
-def _read_head(raw: bytes, uri_bytes: int, header_count: int) -> RequestHead:
+def _read_head(raw: bytes, uri_bytes: int, header_count: int, keeps_id: bool = True) -> RequestHead:
     """Parses any head that llhttp accepted."""
     line_end = raw.find(b"\r\n")
     parts = raw[:line_end].split(b" ")
@@ -185,7 +189,7 @@ def _read_head(raw: bytes, uri_bytes: int, header_count: int) -> RequestHead:
     head = RequestHead(raw, line_end, method, target, minor)
     if minor == 0:
         head.keep_alive = False
-    _read_fields(head, raw)
+    _read_fields(head, raw, keeps_id)
     if method in _TO_DESTINATION:
         if head.rare is PLAIN:
             head.rare = RareFields()
@@ -225,7 +229,7 @@ def _apply_target(head: RequestHead, method: bytes, target: bytes) -> None:
             head.host_field = parsed.authority
 
 
-def _read_fields(head: RequestHead, raw: bytes) -> None:
+def _read_fields(head: RequestHead, raw: bytes, keeps_id: bool) -> None:
     rare: list[tuple[bytes, int, int, bytes]] | None = None
     for match in _FIELDS.finditer(raw.lower()):
         name = match[1]
@@ -235,7 +239,7 @@ def _read_fields(head: RequestHead, raw: bytes) -> None:
             if head.host_field or not value:
                 raise ProtocolError(BAD_REQUEST, "Host is repeated or empty")
             head.host_field = value
-        elif name == b"x-request-id" and not head.request_id and _REQUEST_ID.fullmatch(value):
+        elif name == b"x-request-id" and keeps_id and not head.request_id and _REQUEST_ID.fullmatch(value):
             head.request_id = value
         else:
             if rare is None:

@@ -151,7 +151,7 @@ _HANDLERS: Final = {
     b"expect": RequestFields._expect,
     b"via": RequestFields._via,
     b"cdn-loop": RequestFields._cdn_loop,
-    b"x-request-id": RequestFields._drop,  # only invalid or repeated request ids reach this handler
+    b"x-request-id": RequestFields._drop,  # only request ids that are not kept reach this handler
     b"keep-alive": RequestFields._drop,
     b"proxy-connection": RequestFields._drop,
     b"max-forwards": RequestFields._max_forwards,

@@ -122,9 +122,15 @@ static int on_header(nghttp2_session *Py_UNUSED(session), const nghttp2_frame *P
     }
     if (head->too_large)
         return count_idle(self);
-    int failed = name[0] == ':' ? keep_pseudo(head, name, name_size, value, size)
-                                : keep_field(head, name, name_size, value, size, self->header_count);
-    return failed ? ERR_CALLBACK_FAILURE : 0;
+    if (name[0] == ':')
+        return keep_pseudo(head, name, name_size, value, size) ? ERR_CALLBACK_FAILURE : 0;
+    /* RFC 9113 section 8.2.1 forbids white space around a value, but real clients send it, and other servers accept it.
+     * libnghttp2 has already refused it in Content-Length, TE and Host. */
+    while (size && (value[size - 1] == ' ' || value[size - 1] == '\t'))
+        size--;
+    for (; size && (value[0] == ' ' || value[0] == '\t'); size--)
+        value++;
+    return keep_field(head, name, name_size, value, size, self->header_count) ? ERR_CALLBACK_FAILURE : 0;
 }
 
 /* libnghttp2 would leave out a field with an invalid value. RFC 9113 section 8.2.1 calls such a request malformed. */
@@ -215,7 +221,7 @@ static int on_frame_received(nghttp2_session *Py_UNUSED(session), const nghttp2_
     if (stream == NULL)
         return 0;
     if (type == FRAME_RST_STREAM) {
-        self->resets++;
+        self->resets += !stream->answered; /* a client that waits for the response is no faster than one that reads it */
         return 0;
     }
     int complete = (frame->hd.flags & FLAG_END_STREAM) != 0;

@@ -14,6 +14,7 @@
 
 enum { OPEN = -1, COMPLETE = -2, MALFORMED = -3, TOO_LARGE = -4 }; /* client_session.py has the same numbers */
 
+#define ERR_HEAD_LIMIT (-1) /* libnghttp2 has no such error */
 #define INTERIMS 21         /* one more than Python allows, so that it can name the reason */
 #define ACKS 1000           /* answers to PING and SETTINGS that may wait until the backend reads */
 #define WAITING 10000       /* frames of any kind that may wait; a stream adds a few */
@@ -66,6 +67,8 @@ typedef struct {
     long goaway;     /* the code of the backend's last GOAWAY, or -1 */
     long fault;      /* the code of the backend's error that ends the connection, or 0 */
     long max_streams;
+    unsigned int head_limit; /* bytes of a request head, counted as in RFC 9113 section 6.5.2 */
+    int32_t refill_step;
     int32_t sent; /* the last stream whose head has left; heads leave in the order of their numbers */
 } Client;
 
@@ -197,18 +200,30 @@ static int on_header(nghttp2_session *Py_UNUSED(session), const nghttp2_frame *f
     return failed ? ERR_CALLBACK_FAILURE : 0;
 }
 
-/* gRPC does not escape spaces in the text of an error, but HTTP/2 forbids them at the ends of a value. */
-static int is_status_text(const uint8_t *name, size_t name_size, const uint8_t *value, size_t size) {
-    for (size_t at = 0; at < size; at++)
-        if (value[at] < ' ' || value[at] == 0x7f)
+/* Whether a field would be valid without the spaces at the edges of its value. */
+static int is_only_padded(const nghttp2_nv *field) {
+    for (size_t at = 0; at < field->valuelen; at++)
+        if ((field->value[at] < ' ' && field->value[at] != '\t') || field->value[at] == 0x7f)
             return 0;
-    return name_size == 12 && memcmp(name, "grpc-message", 12) == 0;
+    for (size_t at = 0; at < field->namelen; at++)
+        if (!field->name[at] || !strchr("abcdefghijklmnopqrstuvwxyz0123456789!#$%&'*+-.^_`|~", field->name[at]))
+            return 0;
+    return field->namelen && !is_of_connection(field);
 }
 
+/* HTTP/2 forbids spaces at the edges of a value, but real servers send them, and gRPC does not escape them. */
 static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
                              size_t name_size, const uint8_t *value, size_t size, uint8_t flags, void *data) {
-    if (is_status_text(name, name_size, value, size)) /* `read_fields` removes the spaces for clients of HTTP/2 */
+    nghttp2_nv field = {.name = (uint8_t *)name, .value = (uint8_t *)value, .namelen = name_size, .valuelen = size};
+    if (is_only_padded(&field)) {
+        if (IS_NAMED(&field, "content-length")) /* libnghttp2 would not hold the body to it */
+            return 0;
+        for (; size && (value[0] == ' ' || value[0] == '\t'); size--)
+            value++;
+        while (size && (value[size - 1] == ' ' || value[size - 1] == '\t'))
+            size--;
         return on_header(session, frame, name, name_size, value, size, flags, data);
+    }
     Call *call = expected(data, frame->hd.stream_id);
     if (call != NULL)
         end_call(data, call, MALFORMED);
@@ -258,6 +273,7 @@ static int on_frame_received(nghttp2_session *session, const nghttp2_frame *fram
     if (type == FRAME_SETTINGS && !(frame->hd.flags & FLAG_ACK)) {
         self->ready = 1;
         self->max_streams = (long)nghttp2.session_get_remote_settings(session, SETTING_MAX_CONCURRENT_STREAMS);
+        self->head_limit = nghttp2.session_get_remote_settings(session, SETTING_MAX_HEADER_LIST_SIZE);
     } else if (type == FRAME_GOAWAY) {
         self->goaway = (long)frame->goaway_code;
     }
@@ -395,6 +411,8 @@ static PyObject *Client_new(PyTypeObject *type, PyObject *args, PyObject *Py_UNU
     if (self == NULL)
         return NULL;
     self->head_bytes = head_bytes;
+    self->head_limit = UINT32_MAX;
+    self->refill_step = (int32_t)(stream_window / 2);
     self->goaway = -1;
     int result = start(self, stream_window, connection_window);
     if (result == 0)
@@ -479,7 +497,14 @@ static nghttp2_nv pseudo(const char *name, PyObject *value) {
                         .valuelen = (size_t)PyBytes_GET_SIZE(value)};
 }
 
-/* Returns the number of the new stream, or an error of libnghttp2. `args` are as in `request`. */
+static size_t list_size(const Fields *fields) {
+    size_t size = 0;
+    for (size_t at = 0; at < fields->count; at++)
+        size += fields->all[at].namelen + fields->all[at].valuelen + 32;
+    return size;
+}
+
+/* Returns the number of the new stream, ERR_HEAD_LIMIT, or an error of libnghttp2. `args` are as in `request`. */
 static int32_t submit(Client *self, Call *call, PyObject *const *args) {
     Fields fields;
     if (read_fields(&fields, PyBytes_AS_STRING(args[3]), 2, (size_t)PyBytes_GET_SIZE(args[3]) - 2, 3, NULL))
@@ -497,7 +522,9 @@ static int32_t submit(Client *self, Call *call, PyObject *const *args) {
         }
     nghttp2_data_provider content = {{.ptr = call}, on_read};
     int is_empty = call->ended && call->queued == 0 && call->ending == NULL;
-    int32_t id = nghttp2.submit_request(self->session, NULL, all, fields.count, is_empty ? NULL : &content, call);
+    int32_t id = ERR_HEAD_LIMIT;
+    if (list_size(&fields) <= self->head_limit)
+        id = nghttp2.submit_request(self->session, NULL, all, fields.count, is_empty ? NULL : &content, call);
     free_fields(&fields);
     return id;
 }
@@ -521,7 +548,7 @@ static PyObject *Client_request(Client *self, PyObject *const *args, Py_ssize_t 
     free_call(self, call);
     if (id == ERR_NOMEM)
         return give_up(self, id);
-    return PyErr_Occurred() ? NULL : PyLong_FromLong(0);
+    return PyErr_Occurred() ? NULL : PyLong_FromLong(id == ERR_HEAD_LIMIT ? -1 : 0);
 }
 
 static PyObject *Client_send(Client *self, PyObject *const *args, Py_ssize_t count) {
@@ -545,14 +572,24 @@ static PyObject *Client_queued(Client *self, PyObject *number) {
     return PyErr_Occurred() ? NULL : PyLong_FromSize_t(call == NULL ? 0 : call->queued);
 }
 
-static PyObject *Client_consume(Client *self, PyObject *const *args, Py_ssize_t count) {
+static PyObject *Client_refill(Client *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2)
-        return PyErr_Format(PyExc_TypeError, "consume takes two numbers");
+        return PyErr_Format(PyExc_TypeError, "refill takes two numbers");
     Call *call = find(self, args[0]);
-    size_t size = PyErr_Occurred() ? 0 : PyLong_AsSize_t(args[1]);
+    size_t window = PyErr_Occurred() ? 0 : PyLong_AsSize_t(args[1]);
     if (PyErr_Occurred())
         return NULL;
-    return done(self, call == NULL ? 0 : nghttp2.session_consume_stream(self->session, call->id, size));
+    if (window > INT32_MAX)
+        return PyErr_Format(PyExc_ValueError, "a window has less than 2 GiB");
+    int32_t credit = call == NULL ? -1 : nghttp2.session_get_stream_local_window_size(self->session, call->id);
+    if (credit < 0)
+        return PyLong_FromLong(0);
+    int32_t missing = (int32_t)window - credit;
+    if (missing <= 0 || missing < self->refill_step)
+        return PyLong_FromLong(credit);
+    if (nghttp2.submit_window_update(self->session, FLAG_NONE, call->id, missing) == ERR_NOMEM)
+        return give_up(self, ERR_NOMEM);
+    return PyLong_FromSize_t(window);
 }
 
 static PyObject *Client_reset(Client *self, PyObject *const *args, Py_ssize_t count) {
@@ -561,11 +598,17 @@ static PyObject *Client_reset(Client *self, PyObject *const *args, Py_ssize_t co
     Call *call = find(self, args[0]);
     unsigned long code = PyErr_Occurred() ? 0 : PyLong_AsUnsignedLong(args[1]);
     if (call == NULL || PyErr_Occurred())
-        return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
+        return PyErr_Occurred() ? NULL : Py_NewRef(Py_False);
     call->dropped = 1;
     drop_request(call);
     drop_response(call);
-    return done(self, nghttp2.submit_rst_stream(self->session, FLAG_NONE, call->id, (uint32_t)code));
+    if (nghttp2.submit_rst_stream(self->session, FLAG_NONE, call->id, (uint32_t)code) == ERR_NOMEM)
+        return give_up(self, ERR_NOMEM);
+    Py_RETURN_TRUE;
+}
+
+static PyObject *Client_probe(Client *self, PyObject *Py_UNUSED(none)) {
+    return done(self, self->broken ? 0 : nghttp2.submit_settings(self->session, FLAG_NONE, NULL, 0));
 }
 
 static PyObject *Client_feed(Client *self, PyObject *data) {
@@ -654,12 +697,17 @@ static PyObject *Client_pending(Client *self, void *Py_UNUSED(closure)) {
     return PyBool_FromLong(!self->broken && nghttp2.session_want_write(self->session));
 }
 
+static PyObject *Client_credit(Client *self, void *Py_UNUSED(closure)) {
+    return PyLong_FromLong(self->broken ? 0 : nghttp2.session_get_remote_window_size(self->session));
+}
+
 static PyMethodDef methods[] = {
     {"request", (PyCFunction)(void (*)(void))Client_request, METH_FASTCALL, NULL},
     {"send", (PyCFunction)(void (*)(void))Client_send, METH_FASTCALL, NULL},
     {"queued", (PyCFunction)Client_queued, METH_O, NULL},
-    {"consume", (PyCFunction)(void (*)(void))Client_consume, METH_FASTCALL, NULL},
+    {"refill", (PyCFunction)(void (*)(void))Client_refill, METH_FASTCALL, NULL},
     {"reset", (PyCFunction)(void (*)(void))Client_reset, METH_FASTCALL, NULL},
+    {"probe", (PyCFunction)Client_probe, METH_NOARGS, NULL},
     {"feed", (PyCFunction)Client_feed, METH_O, NULL},
     {"events", (PyCFunction)Client_events, METH_NOARGS, NULL},
     {"pull", (PyCFunction)Client_pull, METH_O, NULL},
@@ -669,6 +717,7 @@ static PyMethodDef methods[] = {
 
 static PyGetSetDef computed[] = {
     {"over", (getter)Client_over, NULL, NULL, NULL},
+    {"credit", (getter)Client_credit, NULL, NULL, NULL},
     {"pending", (getter)Client_pending, NULL, NULL, NULL},
     {NULL, NULL, NULL, NULL, NULL},
 };
@@ -678,6 +727,7 @@ static PyMemberDef members[] = {
     {"goaway", T_LONG, offsetof(Client, goaway), READONLY, NULL},
     {"fault", T_LONG, offsetof(Client, fault), READONLY, NULL},
     {"max_streams", T_LONG, offsetof(Client, max_streams), READONLY, NULL},
+    {"head_limit", T_UINT, offsetof(Client, head_limit), READONLY, NULL},
     {"sent", T_INT, offsetof(Client, sent), READONLY, NULL},
     {NULL, 0, 0, 0, NULL},
 };

@@ -132,7 +132,6 @@ typedef struct {
       (nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *, nghttp2_mem *))           \
     F(ssize_t, session_mem_send, (nghttp2_session *, const uint8_t **))                                                 \
     F(int, session_consume_connection, (nghttp2_session *, size_t))                                                     \
-    F(int, session_consume_stream, (nghttp2_session *, int32_t, size_t))                                                \
     F(int32_t, submit_request,                                                                                          \
       (nghttp2_session *, const void *, const nghttp2_nv *, size_t, const nghttp2_data_provider *, void *))             \
     F(void, session_del, (nghttp2_session *))                                                                           \
@@ -166,6 +165,7 @@ typedef struct {
 #define NGHTTP2_OPTIONAL(F)                                                                                             \
     F(void, session_callbacks_set_error_callback2,                                                                      \
       (nghttp2_session_callbacks *, int (*)(nghttp2_session *, int, const char *, size_t, void *)))                     \
+    F(void, option_set_no_rfc9113_leading_and_trailing_ws_validation, (nghttp2_option *, int))                          \
     F(void, option_set_max_continuations, (nghttp2_option *, size_t))                                                   \
     F(void, option_set_stream_reset_rate_limit, (nghttp2_option *, uint64_t, uint64_t))                                 \
     F(int, session_change_extpri_stream_priority, (nghttp2_session *, int32_t, const nghttp2_extpri *, int))

@@ -92,6 +92,8 @@ static nghttp2_option *new_options(int lenient) {
     nghttp2.option_set_no_http_messaging(options, lenient);
     nghttp2.option_set_max_outbound_ack(options, ACKS);
     nghttp2.option_set_max_send_header_block_length(options, SENT_HEAD);
+    if (nghttp2.option_set_no_rfc9113_leading_and_trailing_ws_validation != NULL) /* `on_header` removes the spaces */
+        nghttp2.option_set_no_rfc9113_leading_and_trailing_ws_validation(options, 1);
     if (nghttp2.option_set_stream_reset_rate_limit != NULL) /* misuse.py judges resets */
         nghttp2.option_set_stream_reset_rate_limit(options, UINT64_MAX / 2, 0);
     if (nghttp2.option_set_max_continuations != NULL) /* libnghttp2 counts a split frame once per read */

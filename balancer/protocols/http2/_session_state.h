@@ -73,7 +73,7 @@ typedef struct {
     /* What `counts` returns. */
     int idle;      /* frames without content, and fields over a limit */
     int requests;  /* heads within the limits */
-    int resets;    /* streams that the client reset */
+    int resets;    /* streams that the client reset before their response began */
     int provoked;  /* streams that libnghttp2 reset because of an error of the client */
     int responses; /* complete responses */
     int parts;     /* DATA frames that were large, or had all waiting data */

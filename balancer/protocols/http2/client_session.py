@@ -3,21 +3,26 @@
 `ClientSession` is a C extension (`_client.c`) over libnghttp2. Heads have the form of HTTP/1.1, as in `session`.
 
     session.request(method, scheme, target, lines, content, last, trailers)
-                                opens a stream, and returns its number, or 0 if there is none. `lines` have a CRLF
-                                before each field line, and one at the end. Host becomes `:authority`.
+                                opens a stream, and returns its number, 0 if there is none, or -1 if the head is above
+                                `head_limit`. `lines` have a CRLF before each field line, and one at the end. Host
+                                becomes `:authority`.
     session.send(stream, content, last, trailers)
                                 sends more of a request, and returns `queued`
     session.queued(stream)      returns how many bytes of the request wait
-    session.consume(stream, size)
-                                lets the backend send as much again on this stream. The connection has its credit back
-                                at once, so one stream cannot stall others.
-    session.reset(stream, code) ends a stream unless it is closed. Call it for every stream whose request or response is
-                                incomplete. Only the next call of `events` may still report the stream.
+    session.refill(stream, window)
+                                raises the backend's credit on this stream to `window`, if at least half of the first
+                                window is missing, and returns the credit. The connection has its credit back at once,
+                                so one stream cannot stall others.
+    session.reset(stream, code) ends a stream, and returns whether it was open. Call it for every stream whose request
+                                or response is incomplete. Only the next call of `events` may still report the stream.
+    session.probe()             sends empty SETTINGS, which the backend must acknowledge. Unlike a PING, this is no
+                                offence to servers of gRPC (`too_many_pings` in their proposal A8).
     session.feed(data)          reads received bytes
     session.pull(most)          returns bytes for the backend, not much more than `most`
     session.events()            returns what `feed` and `pull` have found since the last call
     session.end()               sends a GOAWAY
-    session.ready               whether the backend has sent its settings, with `max_streams`
+    session.ready               whether the backend has sent its settings, with `max_streams` and `head_limit`
+    session.credit              how many bytes of bodies the backend allows on the connection
     session.sent                the last stream whose head `pull` has returned. A head waits while `max_streams` are
                                 open.
     session.goaway              the code of the backend's GOAWAY, or -1
@@ -41,10 +46,11 @@ COMPLETE: Final = -2
 MALFORMED: Final = -3
 TOO_LARGE: Final = -4  # the head or the trailers
 
-# Bytes of a response that can be on their way. They wait in our memory if the client stops reading. At a round trip of
-# 1 ms, this allows 250 MB/s for each stream.
+# Bytes of a response that can be on their way at first. They wait in our memory if the client stops reading. At a round
+# trip of 1 ms, this allows 250 MB/s for each stream.
 STREAM_WINDOW: Final = 256 * 1024
 CONNECTION_WINDOW: Final = 2**30  # only the windows of streams limit a backend
+UNANNOUNCED: Final = 2**32 - 1  # `head_limit` of a backend that names none
 
 if TYPE_CHECKING:
     from balancer.protocols.http2._client import ClientSession as ClientSession

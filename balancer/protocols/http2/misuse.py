@@ -26,7 +26,7 @@ class Counts(NamedTuple):
     """What happened on a connection since the last call of `Session.counts`.
 
     - `idle`: frames without content, and header fields over a limit
-    - `resets`: streams that the client reset
+    - `resets`: streams that the client reset before their response began
     - `provoked`: streams that had to be reset because of an error of the client
     - `requests`: heads of requests
     - `responses`: complete responses
@@ -54,9 +54,10 @@ class Allowance(NamedTuple):
 
 # These frames cost only processor time. A client that sends 100 of them per second uses about 0.2 % of a core.
 FRAMES: Final = Allowance(1000, 100, FRAME_FLOOD, "too many frames without a request or content")
-# Each reset of a running request closes a connection to a backend. A browser that leaves a page resets up to 100
-# requests at once. nghttp2 allows 1,000 and then 33 per second.
-RESETS: Final = Allowance(200, 33, RESET_FLOOD, "the client resets too many of its requests")
+# With such resets, a client starts more work at backends than `max_streams` allows (CVE-2023-44487). A flood has tens
+# of thousands per second. A program that races calls and cancels the losers has some hundred, and those of several
+# seconds arrive at once after a stall of the network or the worker.
+RESETS: Final = Allowance(500, 250, RESET_FLOOD, "the client resets too many of its requests")
 # These errors cost as much as resets by the client (CVE-2025-8671). Correct clients cause no such errors, but a proxy
 # may pass on errors of its clients.
 PROVOKED: Final = Allowance(100, 10, ERROR_FLOOD, "too many requests have errors that force us to reset them")

@@ -133,7 +133,7 @@ VERSION: str = ""
 """The version of libnghttp2, or "" if it is missing. Old versions have these weaknesses:
 
 - Before 1.48, they order responses by the priorities of RFC 7540, which browsers no longer send.
-- Before 1.50, they accept white space around the values of fields.
+- 1.49 refuses white space around the values of fields, which the session removes with all other versions.
 - Without the correction of CVE-2024-28182, they do not limit the CONTINUATION frames of a request that they refused.
   This correction is in 1.61, and in the updates of distributions.
 

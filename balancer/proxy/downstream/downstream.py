@@ -41,7 +41,7 @@ from balancer.telemetry.cells import add
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from balancer.transport.sockets.salvage import deliver_rest
-from balancer.transport.sockets.socket_state import hung_up, unsent
+from balancer.transport.sockets.socket_state import held_back, hung_up, unsent
 from balancer.transport.sockets.transports import allow_half_close, write_last, yield_to_others
 
 if TYPE_CHECKING:
@@ -517,6 +517,9 @@ class Downstream(ClientConnection):
     @property
     def behind(self) -> bool:
         return False  # the client gets only one response at a time
+
+    def waiting_bytes(self) -> int:
+        return held_back(self.transport)
 
     @property
     def trailers(self) -> bytes:

@@ -7,10 +7,11 @@ TLS record.
 """
 
 import asyncio
+import itertools
 import math
 import re
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_STALLED, FRAME_FLOOD, HEAD_TOO_LARGE, Outcome, ProtocolError
@@ -79,6 +80,7 @@ HEADS: Final = 1024 * 1024
 # Bytes per write for a client that reads everything immediately. Large writes save time with large responses. Slower
 # clients get smaller writes, because an urgent response would have to wait behind a large write.
 FAST_PIECE: Final = 256 * 1024
+_IDS: Final = itertools.count(1)
 
 
 class Http2Connection(EndingConnection):
@@ -88,6 +90,8 @@ class Http2Connection(EndingConnection):
         "_flushing",
         "_free_resets",
         "_later",
+        "_limit_timer",
+        "_max_streams",
         "_misuse",
         "_piece",
         "_reader",
@@ -102,6 +106,7 @@ class Http2Connection(EndingConnection):
     ) -> None:
         super().__init__(server, listener, reported)
         self.server = server
+        self.connection_id = next(_IDS)
         self._slow: list[Http2Stream] = []  # streams whose backend waits until the client has read more
         self._refusal: Outcome | None = None
         self._later: dict[int, Event] = {}  # requests that have not begun yet, by stream number
@@ -111,6 +116,8 @@ class Http2Connection(EndingConnection):
         self._piece = HIGH_WATER  # the maximum number of bytes to write at once
         self._misuse: Misuse | None = None  # created when there is a first sign of misuse
         self._free_resets = 0.0  # what the client has earned by waiting, since `_misuse` last judged it
+        self._max_streams = 0  # as the client was told
+        self._limit_timer: Any = None  # a handle of the event loop, while the client may be at this limit
         self._reader: Reader | None = None  # None as long as the client has read everything immediately
 
     # The beginning.
@@ -149,6 +156,7 @@ class Http2Connection(EndingConnection):
         limits = self.listener.limits
         http2 = self.listener.http2
         assert http2 is not None
+        self._max_streams = http2.max_streams
         self._counter = self.server.registry.cells(metrics.HTTP2_REQUESTS, self.listener.name)
         self.session = Session(
             http2.max_streams, STREAM_CREDIT, CONNECTION_CREDIT, limits.head_bytes, limits.header_count
@@ -307,7 +315,22 @@ class Http2Connection(EndingConnection):
         spare = self.server.spare_streams
         stream: Http2Stream = spare.pop() if spare else Http2Stream(self.server)
         self._streams[number] = stream
+        if len(self._streams) >= self._max_streams and self._limit_timer is None:
+            self._watch_limit()
         stream.begin(self, number, head)
+
+    def _watch_limit(self) -> None:
+        self._limit_timer = self.server.loop.call_later(1.0, self._check_limit, self.requests)
+
+    def _check_limit(self, requests: int) -> None:
+        """Count a second at `max_streams` in which no request began. Clients hold further requests back, so this is
+        all that we see of them. A client that only keeps its streams busy does not count.
+        """
+        self._limit_timer = None
+        if len(self._streams) >= self._max_streams:
+            if self.requests == requests:
+                add(self.server.registry.cells(metrics.STREAMS_FULL, self.listener.name), 0)
+            self._watch_limit()
 
     def _may_begin(self, number: int, raw: bytes) -> bool:
         """Whether to serve a request although the connection was refused or must end."""
@@ -497,6 +520,9 @@ class Http2Connection(EndingConnection):
         self._later.clear()
         self._slow.clear()  # these streams refer to the connection
         self.server.wheel.forget(self)
+        if self._limit_timer is not None:
+            self._limit_timer.cancel()
+            self._limit_timer = None
         if self._reader is not None:
             self._reader.end()
             self._reader = None

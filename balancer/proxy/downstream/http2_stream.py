@@ -20,7 +20,7 @@ from balancer.errors import BAD_BODY, BODY_TIMEOUT, Outcome, ProtocolError
 from balancer.protocols import grpc
 from balancer.protocols.http1.forwarding import Edit, response_head
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
-from balancer.protocols.http2.session import CANCEL, HTTP_1_1_REQUIRED, INTERNAL_ERROR, without_body
+from balancer.protocols.http2.session import CANCEL, HTTP_1_1_REQUIRED, INTERNAL_ERROR, REFUSED_STREAM, without_body
 from balancer.proxy.exchange.client_side import ClientSide
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
@@ -29,6 +29,7 @@ from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, Lo
 from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry.cells import add
+from balancer.transport.sockets.socket_state import held_back
 
 if TYPE_CHECKING:
     from balancer.protocols.http1.client_view import ClientView
@@ -88,6 +89,7 @@ class Http2Stream(ClientSide):
         self.listener = connection.listener
         self.forwarder = connection.forwarder
         self.logins = connection.logins
+        self.connection_id = connection.connection_id
         self.peer = connection.peer
         self.peer_bytes = connection.peer_bytes
         self.trusted = connection.trusted
@@ -207,7 +209,7 @@ class Http2Stream(ClientSide):
         elif self._stalled_size >= 0:
             self._watch_until(now + self.listener.timeouts.send)
         # Once the response has begun, the client does not have to finish its upload. A call may always be silent.
-        elif self._upload and not self._paused and not self.exchange.status and self.exchange.call is None:
+        elif self._upload and not self._paused and not self.exchange.status and not self.exchange.is_stream():
             if self.deadline != self._late_at and self._connection.has_unread:
                 # The connection has unread data, which may belong to this stream. So restart the timeout, but only
                 # once.
@@ -343,6 +345,9 @@ class Http2Stream(ClientSide):
         session = self._connection.session
         return session.unsent > ENOUGH or session.credit(self.number) < SMALL
 
+    def waiting_bytes(self) -> int:
+        return self._connection.session.queued(self.number) + held_back(self._connection.transport)
+
     def send_continue(self) -> None:
         self._send_early(CONTINUE)
 
@@ -432,6 +437,14 @@ class Http2Stream(ClientSide):
     def require_http1(self) -> None:
         """Ask the client to repeat the request over HTTP/1.1 (RFC 9113 section 7)."""
         self._reset(HTTP_1_1_REQUIRED)
+
+    @property
+    def knows_refusals(self) -> bool:
+        return True
+
+    def refuse_unprocessed(self) -> None:
+        """See RFC 9113 section 8.7."""
+        self._reset(REFUSED_STREAM)
 
     def _reset(self, code: int) -> None:
         if not self.closed:

@@ -216,6 +216,13 @@ class BaseExchange(Requester):
         """Whether the exchange has paused reading from the client, and will resume it later."""
         return self._wait is not None or self.attempt.will_resume()
 
+    def is_stream(self) -> bool:
+        """Whether the request is a call of gRPC or a stream of Connect, which may be silent and last for days."""
+        route = self.route
+        return self.call is not None or (
+            route is not None and route.carries_calls and grpc.is_connect_stream(self.head)
+        )
+
     # What attempts need to know: see `Requester`.
 
     def values(self) -> RequestValues:
@@ -240,6 +247,9 @@ class BaseExchange(Requester):
 
     def resume_upload(self) -> None:
         self.downstream.resume_reading()
+
+    def connection_id(self) -> int:
+        return self.downstream.connection_id
 
     def logins(self) -> LoginConnections | None:
         return self.downstream.logins

@@ -10,6 +10,7 @@ it passes its attributes on to its streams.
 
 from typing import TYPE_CHECKING, Final
 
+from balancer.proxy.upstream.stream import NO_OWNER
 from balancer.transport.scheduling.timers import Watched
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ class ClientSide(Watched):
     - `needs_view` means that the route depends on more than the request's head and the peer: the peer is a trusted
       proxy, or a route condition tests values of the request.
     - `logins` has the backend connections that only this client may use, or is None if there never was one.
+    - `connection_id` is unique for each connection that carries several requests at the same time.
     - `counted_for` is the listener and the client for which `ClientConnections` counts this object now.
     - `bytes_in` and `bytes_out` count the bytes of the current or last exchange, framing included. `head_out` of the
       `bytes_out` belong to the head of the final response; this is only valid after such a response.
@@ -46,6 +48,7 @@ class ClientSide(Watched):
         "bytes_in",
         "bytes_out",
         "closed",
+        "connection_id",
         "counted_for",
         "forwarder",
         "head_out",
@@ -67,6 +70,7 @@ class ClientSide(Watched):
     def __init__(self) -> None:
         super().__init__()
         self.logins: LoginConnections | None = None
+        self.connection_id = NO_OWNER
         self.counted_for: tuple[str, str] | None = None
         self.bytes_in = self.bytes_out = self.head_out = 0
         self.closed = False
@@ -169,6 +173,10 @@ class ClientSide(Watched):
         """Whether this response would have to wait, because the client has not read other responses yet."""
         raise NotImplementedError
 
+    def waiting_bytes(self) -> int:
+        """Return the bytes that the client does not take yet, also those in the kernel."""
+        raise NotImplementedError
+
     def send_continue(self) -> None:
         """Send a 100 response of our own."""
         raise NotImplementedError
@@ -199,6 +207,15 @@ class ClientSide(Watched):
 
     def require_http1(self) -> None:
         """Ask the client to repeat the request over HTTP/1.1. The client has received nothing yet."""
+        raise NotImplementedError
+
+    @property
+    def knows_refusals(self) -> bool:
+        """Whether the protocol has a way for `refuse_unprocessed`."""
+        return False
+
+    def refuse_unprocessed(self) -> None:
+        """Tell the client that nobody has processed the request, so that it may repeat it."""
         raise NotImplementedError
 
     # A tunnel.

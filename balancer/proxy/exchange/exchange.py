@@ -27,6 +27,7 @@ from balancer.errors import (
     DEADLINE_EXCEEDED,
     DESTINATION_ELSEWHERE,
     LOOP,
+    STREAM_REFUSED,
     UPSTREAM_TRUNCATED,
     Outcome,
     ProtocolError,
@@ -41,8 +42,10 @@ from balancer.proxy.exchange.expectation import Expectation
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import report
+from balancer.proxy.exchange.route_plan import SAFE
 from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.proxy.upstream.connections.login_connections import asks_for_login
+from balancer.proxy.upstream.mirror import MirrorCopy, MirrorPlan, can_be_copied
 from balancer.proxy.upstream.request import BackendRequest, ScriptFile, backend_request
 from balancer.proxy.upstream.requester import Requester
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
@@ -72,6 +75,7 @@ class Exchange(BaseExchange):
     __slots__ = (
         "_body_limit",
         "_chunked_bytes",
+        "_copies",
         "_early",
         "_expectation",
         "_has_length",
@@ -95,6 +99,7 @@ class Exchange(BaseExchange):
         self._body_limit: int | None = None  # `max_body`
         self._chunked_bytes = 0
         self._early = self._trailers = b""  # the part of the body that arrived while no attempt could take it
+        self._copies: list[MirrorCopy] | None = None  # those for mirrors that wait for the rest of the body
         self._expectation: Expectation | None = None
         self._relay: ResponseReceiver | None = None  # gets the body instead of the client: an encoder or a tunnel
         self._web: WebResponse | None = None  # translates a response in parts for a client of gRPC-Web
@@ -139,7 +144,7 @@ class Exchange(BaseExchange):
         if head.length:
             limit = None if route is None else route.max_body
             # A call may stream for days, so the limit of the listener applies only if the call has a length.
-            if limit is None and (self.call is None or head.length != CHUNKED):
+            if limit is None and (head.length != CHUNKED or not self.is_stream()):
                 limit = listener.limits.max_body
             self._expect_body(limit)
         if route is None:
@@ -186,12 +191,41 @@ class Exchange(BaseExchange):
             self.fill_edits(self.edits)  # type: ignore[arg-type]  # RoutePlan has the same attributes
         if route.answer is not None or head.rare.max_forwards == 0:
             self.reply_at_once(local_replies.by_route(self, route))
-        elif route.handler is not None:
+            return
+        if route.mirrors is not None:
+            self._mirror(route.mirrors, waited)
+        if route.handler is not None:
             if not waited:
                 self.before_waiting()
             route.handler.begin(self)
         else:
             self.forward(route.destination or route.split(head.method), monotonic() if waited else self.started, waited)
+
+    def _mirror(self, mirrors: list[MirrorPlan], waited: bool) -> None:
+        """Begin the copies of a request that has passed the gates."""
+        head = self.head
+        if head.rare is not PLAIN and (not can_be_copied(head) or self.downstream.forwarder.loops(head)):
+            return
+        content, trailers = (self._early, self._trailers) if waited and head.length else (b"", b"")
+        copies = []
+        for mirror in mirrors:
+            if mirror.admits(self.context, head.length, is_safe=head.method in SAFE):
+                self._proxy_fields = self.proxy_fields()
+                try:
+                    request = self.request_for(mirror.destination)
+                except ProtocolError:  # the action of the route refuses this path, if it needs the rewrite
+                    break
+                copy = MirrorCopy(self, mirror, request)
+                copy.begin(content, not self.uploading, trailers)
+                copies.append(copy)
+        if self.uploading and copies:
+            self._copies = copies
+
+    def _abandon_copies(self) -> None:
+        copies, self._copies = self._copies, None
+        if copies is not None:
+            for copy in copies:
+                copy.abandon()
 
     def before_waiting(self) -> None:
         super().before_waiting()
@@ -202,6 +236,8 @@ class Exchange(BaseExchange):
         """Send the request to a pool. `waited` means that `before_waiting` was called. Raises ProtocolError."""
         head, route = self.head, self.route
         assert route is not None
+        if route.carries_calls and self.call is None and grpc.is_connect_stream(head):
+            destination = destination.with_call_timeouts()
         self.destination = destination
         if head.rare is not PLAIN and self._answers_itself(route):
             return
@@ -365,6 +401,8 @@ class Exchange(BaseExchange):
 
     def _expect_body(self, limit: int | None) -> None:
         """Expect a request body of at most `limit` bytes. None means no limit. Raises ProtocolError."""
+        if self._copies is not None:  # of an earlier request, whose response came before the end of its body
+            self._abandon_copies()
         self.uploading = True
         self._body_limit = limit
         self._chunked_bytes = 0
@@ -393,6 +431,11 @@ class Exchange(BaseExchange):
                 raise ProtocolError(BODY_TOO_LARGE, "chunked content is over max_body")
             if last and (trailers := self.downstream.trailers):
                 self._trailers = forwardable_trailers(trailers, self.head.nominated)
+        if self._copies is not None:
+            for copy in self._copies:
+                copy.add(content, last, self._trailers)
+            if last:
+                self._copies = None
         if last:
             self.uploading = False
 
@@ -411,6 +454,9 @@ class Exchange(BaseExchange):
 
     def is_behind(self) -> bool:
         return self.downstream.behind
+
+    def waiting_bytes(self) -> int:
+        return self.downstream.waiting_bytes()
 
     def on_interim(self, head: ResponseHead) -> None:
         # Only status 100 is an answer to `Expect`; 103 is not.
@@ -566,6 +612,8 @@ class Exchange(BaseExchange):
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         if self.tunnel is not None:
             self.tunnel.on_error(outcome, detail, status)
+        elif outcome is STREAM_REFUSED and self._client_may_repeat():
+            self._refuse_unprocessed()
         elif self.status == 0:
             self.reply(outcome)
         elif self.call is not None and self._can_send_status(self.call):
@@ -576,6 +624,19 @@ class Exchange(BaseExchange):
             self.outcome = outcome
             self._finish(monotonic())
             self.downstream.reset()
+
+    def _client_may_repeat(self) -> bool:
+        """A request without a body gains nothing by that, because we have repeated it. It gets our error page."""
+        if self.status or not self.head.length or not self.downstream.knows_refusals:
+            return False
+        return not self.attempt.may_be_processed
+
+    def _refuse_unprocessed(self) -> None:
+        self.outcome, self.status = STREAM_REFUSED, STREAM_REFUSED.status
+        if self.call is not None:
+            self.call.end_with(grpc.UNAVAILABLE)
+        self._finish(monotonic())
+        self.downstream.refuse_unprocessed()
 
     def _can_send_status(self, call: grpc.Call) -> bool:
         if self._has_length or self.downstream.closed:
@@ -603,4 +664,6 @@ class Exchange(BaseExchange):
     def _finish(self, now: float) -> None:
         self._early = b""
         self._relay = None
+        if self._copies is not None:
+            self._abandon_copies()
         super()._finish(now)

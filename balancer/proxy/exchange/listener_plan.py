@@ -112,7 +112,7 @@ class ListenerPlan:
         self.table = self.tables[self.scheme]  # for clients that connect directly
         self.limits = listener.limits
         self.timeouts = listener.timeouts
-        self.parser = RequestParser(listener.limits)
+        self.parser = RequestParser(listener.limits, listener.request_id == "keep")
         # Copies of what each request needs, because compiled code looks up the fields of the model by name.
         self.head_bytes = listener.limits.head_bytes
         self.max_requests = listener.limits.max_requests_per_connection

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
     from balancer.proxy.gates.rate_limits import PerClient
+    from balancer.proxy.upstream.mirror import MirrorPlan
 
 SAFE: Final = frozenset((b"GET", b"HEAD", b"OPTIONS"))
 
@@ -86,6 +87,7 @@ class RoutePlan:
         "handler",
         "log_head",
         "max_body",
+        "mirrors",
         "name",
         "on_uncached",
         "preflight",
@@ -113,6 +115,7 @@ class RoutePlan:
         self.timeout: float | None = None
         self.max_body: int | None = None
         self.gates: Sequence[Gate] = ()
+        self.mirrors: list[MirrorPlan] | None = None
         self.client_limit: PerClient | None = None
         self.capture: Callable[[bytes], Mapping[str, bytes]] | None = None
         self.rewrite: Callable[[RequestHead], bytes] | None = None

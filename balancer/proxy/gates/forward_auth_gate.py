@@ -5,24 +5,27 @@ request. If the service answers 2xx, the client's request may pass. The fields l
 from the answer to the request for the backend. With any other status, the client gets the answer of the service. nginx
 calls this `auth_request`, Traefik `forwardAuth`, and Caddy `forward_auth`.
 
-Invariant: a request passes only if a complete head with a status of 2xx has arrived from the service.
+Several services are asked one after the other. Each gets the fields that were copied from the earlier ones.
+
+Invariant: a request passes only if a complete head with a status of 2xx has arrived from every service.
 """
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
 from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome
 from balancer.protocols.http1.forwarding import remaining_lines
-from balancer.protocols.http1.message import PLAIN, RequestHead
+from balancer.protocols.http1.message import PLAIN
 from balancer.proxy.upstream.own_request import OwnRequest, OwnResponse
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination
-from balancer.proxy.upstream.request import BackendRequest, backend_request
+from balancer.proxy.upstream.request import backend_request
 from balancer.routing.edits import HeaderEditor, RouteEdits, as_private, lines_of, one_after_the_other, without_lines
 from balancer.routing.sign_in import LOCATION, SignInUrl
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Mapping
 
     from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
@@ -50,102 +53,113 @@ _WRITTEN_AGAIN: Final = lines_of(("content-length", "date"))
 _BY_STATUS: Final = {503: AUTH_UNAVAILABLE, 504: AUTH_TIMEOUT}
 
 
-class ForwardAuthGate:
-    """Asks the service of one route."""
+class _Service:
+    """One login service. `replaced` finds the lines of the fields that it may set."""
 
-    __slots__ = (
-        "_copied",
-        "_destination",
-        "_editor",
-        "_path",
-        "_replaced",
-        "_sign_in",
-        "_timeout",
-        "_user",
-        "checks_login",
-    )
+    __slots__ = ("_copied", "_destination", "_editor", "_path", "_sign_in", "_timeout", "replaced", "user_field")
 
     def __init__(self, settings: model.ForwardAuth, pool: "PoolPlan") -> None:
-        self.checks_login = True
         pairs = [name.partition(">") for name in settings.copy_headers]
         names = [(source, target or source) for source, _, target in pairs]
         self._copied = [(source.lower().encode("ascii"), target.encode("ascii")) for source, target in names]
-        self._replaced = lines_of([target.lower() for _, target in names])
+        self.replaced = _lines_named([target for _, target in names])
         user = settings.user or next((source for source, _ in names), "")
-        self._user = user.lower().encode("ascii")
+        self.user_field = user.lower().encode("ascii")
         self._destination = Destination(pool, AttemptTimeouts(pool.timeouts, {}), [], None)
         self._editor = HeaderEditor(settings.headers)
         self._path = settings.path.encode("ascii")
         self._sign_in = _sign_in_of(settings.sign_in)
         self._timeout = settings.timeout
 
-    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None]":
-        """Ask the service. Raises ProtocolError if the path of the request cannot be normalised."""
-        head = exchange.head
-        forwarder = exchange.downstream.forwarder
-        if head.rare is not PLAIN and forwarder.loops(head):
-            return exchange.refusal(LOOP)
-        values = exchange.values()
-        question = head.as_get(self._path)
-        request = self._request(question, values, forwarder.block(head))
-        return self._verdict(exchange, OwnRequest(exchange, question, self._destination), request)
-
-    def skip(self, exchange: "BaseExchange") -> None:
-        """Called when the client needs no login. Remove the fields that only the service may set, because a client
-        could otherwise pretend to be any user.
-        """
-        if self._copied:
-            exchange.change_fields(partial(self._extend, b"", b""))
-
-    def _request(self, question: RequestHead, values: "RequestValues", ours: bytes) -> BackendRequest:
-        """Return the request to the service. `ours` are our header fields for backends."""
-        head, host = values.head, self._destination.pool.host
+    def ask(
+        self, exchange: "BaseExchange", described: bytes, earlier: "list[_Service]", copied: bytes
+    ) -> "Awaitable[OwnResponse | Outcome]":
+        """`described` are the fields about the client's request, and `copied` those of the `earlier` services."""
+        head, host = exchange.head, self._destination.pool.host
         if host is None and head.rare.host_from_target:
             host = head.host_field
-        editor = self._editor.for_request(values)
-        described = _description(values)
+        editor = self._editor.for_request(exchange.values())
 
         def edit(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-            lines = without_lines(without_lines(lines, _DESCRIBING), _ABOUT_BODY)
+            for service in earlier:
+                lines, ours = without_lines(lines, service.replaced), without_lines(ours, service.replaced)
+            lines = without_lines(without_lines(lines + copied, _DESCRIBING), _ABOUT_BODY)
             return editor.apply_to_request(lines + described, without_lines(ours, _DESCRIBING))
 
-        return backend_request(question, self._path, host, ours, edit)
+        question = head.as_get(self._path)
+        request = backend_request(question, self._path, host, exchange.downstream.forwarder.block(head), edit)
+        return OwnRequest(exchange, question, self._destination).send(request, self._timeout)
 
-    async def _verdict(
-        self, exchange: "BaseExchange", asking: OwnRequest, request: BackendRequest
-    ) -> "LocalReply | None":
-        """Ask the service. Return None if the client's request may pass, and otherwise the response for the client."""
-        answer = await asking.send(request, self._timeout)
-        if isinstance(answer, Outcome):
-            return exchange.refusal(_BY_STATUS.get(answer.status, AUTH_FAILED))
-        head = answer.head
-        lines = remaining_lines(head.raw, head.line_end, head.cuts)
-        fields = _by_name(lines)
-        cookies = b"".join([b"\r\nSet-Cookie: " + value for value in fields.get(b"set-cookie", ())])
-        if not 200 <= head.status < 300:
-            return self._refuse(exchange, asking.values(), answer, lines, cookies)
-        exchange.log_in(next(iter(fields.get(self._user, ())), b""))
-        if self._copied or cookies:
-            copied = [
-                b"\r\n%b: %b" % (target, value) for source, target in self._copied for value in fields.get(source, ())
-            ]
-            exchange.change_fields(partial(self._extend, b"".join(copied), cookies))
-        return None
+    def copy(self, fields: dict[bytes, list[bytes]], earlier: bytes) -> bytes:
+        """Return the lines that were copied from `earlier` services, and those from the `fields` of an answer."""
+        own = [b"\r\n%b: %b" % (target, value) for source, target in self._copied for value in fields.get(source, ())]
+        return without_lines(earlier, self.replaced) + b"".join(own)
 
-    def _refuse(
-        self, exchange: "BaseExchange", values: "RequestValues", answer: OwnResponse, lines: bytes, cookies: bytes
+    def refuse(
+        self, exchange: "BaseExchange", answer: OwnResponse, lines: bytes, cookies: bytes, earlier_cookies: bytes
     ) -> "LocalReply":
         """Return the response to a request that may not pass. `lines` are the field lines of the answer."""
         status = answer.head.status
         to = b""
         if status == 401 and self._sign_in is not None:
-            to = self._sign_in.fill(values) if isinstance(self._sign_in, SignInUrl) else _location(lines)
+            to = self._sign_in.fill(exchange.values()) if isinstance(self._sign_in, SignInUrl) else _location(lines)
         if to:
-            return exchange.foreign_refusal(AUTH_REFUSED, 302, b"\r\nLocation: " + to + cookies, b"")
+            return exchange.foreign_refusal(AUTH_REFUSED, 302, b"\r\nLocation: " + to + earlier_cookies + cookies, b"")
         if answer.body is None:
             return exchange.refusal(AUTH_FAILED)
         outcome = AUTH_REFUSED if status < 500 else AUTH_FAILED
-        return exchange.foreign_refusal(outcome, status, without_lines(lines, _WRITTEN_AGAIN), answer.body)
+        lines = without_lines(lines, _WRITTEN_AGAIN)
+        if earlier_cookies:  # an earlier service may have renewed the session
+            lines = earlier_cookies + as_private(lines)
+        return exchange.foreign_refusal(outcome, status, lines, answer.body)
+
+
+class ForwardAuthGate:
+    """Asks the services of one route."""
+
+    __slots__ = ("_replaced", "_services", "_user_position", "checks_login")
+
+    def __init__(self, settings: model.ForwardAuth, pools: "Mapping[str, PoolPlan]") -> None:
+        self.checks_login = True
+        self._services = [
+            _Service(each, pools[name]) for each, name in zip(settings.chain, settings.pools, strict=True)
+        ]
+        self._replaced = _lines_named(settings.copied)
+        self._user_position = settings.user_position
+
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None]":
+        """Ask the services. Raises ProtocolError if the path of the request cannot be normalised."""
+        head = exchange.head
+        if head.rare is not PLAIN and exchange.downstream.forwarder.loops(head):
+            return exchange.refusal(LOOP)
+        return self._verdict(exchange, _description(exchange.values()))
+
+    def skip(self, exchange: "BaseExchange") -> None:
+        """Called when the client needs no login. Remove the fields that only the services may set, because a client
+        could otherwise pretend to be any user.
+        """
+        if self._replaced is not None:
+            exchange.change_fields(partial(self._extend, b"", b""))
+
+    async def _verdict(self, exchange: "BaseExchange", described: bytes) -> "LocalReply | None":
+        """Return None if the client's request may pass, and otherwise the response for the client."""
+        copied = cookies = b""
+        for position, service in enumerate(self._services):
+            answer = await service.ask(exchange, described, self._services[:position], copied)
+            if isinstance(answer, Outcome):
+                return exchange.refusal(_BY_STATUS.get(answer.status, AUTH_FAILED))
+            head = answer.head
+            lines = remaining_lines(head.raw, head.line_end, head.cuts)
+            fields = _by_name(lines)
+            new_cookies = b"".join([b"\r\nSet-Cookie: " + value for value in fields.get(b"set-cookie", ())])
+            if not 200 <= head.status < 300:
+                return service.refuse(exchange, answer, lines, new_cookies, cookies)
+            if position == self._user_position:
+                exchange.log_in(next(iter(fields.get(service.user_field, ())), b""))
+            copied, cookies = service.copy(fields, copied), cookies + new_cookies
+        if self._replaced is not None or cookies:
+            exchange.change_fields(partial(self._extend, copied, cookies))
+        return None
 
     def _extend(self, copied: bytes, cookies: bytes, edits: RouteEdits) -> RouteEdits:
         """Extend `edits`: add the `copied` fields to the request, and add `cookies` to the response. The route's own
@@ -167,6 +181,11 @@ class ForwardAuthGate:
             one_after_the_other(edits.edit_response, last),
             one_after_the_other(edits.edit_error, last),
         )
+
+
+def _lines_named(names: list[str]) -> re.Pattern[bytes] | None:
+    """Find the lines of fields in each spelling that a backend could confuse, also if a name has an underscore."""
+    return lines_of([name.lower().replace("_", "-") for name in names])
 
 
 def _sign_in_of(text: str | None) -> "SignInUrl | str | None":

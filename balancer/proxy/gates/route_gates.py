@@ -81,8 +81,7 @@ def gates_of(listener: model.Listener, route: model.Route, sources: GateSources)
 def _login_gate(settings: model.BasicAuth | model.ForwardAuth, sources: GateSources) -> Login:
     if isinstance(settings, model.BasicAuth):
         return PasswordGate(users_of(settings, sources.files), settings.realm)
-    assert settings.pool is not None
-    return ForwardAuthGate(settings, sources.pools[settings.pool])
+    return ForwardAuthGate(settings, sources.pools)
 
 
 def slow_parts(
@@ -106,4 +105,4 @@ def gate_files(listener: model.Listener, route: model.Route) -> list[str]:
 def gate_pools(listener: model.Listener, route: model.Route) -> list[str]:
     """Return the names of the pools that the gates of a route use."""
     service = route.forward_auth or listener.forward_auth
-    return [] if service is None or service.pool is None else [service.pool]
+    return [] if service is None else service.pools

@@ -5,10 +5,12 @@ route that the later request would match. The action of that route does not matt
 OPTIONS. Only listeners with a CORS setting use this module.
 """
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.cors import requested_method
+from balancer.routing.preflight_routes import PreflightRoutes
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
 
@@ -21,9 +23,12 @@ class PreflightTable:
     match no route. So the browser sends the real request, and the page can read the 404.
     """
 
-    __slots__ = ("_table", "_unrouted", "allowed_methods", "needs_values")
+    __slots__ = ("_routes", "_table", "_unrouted", "allowed_methods", "needs_values")
 
-    def __init__(self, table: "RoutingTable[RoutePlan]", unrouted: "RoutePlan | None") -> None:
+    def __init__(
+        self, table: "RoutingTable[RoutePlan]", routes: "PreflightRoutes[RoutePlan]", unrouted: "RoutePlan | None"
+    ) -> None:
+        self._routes = routes
         self._table = table
         self._unrouted = unrouted
         self.needs_values = table.needs_values
@@ -32,10 +37,8 @@ class PreflightTable:
     def find(self, request: RequestHead | RequestValues, client: str) -> "RoutePlan | None":
         """Raises ProtocolError, as RoutingTable does."""
         head = request.head if isinstance(request, RequestValues) else request
-        method = requested_method(head)
-        if method:
-            head = head.with_method(method)
-            later = self._table.find(request.of_head(head) if isinstance(request, RequestValues) else head, client)
+        if requested_method(head):
+            later = self._routes.find(request, client, partial(self._table.find, client=client))
             answers = self._unrouted if later is None else later.preflight
             if answers is not None:
                 return answers

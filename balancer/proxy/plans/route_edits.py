@@ -81,7 +81,8 @@ def _configured(listener: model.Listener, route: model.Route | None, captures: S
 def _changes_url(route: model.Route, pools: Sequence[PoolPlan]) -> bool:
     """Whether the URL that backends see differs from the URL that clients see, in requests or in responses."""
     renamed = any(pool.host is not None for pool in pools)
-    return renamed or route.rewrite is not None or route.rewrite_responses == "https"
+    has_prefix = route.rewrite is not None and bool(route.rewrite.strip_prefix)
+    return renamed or has_prefix or route.rewrite_responses == "https"
 
 
 def _backend_urls(route: model.Route, pools: Sequence[PoolPlan]) -> BackendUrls | None:

@@ -2,7 +2,7 @@
 never per request.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from balancer.cache.rules.storing import CacheRules
@@ -24,12 +24,14 @@ from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_fo
 from balancer.proxy.plans.preflights import PreflightTable
 from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits, redirect_edits
 from balancer.proxy.upstream.hedge import HedgePlan
+from balancer.proxy.upstream.mirror import MirrorPlan
 from balancer.proxy.upstream.pool_plan import OF_CALLS, AttemptTimeouts, Destination, PoolPlan
 from balancer.proxy.upstream.queue_keys import key_text
 from balancer.routing.edits import RouteEdits, lets_caches_store
 from balancer.routing.error_pages import ErrorPages, Templates
 from balancer.routing.late_edits import LateEdits
-from balancer.routing.rewrite import rewrite_target
+from balancer.routing.preflight_routes import PreflightRoutes
+from balancer.routing.rewrite import Rewriter
 from balancer.routing.route_answer import RouteAnswer
 from balancer.routing.table import RoutingTable
 from balancer.telemetry import metrics
@@ -95,7 +97,7 @@ class RoutePlanner:
         plan.log_head = self._log_head(route, "-")
         plan.capture = groups.capture if groups.names else None
         if route.rewrite is not None:
-            plan.rewrite = partial(_rewritten, route.rewrite, listener.ambiguous_path == "reject")
+            plan.rewrite = partial(_rewritten, Rewriter(route.rewrite, strict=listener.ambiguous_path == "reject"))
         plan.error_pages = ErrorPages.of(route.error_pages or listener.error_pages, self._templates)
         if route.internal_files:
             plan.send_file = InternalFiles(route.internal_files, route.internal_deny).send
@@ -125,7 +127,9 @@ class RoutePlanner:
         elif (answer := preflight_edits(listener, route, groups.names)) is not None:
             plan.preflight = self.plan(route, gates=gates, for_preflight=answer)
         only_forwards = plan.destination is not None and plan.answer is None and plan.handler is None
-        only_forwards = only_forwards and (plan.varying is None or plan.varying.late)
+        if route.mirror and plan.answer is None:
+            plan.mirrors = [MirrorPlan(each, self._pools[each.pool], route.name, registry) for each in route.mirror]
+        only_forwards = only_forwards and plan.mirrors is None and (plan.varying is None or plan.varying.late)
         plan.special = bool(plan.gates) or not only_forwards
         if only_forwards and len(plan.gates) == 1 and isinstance(plan.gates[0], PerClient):
             plan.client_limit = plan.gates[0]
@@ -180,7 +184,7 @@ class RoutePlanner:
     def tables(
         self,
         tables: Mapping[bytes, RoutingTable[RoutePlan]],
-        routes: Iterable[RoutePlan],
+        routes: Sequence[tuple[model.Route, RoutePlan]],
         challenges: Challenges | None,
     ) -> Mapping[bytes, AnyTable]:
         """Put the answers to CORS preflights and ACME challenges in front of `tables`, which contain `routes`.
@@ -192,8 +196,15 @@ class RoutePlanner:
         unrouted = None
         if cors_of(listener) is not None:
             unrouted = self.plan(model.Route(name="preflight", action=model.RespondAction(status=204))).preflight
-        if unrouted is not None or any(plan.preflight is not None for plan in routes):
-            wrapped = {scheme: PreflightTable(table, unrouted) for scheme, table in tables.items()}
+        if unrouted is not None or any(plan.preflight is not None for _, plan in routes):
+            every = plain = PreflightRoutes((route.match, cors_of(listener, route), plan) for route, plan in routes)
+            if listener.redirect_to_https is not None:
+                served = (each for each in routes if each[0].name in listener.plain_routes)
+                plain = PreflightRoutes((route.match, cors_of(listener, route), plan) for route, plan in served)
+            wrapped = {
+                scheme: PreflightTable(table, plain if scheme == b"http" else every, unrouted)
+                for scheme, table in tables.items()
+            }
         if challenges is None:
             return wrapped
         bare = model.Listener(name=listener.name, bind=(), access_log=listener.access_log)
@@ -204,5 +215,5 @@ class RoutePlanner:
         return self.plan(route_for(text))
 
 
-def _rewritten(rewrite: model.Rewrite, strict: bool, head: RequestHead) -> bytes:
-    return rewrite_target(rewrite, head.target, strict=strict)
+def _rewritten(rewriter: Rewriter, head: RequestHead) -> bytes:
+    return rewriter.target(head.target)

@@ -317,7 +317,7 @@ class SnapshotBuilder:
                 last = to_https_route(listener.redirect_to_https)
                 plain.add(last.match, self._planner(listener).plan(last))
             tables = {b"http": plain, b"https": table}
-            plans = [self._routes[listener.name, name] for name in listener.routes]
+            plans = [(own[name], self._routes[listener.name, name]) for name in listener.routes]
             self._listeners[listener.name] = ListenerPlan(
                 listener,
                 column,
@@ -363,7 +363,8 @@ class SnapshotBuilder:
     def _pools_stayed(self, route: model.Route) -> bool:
         """Whether all pools of a route have kept their plans from the old snapshot."""
         old = {} if self._old is None else self._old.pools
-        return all(self._pools[name] is old.get(name) for name in pools_of(route))
+        names = (*pools_of(route), *(mirror.pool for mirror in route.mirror))
+        return all(self._pools[name] is old.get(name) for name in names)
 
     def _gates_stayed(self, listener: model.Listener, route: model.Route) -> bool:
         """Whether the files and pools for a route's gates are unchanged since the old snapshot."""
@@ -421,8 +422,7 @@ class BackendUpdate:
             self.changes_picks()
             or (backend.host, backend.host_field) != (entry.host, self._host_field)
             or self._other_protocol()
-            or backend.connections.retired
-            or backend.connections.keepalive != self._pool.keepalive
+            or not backend.connections.follows(self._pool)
         )
 
     def changes_picks(self) -> bool:
@@ -446,7 +446,7 @@ class BackendUpdate:
             backend.connections.close_idle()
             backend.connections = self._connect(self._pool, backend, self._tls)
         connections: BackendConnections = backend.connections
-        connections.configure(self._pool.keepalive)
+        connections.follow(self._pool)
 
     def _other_protocol(self) -> bool:
         connections: BackendConnections = self._backend.connections

@@ -160,6 +160,9 @@ class Account(Waiter):
             self._answering, self._answered_at = True, now
             self._backend.answering += 1
 
+    def since_head(self, now: float) -> float:
+        return now - self._answered_at
+
     def stop_measuring(self, outcome: Outcome, status: int, now: float) -> None:
         if self._stopwatch is not None:
             self._stopwatch.stop(outcome, status, now)

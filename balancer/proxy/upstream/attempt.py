@@ -35,6 +35,7 @@ from balancer.errors import (
     DEADLINE_EXCEEDED,
     DEADLINE_IN_RESPONSE,
     EXCHANGE_TIMEOUT,
+    GOAWAY_ERROR,
     POOL_DOWN,
     POOL_EMPTY,
     POOL_FULL,
@@ -63,8 +64,8 @@ from balancer.proxy.upstream.connections.upstream import CUT_HEAD
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.proxy.upstream.pool_plan import LOCAL, AttemptTimeouts, Destination, PoolPlan
 from balancer.proxy.upstream.queue_keys import client_number, client_of, priority_in
-from balancer.proxy.upstream.request import BackendRequest, ScriptClient
-from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver, deadline_after
+from balancer.proxy.upstream.request import LARGE_HEAD, BackendRequest, ScriptClient
+from balancer.proxy.upstream.stream import NO_OWNER, BackendStream, ResponseReceiver, deadline_after
 from balancer.proxy.upstream.wait_queue import RETRIES, WaitQueue
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import observe
@@ -97,6 +98,7 @@ class Attempt(ResponseReceiver):
     - `latency` is the duration of the last attempt that ended.
     - `session` is the valid code in the client's cookie. It is only set in pools with session cookies.
     - `reset_code` is the code with which the backend has reset the stream of the last attempt, or -1. Only for calls.
+    - `may_be_processed` is False while all attempts that have ended were refused or never sent.
     - `slow_since` is the time at which the client began to read too slowly, or 0.
     - `hedge` is set while a hedged request may be sent or is running, or while a response is held back.
     """
@@ -110,6 +112,7 @@ class Attempt(ResponseReceiver):
         "_has_length",
         "_idle_limit",
         "_interims",
+        "_is_isolated",
         "_pool",
         "_queued_at",
         "_retry_reason",
@@ -124,6 +127,7 @@ class Attempt(ResponseReceiver):
         "first_byte_s",
         "hedge",
         "latency",
+        "may_be_processed",
         "number",
         "queue",
         "request",
@@ -168,6 +172,8 @@ class Attempt(ResponseReceiver):
         self._has_length = True  # of the response
         self._client_was_away = False  # the client once read nothing of the response for AWAY seconds
         self._dropped = False  # the backend had got the request on a stale connection, and it is sent again
+        self._is_isolated = False  # the request gets a connection of its own, because it may have broken another one
+        self.may_be_processed = False
 
     @property
     def running(self) -> bool:
@@ -186,7 +192,7 @@ class Attempt(ResponseReceiver):
         self.number = self._interims = 0
         self._failover = None
         self.connect_s = self.first_byte_s = -1.0
-        self._client_was_away = False
+        self._client_was_away = self._is_isolated = self.may_be_processed = False
 
     def start(self, destination: Destination, request: BackendRequest, now: float) -> None:
         """Get a response to a new request from the pool of `destination`, or from its fallback pool."""
@@ -435,18 +441,24 @@ class Attempt(ResponseReceiver):
         connections: BackendConnections = backend.connections
         name = connections.name_for(request) if connections.follows_host else None
         stream: BackendStream | None = None
-        if not fresh and not request.is_tcp and not (request.logs_in and connections.multiplexes):
+        owner = NO_OWNER
+        if connections.multiplexes:
+            owner = connections.owner_for(request, requester.connection_id())
+            fresh = fresh or request.logs_in or request.upgrade
+            if request.upgrade:  # many such backends lack HTTP/1.1, and any client can ask for it
+                account.excuse()
+        if not fresh and not request.is_tcp:
             logins = requester.logins() if may_have_login else None
             if logins is not None:
                 stream = logins.take(backend, name)
             if stream is None:
                 idempotent = request.method == b"GET" or request.method in IDEMPOTENT  # a comparison needs no hash
-                stream = connections.take(now, name, not idempotent or requester.uploading)
+                stream = connections.take(now, name, not idempotent or requester.uploading, owner)
         if stream is None:
             if requester.uploading:
                 self.asked = math.inf
                 requester.pause_upload()
-            self._task = self._context.loop.create_task(self._connect(backend, name))
+            self._task = self._context.loop.create_task(self._connect(backend, name, owner))
         elif requester.uploading:  # the backend need not answer yet, and the client has a timeout of its own
             self.asked = math.inf
             self._send(stream, connections, request, now, math.inf)
@@ -454,9 +466,14 @@ class Attempt(ResponseReceiver):
             self._send(stream, connections, request, now, now + self.timeouts.head)
 
     def _may_stay_quiet(self) -> bool:
-        """A call without a deadline may be a stream, whose head comes only with its first message."""
+        """A call may be a stream, whose head comes only with its first message."""
         call = self.requester.call
-        return call is not None and call.timeout == math.inf
+        if call is None:
+            return self.running and self._pool.is_http2 and self.requester.is_stream()
+        return call.timeout == math.inf or not self._is_unary()
+
+    def _is_unary(self) -> bool:
+        return self.running and self._pool.state.unary_methods.has(self.requester.head.target)
 
     def _watch_time(self, backend: BackendState, now: float) -> None:
         requester, times = self.requester, self._pool.times
@@ -486,7 +503,7 @@ class Attempt(ResponseReceiver):
                 request.replace_lines(grpc.TIMEOUT_LINE, call.timeout_line(now))
         return request
 
-    async def _connect(self, backend: BackendState, server_name: str | None) -> None:
+    async def _connect(self, backend: BackendState, server_name: str | None, owner: int) -> None:
         connections: BackendConnections = backend.connections
         is_private = connections.proxy_protocol != "off"
         assert self.request is not None
@@ -498,7 +515,9 @@ class Attempt(ResponseReceiver):
                 server_name=server_name,
                 client=self.requester.client_ends() if is_private else None,
                 for_tcp=request.is_tcp,
-                alone=request.logs_in,
+                upgrade=request.upgrade,
+                alone=request.logs_in or self._is_isolated,
+                owner=owner,
             )
         except ConnectError as error:
             self._task = None
@@ -630,9 +649,17 @@ class Attempt(ResponseReceiver):
         call = requester.call
         if call is not None:
             call.read_head(head, last, trailers)
-            if call.status == grpc.LATE and call.timeout < HASTY:
+            if call.status == grpc.LATE and (call.timeout < HASTY or not self._is_unary()):
                 self._account.excuse()
+            self._learn_method(call, 0.0)
         requester.on_head(head, content, last, trailers)
+
+    def _learn_method(self, call: grpc.Call, since_head: float) -> None:
+        if self.running:
+            methods = self._pool.state.unary_methods
+            methods.answered()
+            if call.status == grpc.OK:
+                methods.succeeded(self.requester.head.target, since_head)
 
     def on_tunnel(self, head: ResponseHead | None, content: bytes) -> None:
         self._count_head()
@@ -654,6 +681,7 @@ class Attempt(ResponseReceiver):
         call = requester.call
         if call is not None:
             call.read_trailers(trailers)
+            self._learn_method(call, self._account.since_head(monotonic()))
             if requester.status == 200 and not (call.status == grpc.LATE and call.is_due(monotonic())):
                 requester.count_as(grpc.AS_HTTP[call.status])
         requester.on_end(content, trailers)
@@ -664,6 +692,11 @@ class Attempt(ResponseReceiver):
             self.reset_code = self.stream.reset_code
             if call.is_due(monotonic()):  # servers reset a stream at its deadline
                 outcome = DEADLINE_EXCEEDED
+        if self.stream is not None and self.stream.bystander:
+            self._is_isolated = True
+            self._account.excuse()
+        elif self._client_caused(outcome):
+            self._account.excuse()
         if outcome is STALE_CONNECTION and self.stream is not None and self.stream.dropped:
             self._dropped = self.request is not None and self.requester.is_repeatable()
             if not self._dropped:
@@ -671,6 +704,17 @@ class Attempt(ResponseReceiver):
         elif status == TUNNEL and self._is_own_request():  # it changes nothing, so it may be repeated
             status = 0
         self.fail(outcome, detail, status)
+
+    def _client_caused(self, outcome: Outcome) -> bool:
+        """Whether an HTTP/2 backend has only rejected the request in its own way. Servers of gRPC reset all requests
+        that are no calls.
+        """
+        if outcome is GOAWAY_ERROR:
+            return len(self.requester.head.raw) > LARGE_HEAD
+        stream = self.stream
+        if outcome is not UPSTREAM_RESET or stream is None or stream.reset_code < 0 or self.requester.call is not None:
+            return False
+        return self._pool.checks_grpc or self._pool.state.unary_methods.has_calls
 
     def _is_own_request(self) -> bool:
         destination = self.requester.destination
@@ -704,6 +748,9 @@ class Attempt(ResponseReceiver):
             self.stream.watch_until(deadline_after(self._idle_limit))
 
     # Slow sides.
+
+    def waiting_bytes(self) -> int:
+        return self.requester.waiting_bytes()
 
     def pause_upload(self) -> None:
         self.requester.pause_upload()
@@ -930,7 +977,7 @@ class Attempt(ResponseReceiver):
         """Return the outcome by which the backend is judged. `elapsed` is the time since the request began.
 
         A stale connection counts against the backend only if it had received the request. The timeout of the route and
-        the deadline of a call do only if the request waited at least half of the time for this backend.
+        the deadline of a unary call do only if the request waited at least half of the time for this backend.
         """
         if outcome is STALE_CONNECTION and self._dropped:
             return UPSTREAM_RESET
@@ -938,6 +985,8 @@ class Attempt(ResponseReceiver):
             return outcome
         if self._task is not None:
             return CONNECT_TIMEOUT if now - self.started >= elapsed / 2 else outcome
+        if outcome is DEADLINE_EXCEEDED and not self._is_unary():
+            return outcome
         return ATTEMPT_TIMEOUT if self.stream is not None and now - self.asked >= elapsed / 2 else outcome
 
     def _shows_fault(self, outcome: Outcome, now: float) -> bool:
@@ -963,7 +1012,7 @@ class Attempt(ResponseReceiver):
             self._dropped = False
             if action is not Next.RESEND:
                 self._account.free_place()
-        elif self._account.keeps_place:  # a refused stream
+        elif self._account.keeps_place:  # a refused stream, or a bystander
             action = Next.RESEND
         else:
             action = failover.after_failure(
@@ -1063,6 +1112,7 @@ class Attempt(ResponseReceiver):
         self._pool, self.timeouts, self.request = first._pool, first.timeouts, first.request.copy()
         self.number, self.resent, self.session = first.number, first.resent, first.session
         self._failover = first.failover().fork()
+        self.may_be_processed = True
         self._write_number()
         self._start_again(backend, now)
 
@@ -1070,6 +1120,7 @@ class Attempt(ResponseReceiver):
         """Count a finished copy of the request as one of our earlier attempts."""
         self.failover().merge(copy.failover())
         self.number = copy.number
+        self.may_be_processed = True
 
     def move_to(self, requester: "Requester") -> None:
         self.requester = requester
@@ -1151,10 +1202,12 @@ class Attempt(ResponseReceiver):
             return
         if hold and self._is_resent(outcome):
             account.keep_place()
+        if outcome is COMPLETED or outcome.retryable is not Retryable.ALWAYS:
+            self.may_be_processed = True
         if status >= 500:
             if outcome is COMPLETED and (self._client_is_away(now) or self.is_maintenance(status)):
                 account.excuse()
-        elif not status and outcome in WASTED:
+        elif not status and outcome in WASTED and (self.requester.call is None or self._is_unary()):
             self._note_waste(now)
         self.latency = latency = now - self.started
         account.settle(outcome, status, latency, self.first_byte_s, now)
@@ -1176,9 +1229,14 @@ class Attempt(ResponseReceiver):
     def _is_resent(self, outcome: Outcome) -> bool:
         if self._dropped:
             return True
+        if outcome is GOAWAY_ERROR:
+            return self._is_isolated and not self.resent and self.requester.is_repeatable() and self._may_resend()
         if outcome is STREAM_REFUSED:
-            return self.request is not None and self.resent < RESENDS_MAX and not self.requester.is_gone()
+            return self._may_resend()
         return outcome is STALE_CONNECTION and self.request is not None and self.requester.is_repeatable()
+
+    def _may_resend(self) -> bool:
+        return self.request is not None and self.resent < RESENDS_MAX and not self.requester.is_gone()
 
     def _wake_queue(self, now: float) -> None:
         queue, self._to_wake = self._to_wake, None

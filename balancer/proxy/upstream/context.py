@@ -15,6 +15,28 @@ from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 log: Final = get_logger()
 
 
+class MirrorUse:
+    """The copies for mirrors in one worker. Their bounds hold across reloads, because no plan keeps these counts."""
+
+    def __init__(self) -> None:
+        self.size = 0  # in bytes
+        self._copies: dict[str, int] = {}
+
+    def copies(self, pool: str) -> int:
+        return self._copies.get(pool, 0)
+
+    def begin(self, pool: str) -> None:
+        self._copies[pool] = self.copies(pool) + 1
+
+    def grow(self, size: int) -> None:
+        self.size += size
+
+    def end(self, pool: str, size: int) -> None:
+        self.size -= size
+        if left := self._copies.pop(pool) - 1:
+            self._copies[pool] = left
+
+
 class UpstreamContext:
     """Create this object while the event loop runs."""
 
@@ -28,6 +50,7 @@ class UpstreamContext:
         self.wheel = wheel
         self.deadlines = deadlines
         self.reports = OutcomeReports(self.loop)
+        self.mirrors = MirrorUse()
 
     def count_retry(self, pool: str, reason: str) -> None:
         self.registry.cells(metrics.RETRIES, pool, reason)[0] += 1

@@ -288,6 +288,9 @@ class Copy(Requester):
     def is_behind(self) -> bool:
         return self._original.is_behind()
 
+    def connection_id(self) -> int:
+        return self._original.connection_id()
+
     def logins(self) -> LoginConnections | None:
         return self._original.logins()
 

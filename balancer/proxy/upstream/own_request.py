@@ -44,7 +44,7 @@ class OwnRequest(Requester):
     the connection.
     """
 
-    __slots__ = ("_body", "_ends", "_logins", "_response", "_result", "_values")
+    __slots__ = ("_body", "_connection_id", "_ends", "_logins", "_response", "_result", "_values")
 
     _response: ResponseHead
 
@@ -53,6 +53,7 @@ class OwnRequest(Requester):
         is_private = destination.pool.reports_clients
         self._ends = waiting.client_ends() if is_private else None
         self._logins = waiting.begin_login() if is_private else None
+        self._connection_id = waiting.connection_id()
         self._values = waiting.values()
         self._body = bytearray()
         self._result: asyncio.Future[OwnResponse | Outcome] = self.context.loop.create_future()
@@ -81,6 +82,9 @@ class OwnRequest(Requester):
     def values(self) -> RequestValues:
         """Return the values of the client's request."""
         return self._values
+
+    def connection_id(self) -> int:
+        return self._connection_id
 
     def logins(self) -> LoginConnections | None:
         return self._logins

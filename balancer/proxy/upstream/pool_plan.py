@@ -80,6 +80,7 @@ class PoolPlan:
         "backoff_max",
         "backoffs",
         "buffer_max",
+        "checks_grpc",
         "fair_by",
         "hedge",
         "host",
@@ -120,6 +121,7 @@ class PoolPlan:
         self.host = OF_BACKEND if self.backend_host else None if pool.host == "keep" else pool.host.encode("ascii")
         self.buffer_max = pool.buffer_requests or 0
         self.is_fastcgi = pool.fastcgi is not None
+        self.checks_grpc = pool.health_check is not None and pool.health_check.type == "grpc"
         self.is_http2 = pool.protocol == "http2"
         self.reports_clients = pool.proxy_protocol != "off"
         self.stores_bodies = self.buffer_max > 0 or self.is_fastcgi
@@ -181,3 +183,18 @@ class Destination:
         self.is_fallback: Final = is_fallback
         self.repeatable: Final = repeatable
         self.priority: Final = priority
+
+    def with_call_timeouts(self) -> "Destination":
+        """Return this destination for a stream that is no call of gRPC, but may be as quiet."""
+        return Destination(
+            self.pool,
+            self.call_timeouts,
+            self.requests,
+            self.log_head,
+            route=self.route,
+            hedge=self.hedge,
+            fallback=None if self.fallback is None else self.fallback.with_call_timeouts(),
+            is_fallback=self.is_fallback,
+            repeatable=self.repeatable,
+            priority=self.priority,
+        )

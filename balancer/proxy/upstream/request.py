@@ -11,6 +11,9 @@ if TYPE_CHECKING:
 
     from balancer.routing.values import RequestValues
 
+# Servers that announce no limit may end a connection for a head of more bytes. nginx and Tomcat allow 8 KiB, and our
+# own fields need room.
+LARGE_HEAD: Final = 7 * 1024
 _UNNAMED: Final = b"\r\nHost: " + OF_BACKEND
 _HOST: Final = re.compile(rb"\r\nhost:([^\r]*)", re.IGNORECASE)
 

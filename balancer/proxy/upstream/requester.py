@@ -22,7 +22,7 @@ from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, Lo
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.proxy.upstream.journal import Journal
 from balancer.proxy.upstream.request import BackendRequest
-from balancer.proxy.upstream.stream import ResponseReceiver
+from balancer.proxy.upstream.stream import NO_OWNER, ResponseReceiver
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.pool_plan import Destination
@@ -97,6 +97,10 @@ class Requester(ResponseReceiver):
         """Whether the request may be repeated although a backend may have processed it (RFC 9110 section 9.2.2)."""
         return self.head.method in IDEMPOTENT or (self.destination is not None and self.destination.repeatable)
 
+    def is_stream(self) -> bool:
+        """Whether the request may be silent and last for days."""
+        return self.call is not None
+
     def redirect(self, destination: "Destination") -> None:
         self.destination = destination
 
@@ -123,6 +127,10 @@ class Requester(ResponseReceiver):
     def is_behind(self) -> bool:
         """Whether the response would have to wait, because the client has not read other responses yet."""
         return False
+
+    def connection_id(self) -> int:
+        """Return the number of the client's connection, if that can carry several requests at the same time."""
+        return NO_OWNER
 
     def upload_silence(self, now: float) -> float:
         """Return the seconds since the client last sent a part of an incomplete body."""

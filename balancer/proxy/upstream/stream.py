@@ -28,6 +28,7 @@ from balancer.proxy.upstream.request import BackendRequest
 from balancer.transport.scheduling.timers import TimerWheel, Watched
 
 HIGH_WATER: Final = 64 * 1024  # bytes that may wait for a slow reader before the other side is paused
+NO_OWNER: Final = 0  # stands for a client connection if a request shares its backend connection with no other
 PAUSED_CHECK: Final = 1.0  # seconds between two checks of a deadline that has passed during a pause
 
 
@@ -62,6 +63,10 @@ class ResponseReceiver:
         """The deadline of the stream has passed. The receiver sets a new one, or cancels the stream."""
         raise NotImplementedError
 
+    def waiting_bytes(self) -> int:
+        """Return the bytes that wait for the client, also in the kernel. This takes a system call."""
+        return 0
+
     def pause_upload(self) -> None:
         """The backend reads too slowly."""
 
@@ -77,12 +82,14 @@ class BackendStream(Watched):
     - `paused` is set by `pause`, and `congested` holds between `pause_upload` and `resume_upload`.
     - `failure` says during `on_head` what is wrong with the body, if that is already known. `on_error` follows.
     - `dropped` is set with the error STALE_CONNECTION if the backend had received the request.
+    - `bystander` is set with an error if the backend has ended a connection that other requests used as well.
     - `reset_code` is the error code of HTTP/2 with which the backend has ended the stream, or -1.
     """
 
     __slots__ = (
         "_late_at",
         "_wheel",
+        "bystander",
         "closed",
         "congested",
         "dropped",
@@ -98,7 +105,7 @@ class BackendStream(Watched):
         self.receiver: ResponseReceiver | None = None
         self.failure = ""
         self.reset_code = -1
-        self.closed = self.paused = self.congested = self.dropped = False
+        self.closed = self.paused = self.congested = self.dropped = self.bystander = False
         self._late_at = math.inf  # the last deadline that was set because the event loop was late
 
     # The request.

@@ -11,7 +11,15 @@ from typing import Final
 from balancer.config.model import HealthCheck
 from balancer.protocols import grpc_health
 from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
-from balancer.protocols.http2.client_session import COMPLETE, MALFORMED, OPEN, TOO_LARGE, error_name, new_session
+from balancer.protocols.http2.client_session import (
+    COMPLETE,
+    MALFORMED,
+    OPEN,
+    STREAM_WINDOW,
+    TOO_LARGE,
+    error_name,
+    new_session,
+)
 from balancer.protocols.http2.session import CANCEL, REFUSED_STREAM
 from balancer.transport.probes.grpc_answer import GrpcAnswer
 from balancer.transport.probes.question import FailedError, TextSearch, fields_of, host_of, judge_status
@@ -91,9 +99,9 @@ class Http2Check:
 
     def _events(self) -> list[tuple[int, bytes, bytes, bytes, int]]:
         events = self._session.events()
-        for stream, _, content, _, state in events:
+        for stream, *_, state in events:
             if state == OPEN:
-                self._session.consume(stream, len(content))
+                self._session.refill(stream, STREAM_WINDOW)
             else:
                 self.is_open = False
         return events

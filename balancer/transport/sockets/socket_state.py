@@ -16,6 +16,7 @@ from balancer.transport.sockets.linux import TCP_NOTSENT_LOWAT
 # normal.
 RESET: Final = struct.pack("ii", 1, 0)
 
+_SIOCOUTQNSD: Final = 0x894B  # linux/sockios.h
 _FULL: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _poll = select.poll()
 
@@ -60,6 +61,15 @@ def unsent(transport: asyncio.Transport) -> int:
     if sock is None or sock.fileno() < 0:
         return size
     return size + int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+def held_back(transport: asyncio.Transport) -> int:
+    """Like `unsent`, but without the bytes that are on their way to a distant peer (SIOCOUTQNSD)."""
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.fileno() < 0 or sock.family == socket.AF_UNIX:
+        return unsent(transport)
+    in_kernel = int.from_bytes(fcntl.ioctl(sock.fileno(), _SIOCOUTQNSD, bytes(4)), sys.byteorder)
+    return transport.get_write_buffer_size() + in_kernel
 
 
 def limit_unsent(transport: asyncio.Transport, size: int) -> None:

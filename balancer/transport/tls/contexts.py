@@ -67,6 +67,7 @@ class ClientConnection(ssl.SSLObject):
 class _ClientContext(ssl.SSLContext):
     sslobject_class = ClientConnection
     requires_close_notify = True
+    for_http1: ssl.SSLContext | None = None
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **options: Any) -> ssl.SSLObject:
         connection = super().wrap_bio(incoming, outgoing, *args, **options)
@@ -182,7 +183,14 @@ def client_context(tls: model.PoolTls, files: Files) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_NONE
     if tls.cert is not None:
         load_pair(context, tls.cert, tls.key or tls.cert, files)
+    if tls.http2:
+        context.for_http1 = client_context(msgspec.structs.replace(tls, http2=False), files)
     return context
+
+
+def for_http1(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Return a context with the same settings that announces HTTP/1.1 instead of HTTP/2."""
+    return (context.for_http1 if isinstance(context, _ClientContext) else None) or context
 
 
 def requires_close_notify(context: ssl.SSLContext) -> bool:

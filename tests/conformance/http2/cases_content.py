@@ -55,6 +55,7 @@ def _lengths() -> list[Http2Case]:
         "point": "5.0",
         "huge": "9" * 30,
         "space-inside": "5 5",
+        "space-behind": "5 ",
     }
     return [
         case("length", _LENGTH, post(_length("5")) + data(b"hello"), _counted(b"hello")),

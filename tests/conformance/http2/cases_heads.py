@@ -228,6 +228,10 @@ def _fields() -> list[Http2Case]:
         "nul": "1\x002",
         "control": "1\x012",
         "del": "1\x7f",
+        "lf-before-space": "1\n ",
+        "vertical-tab-behind": "1\v",
+    }
+    padded = {
         "space-before": " 1",
         "space-behind": "1 ",
         "tab-before": "\t1",
@@ -248,6 +252,10 @@ def _fields() -> list[Http2Case]:
         *(
             case(f"value-{what}", _VALUES, get(("x-a", value)), forwarded("GET / HTTP/1.1", f"x-a: {value}"))
             for what, value in good.items()
+        ),
+        *(
+            case(f"padded-{what}", _VALUES, get(("x-a", value)), forwarded("GET / HTTP/1.1", f"x-a: {value.strip()}"))
+            for what, value in padded.items()
         ),
         case("name-odd", _NAMES, get(("x!#$%&'*+-.^`|~9", "1")), forwarded("GET / HTTP/1.1", "x!#$%&'*+-.^`|~9: 1")),
         case(
@@ -276,6 +284,7 @@ def _of_connection() -> list[Http2Case]:
         "upgrade-websocket": ("upgrade", "websocket"),
         "transfer-encoding": ("transfer-encoding", "chunked"),
         "transfer-encoding-identity": ("transfer-encoding", "identity"),
+        "transfer-encoding-padded": ("transfer-encoding", " chunked"),
         "te-gzip": ("te", "gzip"),
         "te-list": ("te", "trailers, gzip"),
         "te-empty": ("te", ""),

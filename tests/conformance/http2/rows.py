@@ -45,7 +45,7 @@ MESSAGES = (
     (
         "9113-8.2.1-values",
         "Special characters in field values",
-        "RST_STREAM for control characters, and for white space at the ends",
+        "RST_STREAM for control characters; removes spaces and tabs at the ends",
     ),
     (
         "9113-8.2.2-connection",

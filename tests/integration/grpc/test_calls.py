@@ -13,15 +13,15 @@ import pytest
 from click.testing import CliRunner
 
 from balancer.cli import drain, why
+from balancer.cli.status import command as show_status
 from tests.support.clients.call_client import CallClient, Reply
 from tests.support.clients.frames import END_HEADERS, END_STREAM, HEADERS, frame
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import PATIENCE, Talk, eventually
 from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
 from tests.support.origins.http2_origin import Call, Http2Origin, echo, message
-
-pytestmark = pytest.mark.ci
 
 HELLO = message(b"hello")
 Settings = dict[str, Any] | None
@@ -39,15 +39,14 @@ class Scene:
     def begin(self, *, listener: Settings = None, route: Settings = None, pool: Settings = None) -> CallClient:
         backends = [{"name": name, "address": self.origin.address} for name in "ab"]
         action = {} if "respond" in (route or {}) else {"pool": "p"}
-        self.daemon: Daemon = self.shared.begin(
-            {
-                "workers": 1,
-                "log": {"access": str(self.log)},
-                "listeners": {"web": {"bind": "127.0.0.1:0", **(listener or {})}},
-                "routes": [{"name": "calls", "match": {"path_prefix": "/test.Service"}, **action, **(route or {})}],
-                "pools": {"p": {"protocol": "http2", "backends": backends, **(pool or {})}},
-            }
-        )
+        self.configuration: dict[str, Any] = {
+            "workers": 1,
+            "log": {"access": str(self.log)},
+            "listeners": {"web": {"bind": "127.0.0.1:0", **(listener or {})}},
+            "routes": [{"name": "calls", "match": {"path_prefix": "/test.Service"}, **action, **(route or {})}],
+            "pools": {"p": {"protocol": "http2", "backends": backends, **(pool or {})}},
+        }
+        self.daemon: Daemon = self.shared.begin(self.configuration)
         talk = Talk(socket.create_connection(self.daemon.address("web"), PATIENCE))
         return CallClient(self.stack.enter_context(talk))
 
@@ -267,3 +266,20 @@ def test_a_drain_can_end_streams(scene: Scene) -> None:
     assert "drains" in scene.run(drain.command, "p", "drained", "--end-tunnels")
     assert client.finish(reply).status == 14
     assert reply.heads[-1]["grpc-message"].endswith("(drained)")
+
+
+def test_the_streams_of_a_removed_backend_are_shown_and_can_be_ended(scene: Scene) -> None:
+    client = scene.begin(pool={"backends": [{"name": "old", "address": scene.origin.address}]})
+    reply = client.call(HELLO)
+    scene.origin.next_call().head().send(HELLO)
+    client.wait(lambda: reply.body)
+    scene.configuration["pools"]["p"]["backends"] = []
+    scene.daemon.write(scene.configuration)
+    by_request(scene.daemon)
+    assert "old: draining since" in scene.run(show_status)
+    waited = scene.run(drain.command, "--all-pools", "old", "--wait", "--timeout", "0")
+    assert "not empty after 0 s: 1 in flight" in waited
+    ended = scene.run(drain.command, "p", "old", "--end-tunnels", "--wait", "--timeout", str(PATIENCE))
+    assert "nothing is in flight any more" in ended
+    assert client.finish(reply).status == 14
+    assert "old: draining" not in scene.run(show_status)

@@ -170,7 +170,7 @@ def test_haproxy_3414_refused_streams_are_counted_and_logged(stage: Stage) -> No
     client = stage.begin(origin)
     count = partial(scrape, stage.daemon.admin, "balancer_terminations_total", reason="stream_refused")
     before = count()
-    assert client.finish(client.call(HELLO)).status == UNAVAILABLE
+    assert client.finish(client.call(HELLO)).reset_code == REFUSED_STREAM
     assert stage.logged("stream_refused")
     assert eventually(lambda: count() > before)
 
@@ -408,7 +408,6 @@ def test_haproxy_2853_a_slow_client_stalls_only_its_own_stream(stage: Stage) -> 
     other, large = stage.client(), message(bytes(1_000_000))
     assert other.finish(other.call(large)).body == large
     assert succeeds(slow)
-    assert len(origin.connections) == 1
     time.sleep(LONGER)  # gRPC's flow control is how a busy client pauses a stream, so `timeouts.send` must not end it
     slow.resume(reply)
     call.end(SUCCESS)

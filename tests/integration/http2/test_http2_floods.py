@@ -184,20 +184,20 @@ def test_a_browser_can_cancel_all_its_requests_without_losing_its_connection(sce
 def test_a_client_may_reset_many_requests_if_it_also_completes_many(scene: Scene) -> None:
     """A proxy sends requests of many users on one connection, and some of these users leave."""
     with connect(scene) as client:
-        for number in range(400):
+        for number in range(800):
             client.send(client.request(4 * number + 1, "/silent") + reset(4 * number + 1))
             assert client.ask(4 * number + 3, "/own")[0] == 200
 
 
 def test_requests_that_reach_their_deadline_at_a_hanging_backend_are_no_flood(scene: Scene, origin: Origin) -> None:
     with connect(scene) as client:
-        for wave in range(4):
+        for wave in range(7):
             streams, seen = range(200 * wave + 1, 200 * wave + 201, 2), len(origin.seen("/silent"))
             client.send(b"".join(client.request(stream, "/silent") for stream in streams))
             assert eventually(lambda: len(origin.seen("/silent")) >= seen + 100)  # noqa: B023
             time.sleep(PATIENT)  # the deadline of this client
             client.send(b"".join(reset(stream) for stream in streams))
-        assert client.ask(801, "/own")[0] == 200
+        assert client.ask(1401, "/own")[0] == 200
 
 
 PROVOKED: dict[str, Callable[[int], bytes]] = {

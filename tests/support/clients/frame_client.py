@@ -4,7 +4,6 @@ import socket
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from select import select
 from types import TracebackType
 from typing import Final, NamedTuple
 
@@ -24,6 +23,7 @@ from tests.support.clients.frames import (
     frame,
 )
 from tests.support.daemons.scripted import CutError, Talk
+from tests.support.network.readable import is_readable
 
 INITIAL_WINDOW_SIZE = 4
 NO_ERROR, CANCEL, ENHANCE_YOUR_CALM = 0, 8, 11
@@ -153,7 +153,7 @@ class FrameClient:
             while sent < times and _GOAWAY not in self.talk.buffer:
                 self.send(data)
                 sent += 1
-                if select([self.talk.sock], [], [], 0)[0]:
+                if is_readable(self.talk.sock, 0):
                     self.talk.more()
         return self.end_code()
 

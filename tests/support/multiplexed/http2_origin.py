@@ -86,8 +86,10 @@ class Http2Peer(asyncio.Protocol):
 
     def __init__(self, origin: "Http2Origin") -> None:
         self._origin = origin
-        self.h2 = H2Connection(H2Configuration(client_side=False, validate_outbound_headers=False))
-        self.h2.local_settings = Settings(False, {SettingCodes.MAX_CONCURRENT_STREAMS: origin.limit})
+        self.h2 = H2Connection(
+            H2Configuration(client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False)
+        )
+        self.h2.local_settings = Settings(False, {SettingCodes.MAX_CONCURRENT_STREAMS: origin.limit, **origin.settings})
         self.calls: dict[int, Http2Call] = {}
         self.is_closed = False
 
@@ -141,6 +143,7 @@ class Http2Origin:
 
     def __init__(self, limit: int = 100) -> None:
         self.limit = limit
+        self.settings: dict[SettingCodes, int] = {}  # further ones
         self.peers: list[Http2Peer] = []
         self.calls: list[Http2Call] = []
 

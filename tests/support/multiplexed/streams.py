@@ -159,7 +159,9 @@ class MultiplexedConnections(BackendConnections):
         self._shared: SharedConnection | None = None
         self._dialing = asyncio.Lock()
 
-    def take(self, now: float, server_name: str | None = None, poll: bool = False) -> BackendStream | None:
+    def take(
+        self, now: float, server_name: str | None = None, poll: bool = False, owner: int = 0
+    ) -> BackendStream | None:
         if self._shared is None or self._shared.transport.is_closing():
             return None
         self.active += 1
@@ -173,7 +175,9 @@ class MultiplexedConnections(BackendConnections):
         server_name: str | None = None,
         client: ConnectionEnds | None = None,
         for_tcp: bool = False,
+        upgrade: bool = False,
         alone: bool = False,
+        owner: int = 0,
     ) -> BackendStream:
         async with self._dialing:  # requests that arrive together wait for the same connection
             if self._shared is None or self._shared.transport.is_closing():

@@ -95,12 +95,14 @@ class SteppedLoop(asyncio.SelectorEventLoop):
 
 
 @contextmanager
-def replaced_everywhere(name: str, real: object, fake: object) -> Iterator[None]:
-    """Replace the global `name` in each module of the product where it is `real`."""
+def replaced_everywhere(
+    name: str, real: object, fake: object, packages: tuple[str, ...] = ("balancer.",)
+) -> Iterator[None]:
+    """Replace the global `name` in each module of `packages` where it is `real`."""
 
     def swap(old: object, new: object) -> None:
         for module_name, module in list(sys.modules.items()):
-            if module_name.startswith("balancer.") and getattr(module, name, None) is old:
+            if module_name.startswith(packages) and getattr(module, name, None) is old:
                 setattr(module, name, new)
 
     swap(real, fake)

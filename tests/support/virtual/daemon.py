@@ -157,6 +157,10 @@ class VirtualDaemon:
 
         self.run(cancel_all())
         self.components.memory.close()
+        # Real processes leave these sockets to their exit. Here, about 50 would stay until a garbage collection.
+        for inbox, outlet in self.components.workers._inboxes:
+            inbox.close()
+            outlet.close()
 
     # ---- time
 

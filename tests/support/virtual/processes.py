@@ -71,6 +71,12 @@ class LocalWorker(worker_main.Worker):
         if not task.cancelled():
             task.result()
 
+    def close_sockets(self) -> None:
+        """Do what the exit of a real worker does. Call this after the loop has closed."""
+        if self._handover is not None:
+            for sock in (self._handover._inbox, *self._handover._outlets):
+                sock.close()
+
     def _lost(self, reason: str) -> None:
         """A real orphan sets an alarm, which would end the test's process."""
 
@@ -110,6 +116,7 @@ class Processes:
         self.access_lines: list[bytes] = []
         self._loop = loop
         self._names = names
+        self._endings = ExitStack()
 
     @contextmanager
     def installed(self, seed: int) -> Iterator[None]:
@@ -120,7 +127,7 @@ class Processes:
             "wall": (time.time, lambda: epoch + loop.now),
             "Random": (Random, lambda given=None: Random(next(seeds) if given is None else given)),
         }
-        with ExitStack() as stack:
+        with self._endings as stack:
             for name, (real, fake) in fakes.items():
                 stack.enter_context(replaced_everywhere(name, real, fake))
             self._replace(stack.enter_context(pytest.MonkeyPatch.context()))
@@ -157,6 +164,7 @@ class Processes:
             outlets = tuple(map(os.dup, orders.outlets))
             orders = msgspec.structs.replace(orders, inbox=os.dup(orders.inbox), outlets=outlets)
         worker = self.workers[slot] = LocalWorker(orders)
+        self._endings.callback(worker.close_sockets)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(worker_process, "exit_descriptor", lambda _: worker.exit)
             child = WorkerProcess(slot, cast("Any", worker), *callbacks)

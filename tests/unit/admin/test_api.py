@@ -41,6 +41,9 @@ class View:
     def certificates(self) -> list[CertificateStatus]:
         return []
 
+    def removed_backends(self) -> dict[str, list[BackendStatus]]:
+        return {}
+
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
         return current(own, pools)
 

@@ -332,3 +332,50 @@ def test_an_overload_ends_when_a_reload_switches_the_protections_off() -> None:
     site.run(1.0, 1.0, 1.0)
     site.watch.configure(model.Pool(name="p", outlier_detection=None, slow_start=None, adaptive_concurrency=False))
     assert not site.state.overloaded
+
+
+# ---- reasons to give up
+
+
+def asked_once(method: bytes = b"GET", **settings: Any) -> Failover:
+    failover = Site(**settings).request(method)
+    backend = failover.first(NOW)
+    assert isinstance(backend, BackendState)
+    failover.began(backend)
+    return failover
+
+
+@pytest.mark.parametrize(
+    ("method", "kept", "settings", "reason"),
+    [
+        (b"GET", True, {"retry": None}, GiveUp.OFF),
+        (b"POST", True, {}, GiveUp.UNSAFE),
+        (b"GET", False, {}, GiveUp.NOT_KEPT),
+    ],
+)
+def test_a_request_that_a_backend_has_got_is_repeated_only_if_that_is_allowed_and_possible(
+    method: bytes, kept: bool, settings: dict[str, Any], reason: GiveUp
+) -> None:
+    assert asked_once(method, **settings).after_failure(UPSTREAM_RESET, NOW, kept=kept, asked=NOW) is reason
+    assert asked_once(method, **settings).after_status(503, NOW, kept=kept, trial=False) is reason
+
+
+def test_an_unlisted_status_is_passed_on_if_the_request_is_unsafe_or_has_only_one_attempt() -> None:
+    once = model.Retry(attempts=1)
+    for failover in (asked_once(b"POST"), asked_once(retry=once)):
+        assert failover.after_status(500, NOW, kept=True, trial=False) is GiveUp.UNLISTED
+
+
+def test_a_request_past_the_limit_keeps_its_home_unless_that_has_asked_for_a_pause() -> None:
+    site = Site()
+    home = site.backends[1]
+    assert site.request().past_limit(NOW, home) is home
+    assert site.request(login=home).past_limit(NOW, None) is home
+    home.backoff_until = NOW + 1
+    assert site.request().past_limit(NOW, home) is None
+
+
+def test_a_request_goes_to_the_backend_that_has_its_login() -> None:
+    site = Site()
+    site.policy.has_affinity = True
+    assert site.firsts(login=site.backends[1]) == "b"

@@ -31,9 +31,9 @@ class FakeClient:
         self.peer_bytes = PEER.encode()
         self.ends = ("192.0.2.1", "50000")
         self.forwarder = Forwarder(peer=PEER, hosts=HostFields(b"http", LoopMark()), proxies=TrustedProxies())
-        self.trusted = self.needs_view = self.closed = self.paused = self.behind = False
+        self.trusted = self.needs_view = self.closed = self.paused = self.behind = self.knows_refusals = False
         self.logins: LoginConnections | None = None
-        self.bytes_in = self.bytes_out = 0
+        self.connection_id = self.bytes_in = self.bytes_out = 0
         self.trailers = b""
         self.status = 0
         self.content = b""

@@ -8,7 +8,7 @@ from typing import Final, Literal, TypeVar, cast
 
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
-from balancer.config.model import FastCgi, Keepalive
+from balancer.config.model import FastCgi, Keepalive, Pool
 from balancer.errors import (
     CONNECT_FAILED,
     CONNECT_TIMEOUT,
@@ -24,14 +24,14 @@ from balancer.proxy.upstream.connections.stale_connections import IdleClosings
 from balancer.proxy.upstream.connections.tcp import TcpUpstream
 from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.request import BackendRequest
-from balancer.proxy.upstream.stream import BackendStream
+from balancer.proxy.upstream.stream import NO_OWNER, BackendStream
 from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import LATE, TimerWheel
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
 from balancer.transport.sockets.socket_state import is_local_failure
 from balancer.transport.sockets.transports import transports
-from balancer.transport.tls.contexts import lacks_agreement, requested_name
+from balancer.transport.tls.contexts import for_http1, lacks_agreement, requested_name
 
 P = TypeVar("P")
 Tls = tuple[ssl.SSLContext, str, bool]
@@ -111,7 +111,7 @@ class BackendConnections:
     ) -> None:
         """`factory` creates a connection that speaks the protocol of the pool."""
         self.backend = backend
-        self.configure(keepalive)
+        self._configure(keepalive)
         self.tls: ssl.SSLContext | None = None
         self.server_hostname: str | None = None
         self.follows_host = False
@@ -135,12 +135,14 @@ class BackendConnections:
             for result in ("ok", "failed", "timeout")
         }
 
-    def take(self, now: float, server_name: str | None = None, poll: bool = False) -> BackendStream | None:
+    def take(
+        self, now: float, server_name: str | None = None, poll: bool = False, owner: int = NO_OWNER
+    ) -> BackendStream | None:
         """Return a stream on a connection that seems to be open, or None. Remove closed connections from `idle`.
         O(1 + removed connections), with a `server_name` O(max_idle).
 
         With `poll`, first ask the kernel whether the connection is still open, and take no connection that the backend
-        may close soon. Set `poll` for requests that may be unsafe to repeat.
+        may close soon. Set `poll` for requests that may be unsafe to repeat. `owner` comes from `owner_for`.
         """
         idle = self.idle
         while idle:
@@ -164,6 +166,12 @@ class BackendConnections:
             self.active += 1
             return upstream
         return None
+
+    def owner_for(self, request: BackendRequest, client: int) -> int:
+        """Return a number that all requests have with which `request` may share a connection at the same time. `client`
+        is the `connection_id` of its requester.
+        """
+        return NO_OWNER
 
     def _may_close_soon(self, upstream: Upstream, now: float) -> bool:
         idle = now - upstream.idle_since
@@ -239,7 +247,15 @@ class BackendConnections:
     def share_flushing(self, flushing: dict[Upstream, None]) -> None:
         self.flushing = flushing
 
-    def configure(self, keepalive: Keepalive) -> None:
+    def follows(self, pool: Pool) -> bool:
+        """Whether `follow` would change nothing."""
+        return not self.retired and self.keepalive == pool.keepalive
+
+    def follow(self, pool: Pool) -> None:
+        """Apply the settings that need no new connections."""
+        self._configure(pool.keepalive)
+
+    def _configure(self, keepalive: Keepalive) -> None:
         self.keepalive = keepalive
         self.max_idle = keepalive.max_idle
         self.max_requests = keepalive.max_requests
@@ -274,15 +290,17 @@ class BackendConnections:
         server_name: str | None = None,
         client: ConnectionEnds | None = None,
         for_tcp: bool = False,
+        upgrade: bool = False,
         alone: bool = False,
+        owner: int = NO_OWNER,
     ) -> BackendStream:
         """Return a stream on a new connection, which counts as active. Raises ConnectError. With `alone`, no other
-        stream may share the connection. The other arguments are those of `dial`.
+        stream may ever use the connection. `owner` is as in `take`. The other arguments are those of `dial`.
         """
         make = partial(TcpUpstream if for_tcp else self.factory, self)
         self.active += 1
         try:
-            upstream = await self.dial(make, within, most, server_name=server_name, client=client)
+            upstream = await self.dial(make, within, most, server_name=server_name, client=client, upgrade=upgrade)
         except (ConnectError, asyncio.CancelledError):
             self.active -= 1
             raise
@@ -300,11 +318,12 @@ class BackendConnections:
         *,
         server_name: str | None = None,
         client: ConnectionEnds | None = None,
+        upgrade: bool = False,
     ) -> P:
         """Open a connection, and return its asyncio protocol. Raises ConnectError.
 
         `within` is the limit in seconds for TCP, and `most` for TCP and TLS together. `server_name` comes from
-        `name_for`. `client` goes into the PROXY header.
+        `name_for`. `client` goes into the PROXY header. An `upgrade` needs HTTP/1.1 in any pool.
         """
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -315,10 +334,11 @@ class BackendConnections:
             limit = min(limit, most)
 
         make = cast("Callable[[], asyncio.Protocol]", factory)
+        tls = for_http1(self.tls) if upgrade and self.tls is not None else self.tls
         header = b"" if self.proxy_protocol == "off" else header_for(self.proxy_protocol, client)
         try:
             async with asyncio.timeout(limit):
-                made = await transports().connect(address, make, self.tls, name, header)
+                made = await transports().connect(address, make, tls, name, header)
         except TimeoutError:
             self.connects["timeout"][0] += 1
             late = loop.time() - began > limit + LATE

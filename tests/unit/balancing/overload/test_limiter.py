@@ -324,3 +324,30 @@ def test_the_last_requests_of_a_backlog_are_no_long_polls(workers):
     assert not worker.limiter.passes(b"GET", b"/", 31.0)
     worker.limiter.answered(None, b"GET", b"/poll", 10.0, 50.0)
     assert worker.limiter.passes(b"GET", b"/poll", 50.0)
+
+
+def test_the_leader_keeps_the_limit_when_the_other_worker_is_removed(workers):
+    first, _ = workers
+    assert first.overload(1.0)
+    first.tables.use([0])
+    first.limiter.configure(first.tables, first.state.eligible, 1.1)
+    assert first.look(1.1)
+    assert first.limiter.leads
+
+
+def test_a_follower_keeps_its_places_in_use_at_a_reload(workers):
+    first, second = workers
+    first.overload(1.0)
+    assert second.look(1.0)
+    assert second.start(1.0)
+    assert second.start(1.0)
+    second.limiter.configure(second.tables, second.state.eligible, 1.0)
+    assert not second.start(1.0)
+
+
+def test_a_pool_without_a_limit_counts_no_places(memory, workers):
+    first, _ = workers
+    first.limiter.arrived()
+    first.limiter.ended(first.start(1.0))
+    assert first.limiter.places is None
+    assert memory.tobytes().count(0) == len(memory)

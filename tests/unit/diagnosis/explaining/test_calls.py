@@ -34,7 +34,8 @@ def notes(found: Explanation) -> str:
 
 def test_backends_with_http2_get_no_fields_of_http1() -> None:
     upgrade = explained("/", "Connection: Upgrade", "Upgrade: websocket", method="GET")
-    assert (changes(upgrade)["connection"], changes(upgrade)["upgrade"]) == ("remove", "remove")
+    assert "upgrade" not in changes(upgrade)
+    assert "WebSockets use HTTP/1.1" in notes(upgrade)
     assert changes(explained("/", "Transfer-Encoding: chunked"))["transfer-encoding"] == "remove"
     assert "connection" not in changes(explained("/", "TE: trailers"))
     assert "The backend gets HTTP/2 without TLS" in notes(upgrade)
@@ -49,6 +50,12 @@ def test_a_call_has_only_its_deadline_and_the_limits_of_its_route() -> None:
     limited = explained("/limited", GRPC).limits
     assert (limited["timeouts"], limited["max_body"]) == ("connect 3.5s, body_idle 5s", "2MiB")
     assert explained("/", GRPC, "Content-Length: 5").limits["max_body"] == "1MiB"
+
+
+def test_a_stream_of_connect_has_the_limits_of_a_call_only_at_a_pool_with_http2() -> None:
+    stream, old = (explained(path, "Content-Type: application/connect+json").limits for path in ("/", "/old"))
+    assert (stream["timeouts"], "max_body" in stream) == ("connect 3.5s", False)
+    assert ("first_byte" in old["timeouts"], old["max_body"]) == (True, "1MiB")
 
 
 def test_other_requests_keep_their_limits() -> None:

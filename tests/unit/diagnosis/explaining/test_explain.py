@@ -410,3 +410,29 @@ def test_a_default_is_listed_apart_from_a_field_that_is_always_added() -> None:
     assert {("X-A", "1"), ("X-B", "2")} <= {(each.name, each.value) for each in found.response_fields}
     found = explained(config_of({"name": "all", "pool": "web", "headers": {"response": response}}))
     assert {FieldChange("add", "X-A", "1"), FieldChange("default", "X-B", "2")} <= set(found.response_fields)
+
+
+def test_listings_and_the_dns_provider_are_named() -> None:
+    provider = {"name": "cloudflare", "settings": {"auth_token": {"file": "token"}}}
+    acme = {"agree_to_terms": True, "hosts": "*.shop.example", "challenge": "dns", "dns_provider": provider}
+    route = {"name": "files", "files": {"root": "/srv", "listing": {"format": "json"}}}
+    config = config_of(route, listeners={"web": {"bind": "0.0.0.0:443", "tls": {"acme": acme}}}, pools={})
+    told = msgspec.json.encode(explained(config, "https://a.shop.example/")).decode()
+    assert "a folder without an index is listed in JSON" in told
+    assert "which it creates with cloudflare" in told
+
+
+def test_login_services_a_new_path_and_a_mirror_are_explained() -> None:
+    route = {
+        **REST,
+        "forward_auth": [{"pool": "a", "copy_headers": "X-A"}, {"pool": "b", "copy_headers": "X-B"}],
+        "rewrite": {"regex": "/u/(.+)", "to": "/user?id={1}"},
+        "mirror": {"pool": "c", "share": "10%"},
+    }
+    config = config_of(route, pools={name: {"backends": ["127.0.0.1:9001"]} for name in ("web", "a", "b", "c")})
+    found = explained(config, f"{URL}/u/7")
+    assert [gate.text.split()[8] for gate in found.gates] == ["a", "b"]
+    assert {"X-A", "X-B"} <= {change.name for change in found.request_fields}
+    assert found.target == "/user?id=7"
+    assert "The mirror pool c gets a copy of 10% of" in "".join(found.notes)
+    assert "gets no copy" in "".join(explained(config, method="POST").notes)

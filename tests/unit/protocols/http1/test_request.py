@@ -1,6 +1,5 @@
 """Request heads: which ones are refused and why, which fields are removed, and what is forwarded unchanged."""
 
-import time
 from collections.abc import Callable
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from balancer import errors
 from balancer.config.model import ListenerLimits
 from balancer.errors import ProtocolError
+from balancer.protocols.http1 import message
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, RareFields, RequestHead
 from balancer.protocols.http1.request import RequestParser, parse_request_head
@@ -281,19 +281,12 @@ def test_unusual_escapes_in_the_query_are_forwarded() -> None:
     assert parse(HOST, b"GET /a%2fb%C3%a4 HTTP/1.1").target == b"/a%2fb%C3%a4"
 
 
-def test_a_long_head_is_read_only_once_even_if_a_thousand_routes_test_its_fields() -> None:
-    lines = HOST + b"".join(b"X-Long-%d: %b\r\n" % (number, b"x" * 600) for number in range(90))
-    names = [b"x-%d" % number for number in range(1000)]
-
-    def seconds(asked: list[bytes]) -> float:
-        head = parse(lines)
-        begin = time.perf_counter()
-        for name in asked:
-            assert not head.field(name)
-        return time.perf_counter() - begin
-
-    once, often = (min(seconds(asked) for _ in range(10)) for asked in (names[:1], names))
-    assert often < 100 * once, "1000 times where each of them searches the head"
+def test_a_head_is_read_only_once_even_if_a_thousand_routes_test_its_fields(monkeypatch: pytest.MonkeyPatch) -> None:
+    read, by_name = [], message._by_name
+    monkeypatch.setattr(message, "_by_name", lambda raw: read.append(raw) or by_name(raw))
+    head = parse(HOST + b"X-7: a\r\n")
+    assert [value for number in range(1000) for value in head.field(b"x-%d" % number)] == [b"a"]
+    assert read == [head.raw]
 
 
 def test_an_extra_method_is_accepted_only_if_the_listener_names_it() -> None:
@@ -390,3 +383,12 @@ def test_a_parser_checks_each_host_that_differs_from_the_latest_valid_one() -> N
             host_of(invalid)
     assert host_of(b"A.example:80") == (b"A.example:80", b"a.example")
     assert host_of(b"b.example") == (b"b.example", b"b.example")
+
+
+@pytest.mark.parametrize("rest", [b"", b"via: 1.1 a\r\n", b"x-request-id: b\r\n", b"transfer-encoding: chunked\r\n"])
+def test_a_listener_that_replaces_ids_passes_none_of_the_client_on(rest: bytes) -> None:
+    parser = RequestParser(ListenerLimits(), keeps_id=False)
+    raw = b"POST / HTTP/1.1\r\nhost: a.example\r\nx-request-id: chosen\r\n%b\r\n" % rest
+    for head in (parser.parse(raw), parser.parse_translated(raw)):
+        assert head.request_id == b""
+        assert b"request-id" not in kept(head)

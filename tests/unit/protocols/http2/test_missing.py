@@ -35,6 +35,10 @@ def test_the_reason_names_the_packages(missing: str) -> None:
     assert missing.startswith("libnghttp2.so.14 was not found; install the package libnghttp2-14 (Debian")
 
 
+def test_http_2_to_backends_is_missing_for_the_same_reason(missing: str) -> None:
+    assert client_session._load() == missing
+
+
 def test_check_warns_only_if_a_listener_offers_http_2(missing: str) -> None:
     def warnings(text: str) -> list[str]:
         return [str(problem) for problem in check_named_files(load(text.encode(), "f.yaml", {}, cores=1))]
@@ -65,6 +69,7 @@ def test_the_output_of_the_option_version_has_the_reason(missing: str) -> None:
     assert f"clients can only use HTTP/1.1, because {missing}\n" in CliRunner().invoke(main, ["--version"]).output
 
 
+@pytest.mark.ci
 def test_without_the_extension_the_commands_work(tmp_path: Path) -> None:
     installed = Installation(tmp_path / "packages")
     installed.put("1")

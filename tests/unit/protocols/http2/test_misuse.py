@@ -16,8 +16,8 @@ from balancer.protocols.http2.misuse import (
     Counts,
     Misuse,
 )
-from balancer.protocols.http2.session import CONNECTION_CREDIT, STREAM_CREDIT
-from tests.support.clients.session_client import MORE_CREDIT
+from balancer.protocols.http2.session import CANCEL, CONNECTION_CREDIT, STREAM_CREDIT
+from tests.support.clients.session_client import MORE_CREDIT, POST, Client
 
 NOTHING = Counts(idle=0, resets=0, provoked=0, requests=0, responses=0, parts=0)
 ONE = {
@@ -102,3 +102,38 @@ def test_a_client_that_stays_above_its_limit_is_always_stopped() -> None:
             if client.judge(counts, now):
                 break
             assert sent <= FRAMES.burst + FRAMES.rate * now + paid
+
+
+def cancel_calls(per_second: int, at_once: int, answer: str) -> Allowance | None:
+    """Open and cancel 1,500 calls, none of which lasts any time. Return the allowance that this exceeds."""
+    client, misuse = Client(), Misuse(0.0)
+    for done in range(0, 1500, at_once):
+        numbers = [client.request(POST, end=False) for _ in range(at_once)]
+        client.talk()
+        for number in numbers if answer != "none" else ():
+            client.session.respond(number, b"HTTP/1.1 200 OK\r\n\r\n", b"first", answer == "whole", b"")
+        client.talk()
+        for number in numbers:
+            client.h2.reset_stream(number, CANCEL)
+        client.talk()
+        if client.session.idle >= CHECK_EVERY and (
+            exceeded := misuse.judge(Counts(*client.session.counts()), done / per_second)
+        ):
+            return exceeded
+    return None
+
+
+@pytest.mark.parametrize("at_once", [1, 100])
+def test_a_program_may_cancel_120_calls_a_second_before_their_response(at_once: int) -> None:
+    assert cancel_calls(120, at_once, "none") is None
+
+
+@pytest.mark.parametrize(("answer", "exceeded"), [("none", RESETS), ("begun", None), ("whole", None)])
+def test_only_calls_without_a_response_count_as_rapid_resets(answer: str, exceeded: Allowance | None) -> None:
+    assert cancel_calls(10_000, 10, answer) is exceeded
+
+
+def test_the_cancellations_of_three_seconds_may_arrive_at_once() -> None:
+    client = Misuse(0.0)
+    for second in range(0, 300, 3):
+        assert client.judge(NOTHING._replace(resets=3 * 120), second) is None

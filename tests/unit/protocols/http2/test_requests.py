@@ -11,6 +11,7 @@ from balancer.protocols.http2.session import (
     CONNECTION_CREDIT,
     DATA,
     ENHANCE_YOUR_CALM,
+    MALFORMED,
     PROTOCOL_ERROR,
     REFUSED_STREAM,
     REQUEST,
@@ -173,6 +174,34 @@ def test_trailer_fields_come_after_the_content() -> None:
     client.talk()
     assert client.session.take(number) == (b"x", True)
     assert client.session.trailers(number) == b"checksum: 1\r\n"
+
+
+def test_spaces_and_tabs_around_values_are_removed() -> None:
+    client = Client()
+    fields = [(b"authorization", b"Bearer "), (b"a", b"\t 1 \t2\t "), (b"b", b"  "), *[(b"cookie", b" c=1 ")] * 2]
+    number = client.request([*POST, *fields], end=False)
+    [(_, _, head)] = client.talk()
+    assert isinstance(head, bytes)
+    assert b"\r\nauthorization: Bearer\r\na: 1 \t2\r\nb: \r\ncookie: c=1; c=1\r\n" in head
+    client.h2.send_headers(number, [(b"checksum", b" 1\t")], end_stream=True)
+    client.talk()
+    assert client.session.trailers(number) == b"checksum: 1\r\n"
+
+
+def test_a_space_at_the_edge_does_not_excuse_another_error() -> None:
+    for field in [
+        (b"content-length", b"5 "),
+        (b"transfer-encoding", b" chunked"),
+        (b"connection", b"close "),
+        (b"te", b"gzip "),
+        (b"host", b"b.example "),
+        (b"a", b"1\r\n "),
+        (b"a", b" \x00"),
+        (b"a b", b"1 "),
+    ]:
+        client = Client()
+        client.request([*POST, field], end=False)
+        assert [kind for kind, _, _ in client.talk()] == [MALFORMED], field
 
 
 def test_a_request_that_is_reset_in_the_same_read_is_only_reported_as_closed() -> None:

@@ -12,6 +12,8 @@ from balancer.proxy.downstream.downstream import AWAITING_HEAD, BUSY, LAST_CHANC
 from balancer.telemetry import metrics
 from tests.unit.proxy.exchange.test_back_pressure import REQUEST, make_downstream, patience
 
+pytestmark = pytest.mark.usefixtures("frozen_clock")
+
 
 @pytest.mark.parametrize(("sent", "state"), [(b"", LINGERING), (REQUEST, AWAITING_HEAD)])
 def test_a_request_that_has_already_arrived_is_answered_before_the_close(sent: bytes, state: int) -> None:
@@ -65,7 +67,7 @@ def test_a_stop_closes_a_connection_soon_if_its_last_response_had_no_close_field
     downstream.close_for_shutdown(0.5)
     downstream.exchange_ended(False, monotonic())
     assert downstream.state == AWAITING_HEAD, "its next request may be on its way"
-    assert downstream.deadline - monotonic() == pytest.approx(LAST_CHANCE, abs=1.0)
+    assert downstream.deadline - monotonic() == pytest.approx(LAST_CHANCE)
 
 
 def test_a_request_over_tls_that_arrives_before_the_close_is_not_lost() -> None:
@@ -75,7 +77,7 @@ def test_a_request_over_tls_that_arrives_before_the_close_is_not_lost() -> None:
     downstream.requests = 1
     downstream.close_for_shutdown(0.5)
     assert downstream.state == AWAITING_HEAD
-    assert downstream.deadline - monotonic() == pytest.approx(0.5, abs=0.4)
+    assert downstream.deadline - monotonic() == pytest.approx(0.5)
     downstream.on_deadline(downstream.deadline)
     assert transport.calls == ["close"]
 

@@ -23,6 +23,8 @@ from balancer.proxy.upstream.pool_plan import AttemptTimeouts
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import TimerWheel
 
+pytestmark = pytest.mark.usefixtures("frozen_clock")
+
 REQUEST = b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
@@ -116,7 +118,7 @@ def test_the_timeout_of_a_backend_restarts_when_a_slow_client_reads_again() -> N
     exchange.attempt.client_is_slow()
     upstream.on_deadline(upstream.deadline)  # the client took more than a minute
     exchange.attempt.client_caught_up()
-    assert upstream.deadline - monotonic() == pytest.approx(60.0, abs=5.0)
+    assert upstream.deadline - monotonic() == pytest.approx(60.0)
 
 
 def test_the_timeout_of_a_tunnel_restarts_when_a_slow_client_reads_again() -> None:
@@ -129,7 +131,7 @@ def test_the_timeout_of_a_tunnel_restarts_when_a_slow_client_reads_again() -> No
     exchange.attempt.client_is_slow()
     upstream.on_deadline(monotonic())
     exchange.attempt.client_caught_up()
-    assert upstream.deadline - monotonic() == pytest.approx(3600.0, abs=5.0)
+    assert upstream.deadline - monotonic() == pytest.approx(3600.0)
 
 
 def test_the_send_timeout_applies_while_the_last_response_is_being_sent() -> None:
@@ -176,7 +178,7 @@ def test_a_client_that_does_not_confirm_the_end_of_tls_is_soon_disconnected() ->
     downstream, transport = make_downstream()
     downstream.listener.tls = cast("Any", object())
     downstream.close()
-    assert downstream.deadline - monotonic() == pytest.approx(1.0, abs=0.9)
+    assert downstream.deadline - monotonic() == pytest.approx(1.0)
     downstream.on_deadline(downstream.deadline)
     assert transport.calls == ["close", "abort"]
 
@@ -209,7 +211,7 @@ def test_no_further_requests_are_read_from_a_client_that_does_not_read() -> None
     transport.left = 0
     downstream.resume_writing()
     assert transport.calls[-1] == "resume_reading"
-    assert downstream.deadline - monotonic() == pytest.approx(75.0, abs=5.0)
+    assert downstream.deadline - monotonic() == pytest.approx(75.0)
 
 
 @pytest.mark.parametrize("stalled", [True, False])
@@ -226,7 +228,7 @@ def test_reading_that_was_left_paused_by_mistake_resumes_at_the_next_check(stall
     downstream.on_deadline(monotonic())
     assert (transport.calls[-1] == "resume_reading") != stalled
     patience = 1.0 if stalled else downstream.listener.timeouts.body_idle
-    assert downstream.deadline - monotonic() == pytest.approx(patience, abs=0.9)
+    assert downstream.deadline - monotonic() == pytest.approx(patience)
 
 
 def test_pipelined_requests_wait_until_the_client_reads_earlier_responses(monkeypatch: pytest.MonkeyPatch) -> None:

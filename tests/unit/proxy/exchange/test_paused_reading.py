@@ -56,6 +56,7 @@ class Connections:
     """The connections to a backend. They are idle, or the test decides how their opening ends."""
 
     follows_host = False
+    multiplexes = False
     fastcgi = None
     proxy_protocol = "off"
 
@@ -64,7 +65,7 @@ class Connections:
         self.idle = self.stalls_at_once = False
         self.opening: asyncio.Future[bool] | None = None
 
-    def take(self, now: float, server_name: str | None, poll: bool) -> FakeUpstream | None:
+    def take(self, now: float, server_name: str | None, poll: bool, owner: object) -> FakeUpstream | None:
         return FakeUpstream(self) if self.idle else None
 
     async def connect(self, *_: float | None, **__: object) -> FakeUpstream:

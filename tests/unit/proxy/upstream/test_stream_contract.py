@@ -23,7 +23,7 @@ from balancer.proxy.cache.follower import Follower
 from balancer.proxy.files.file_stream import FileStream
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
-from balancer.proxy.upstream.connections.http2 import Http2Stream
+from balancer.proxy.upstream.connections.http2_backend_stream import Http2Stream
 from balancer.proxy.upstream.connections.tcp import TcpUpstream
 from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.local_stream import LocalStream

@@ -37,12 +37,13 @@ class Connections:
     """The connections to a backend. There is always an idle one."""
 
     follows_host = False
+    multiplexes = False
     fastcgi = None
 
     def __init__(self) -> None:
         self.stale = [0]
 
-    def take(self, now: float, server_name: str | None, poll: bool) -> Any:
+    def take(self, now: float, server_name: str | None, poll: bool, owner: object) -> Any:
         return FakeStream()
 
 

@@ -1,4 +1,7 @@
-"""A real worker passes the requests of HTTP/1.1 clients to a backend that speaks HTTP/2."""
+"""A real worker passes the requests of HTTP/1.1 clients to a backend that speaks HTTP/2, on shared connections.
+
+For connections that belong to one client, see tests/virtual/test_http2_clients.py.
+"""
 
 import asyncio
 import contextlib
@@ -26,8 +29,9 @@ from balancer.errors import (
     Outcome,
 )
 from balancer.proxy.server import ProxyServer
-from balancer.proxy.upstream.connections.http2 import Http2Stream, Http2Upstream
-from balancer.proxy.upstream.connections.http2_pool import Http2Connections
+from balancer.proxy.upstream.connections.http2 import Http2Upstream
+from balancer.proxy.upstream.connections.http2_backend_stream import Http2Stream
+from balancer.proxy.upstream.connections.http2_pool import EVERYBODY, Http2Connections
 from balancer.proxy.upstream.connections.pool import ConnectError
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
@@ -93,7 +97,8 @@ class Scene:
     """A worker with one backend. `settings` are those of the pool."""
 
     def __init__(self, origin: Http2Origin, settings: dict[str, Any]) -> None:
-        self.origin, self.settings = origin, {"protocol": "http2", "keepalive": model.Keepalive(idle=600), **settings}
+        usual = {"protocol": "http2", "http2": model.PoolHttp2(share=True), "keepalive": model.Keepalive(idle=600)}
+        self.origin, self.settings = origin, usual | settings
         self.clients: list[Client] = []
         self.server = ProxyServer(
             loads=LoadTable([0]),
@@ -158,7 +163,7 @@ class Scene:
         """Open streams that all ask for a connection in the same turn of the event loop."""
 
         async def one() -> BackendStream:
-            return receiver.watch(await self.connections.connect(DEADLINE, None))
+            return receiver.watch(await self.connections.connect(DEADLINE, None, owner=EVERYBODY))
 
         before = len(self.origin.calls)
         streams = await asyncio.gather(*(one() for _ in range(count)))
@@ -210,7 +215,7 @@ def test_another_connection_opens_only_at_the_announced_limit() -> None:
         for client, call in calls:
             await finish(client, call)
         assert scene.connections.counts() == (0, 3)
-        assert (await scene.exchange()).peer is scene.origin.peers[0]
+        assert (await scene.exchange()).peer is scene.origin.peers[-1]
 
     run(work, Http2Origin(limit=3))
 
@@ -315,6 +320,25 @@ def test_each_requested_host_has_its_own_connection() -> None:
         assert b.peer.transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
 
     run(work, context=context, tls=model.PoolTls(server_name="{host}", verify=False, http2=True))
+
+
+def test_an_upgrade_announces_http1_to_a_backend_with_tls() -> None:
+    pair = issued("a.example")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert_path, pair.key_path)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    origin = Stranger(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\r\n")
+
+    async def work(scene: Scene) -> None:
+        client = await scene.send("GET", b"Host: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n")
+        await until(lambda: client.received)
+        assert client.received.startswith(b"HTTP/1.1 101 ")
+        assert origin.transport.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
+        assert scene.connections.counts() == (1, 0)
+        origin.transport.abort()
+        client.transport.abort()
+
+    run(work, origin, context, tls=model.PoolTls(verify=False, http2=True))
 
 
 # Backends that do not begin HTTP/2.
@@ -464,8 +488,8 @@ def test_a_request_does_not_wait_behind_a_limit_that_was_just_lowered(limit: int
     async def work(scene: Scene) -> None:
         failures = Failures()
         [running] = await scene.burst(1, failures)
-        [connection] = scene.connections._open
-        failures.watch(scene.connections.take(monotonic()))
+        [connection] = scene.connections.open
+        failures.watch(scene.connections.take(monotonic(), owner=EVERYBODY))
         connection.data_received(setting(SettingCodes.MAX_CONCURRENT_STREAMS, limit))
         await until(lambda: failures.found)
         assert [outcome for outcome, _ in failures.found] == [STREAM_REFUSED]
@@ -504,6 +528,10 @@ def test_the_reason_names_the_error_of_a_goaway() -> None:
 # Bodies and their framing.
 
 
+def padded(name: bytes, value: bytes) -> bytes:
+    return frame(HEADERS, END_HEADERS, 1, literal(b":status", b"200") + literal(name, value))
+
+
 def head(status: int, length: int | None = None, flags: int = 0) -> bytes:
     block = literal(b":status", b"%d" % status) + (
         b"" if length is None else literal(b"content-length", b"%d" % length)
@@ -532,6 +560,11 @@ RESPONSES: dict[str, tuple[str, list[bytes], bytes | None]] = {
     "204": ("GET", [head(204), TRAILERS], b""),
     "205": ("GET", [head(205), END], b""),
     "304": ("GET", [head(304, 5), END], b""),
+    "a padded value": ("GET", [padded(b"x-name", b" Ann\t "), data(b"ab"), END], b"ab"),
+    "a padded length": ("GET", [padded(b"content-length", b"1 "), data(b"ab"), END], b"ab"),
+    "padded chunking": ("GET", [padded(b"transfer-encoding", b"chunked "), data(SMUGGLED), END], None),
+    "a padded line break": ("GET", [padded(b"x-name", b"a\r\nb: c "), data(b"ab"), END], None),
+    "a padded name": ("GET", [padded(b"x-name ", b"a"), data(b"ab"), END], None),
     "too short": ("GET", [head(200, 3), data(b"ab"), END], None),
     "too short for trailers": ("GET", [head(200, 3), data(b"ab"), TRAILERS], None),
     "missing": ("GET", [head(200, 3, END_STREAM)], None),
@@ -555,7 +588,7 @@ def test_a_client_gets_no_byte_beyond_the_framing(name: str, together: bool) -> 
 
     async def work(scene: Scene) -> None:
         client, _ = await scene.call(method, b"Host: a\r\nTE: trailers\r\nConnection: TE, close\r\n")
-        [connection] = scene.connections._open
+        [connection] = scene.connections.open
         for part in [b"".join(frames)] if together else frames:
             connection.data_received(part)
             await asyncio.sleep(0)
