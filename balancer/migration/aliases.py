@@ -25,10 +25,11 @@ _LENGTH_MIN: Final = 70  # a shorter value is easier to read than its alias, unl
 def with_aliases(parts: Sequence[tuple[str, dict[str, Any]]]) -> list[dict[str, Any]]:
     """Return the settings of `parts`, which have names and are in the order of the file."""
     repeated = _Walk(set())
-    for name, settings in parts:
+    # The user removes closed routes, so they have no anchors.
+    for name, settings in [part for part in parts if "-closed" not in part[0]]:
         repeated.value(settings, "", name)
     final = _Walk(repeated.aliased)
-    return [final.value(settings, "", name) for name, settings in parts]
+    return [settings if "-closed" in name else final.value(settings, "", name) for name, settings in parts]
 
 
 class _Walk:

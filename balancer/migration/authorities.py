@@ -1,11 +1,12 @@
 """Automatic certificates. If the original orders certificates by itself, the imported configuration does the same."""
 
-from typing import Final
+from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from balancer.config.model.acme import LETS_ENCRYPT
 from balancer.config.schema.acme import AUTHORITIES, EMAIL
+from balancer.migration.dns_providers import DnsProvider
 from balancer.migration.plan import Listener, Loss, Place, Plan
 from balancer.migration.variables import filled
 
@@ -17,7 +18,7 @@ class Authority(Struct):
     """The authority from which the original gets certificates. `url` is its directory.
 
     `roots` is a file that verifies the certificate of the authority itself. `dns_provider` is set if the original uses
-    the DNS challenge. Only certificates for wildcards need this challenge.
+    the DNS challenge. Only certificates for wildcards need this challenge. `dns` is its translation.
     """
 
     place: Place
@@ -26,6 +27,7 @@ class Authority(Struct):
     email: str = ""
     key_type: str = ""
     dns_provider: str = ""
+    dns: DnsProvider = field(default_factory=DnsProvider)
 
 
 def order_from(authority: Authority, listener: Listener, hosts: list[str], more: list[str], plan: Plan) -> None:
@@ -33,7 +35,7 @@ def order_from(authority: Authority, listener: Listener, hosts: list[str], more:
 
     `hosts` are the names in its routes. `more` has further names, such as wildcards.
     """
-    settings: dict[str, str] = {}
+    settings: dict[str, Any] = {}
     if authority.url in _CUSTOMERS or not authority.url.startswith("https:"):
         advice = "write it as `authority` in `tls.acme`, with https or with `external_account`; Let's Encrypt is used"
         plan.omit(authority.place, advice, Loss.BROKEN)
@@ -41,7 +43,11 @@ def order_from(authority: Authority, listener: Listener, hosts: list[str], more:
         settings = {"authority": authority.url, **({"authority_ca": authority.roots} if authority.roots else {})}
     if authority.key_type.upper().startswith("RSA"):
         settings["key_type"] = "rsa"
-    if provider := authority.dns_provider:
+    provider = authority.dns_provider
+    if authority.dns.section:
+        settings |= {"challenge": "dns", "dns_provider": authority.dns.section}
+        listener.notes += authority.dns.notes
+    elif provider:
         settings |= {"challenge": "dns", "dns_program": f"/usr/local/bin/{provider}-record"}
         listener.notes.append(f"`dns_program`: write your program that creates and removes DNS records at {provider}.")
     if EMAIL.fullmatch(filled(authority.email)):
@@ -57,4 +63,6 @@ def order_from(authority: Authority, listener: Listener, hosts: list[str], more:
     if len(possible) < len(more):
         plan.omit(authority.place, "certificates for names such as *.example.com need a DNS challenge", Loss.BROKEN)
     if possible:
-        listener.tls["acme"]["hosts"] = list(dict.fromkeys([*possible, *hosts]))
+        # Public logs list the names of all certificates, so a wildcard keeps the names below it private.
+        uncovered = [host for host in hosts if f"*.{host.partition('.')[2]}" not in possible]
+        listener.tls["acme"]["hosts"] = list(dict.fromkeys([*possible, *uncovered]))

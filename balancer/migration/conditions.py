@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from balancer.migration.matching import beginning, both, either, given, having, negated
-from balancer.migration.patterns import escaped, of_query, path_match, whole, with_escapes
+from balancer.migration.patterns import escaped, path_match, whole, with_escapes
 from balancer.migration.plan import Match
 
 Condition = Match | bool
@@ -67,14 +67,16 @@ def compared(subject: tuple[str, str], method: str, patterns: list[str], *, igno
         kind, name = "values", "{host}"
     if method == "found" or not patterns:
         return having(kind, name, "*")
-    if name == "{query}" and method != "reg":
-        start, end = "^" * (method in ("str", "beg")), "$" * (method in ("str", "end"))
-        method, patterns = "reg", [f"{start}{escaped(each)}{end}" for each in patterns]
-    patterns = list(map(of_query, patterns)) if name == "{query}" else patterns
     if method == "str" and len(patterns) == 1 and not ignore_case:
         return having(kind, name, patterns[0])
     regex = _pattern(method, patterns)
     return having(f"{kind}_regex", name, f"(?i){regex.removeprefix('(?i)')}" if ignore_case else regex)
+
+
+def with_escapes_kept(subject: tuple[str, str], patterns: list[str]) -> tuple[str, str]:
+    """Return the subject for an original that does not decode parameters. A decoded one would never contain `%3C`."""
+    kind, name = subject
+    return ("values", f"{{raw_query.{name}}}") if kind == "query" and "%" in "".join(patterns) else subject
 
 
 def _hosts(method: str, patterns: list[str]) -> Match | None:

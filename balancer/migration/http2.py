@@ -22,7 +22,6 @@ _OF_CALLS: Final = (
     "Silent or long gRPC calls are not ended, except by the client's deadline. `timeouts.first_byte`, "
     "`timeouts.body_idle` and `max_body` apply to them only if their route has these keys."
 )
-_NO_UPGRADES: Final = "Pools with `protocol: http2` pass no WebSockets on. These need a route to a pool without it."
 
 
 def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", age: str = "") -> None:
@@ -63,7 +62,6 @@ def carry_grpc(plan: Plan) -> None:
         if any(speaks_http2(rule, plan) for rule in listener.rules):
             accept_grpc(listener)
             plan.remark(_OF_CALLS)
-            plan.remark(_NO_UPGRADES)
 
 
 def accept_grpc(listener: Listener) -> None:

@@ -11,11 +11,23 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from balancer.migration.defaults import write_defaults
 from balancer.migration.http2 import carry_grpc, choose_protocols
 from balancer.migration.logins import refusal
-from balancer.migration.matching import NO_PATH, apart, at_path, both, covers, given, without_repetitions
+from balancer.migration.matching import (
+    NO_PATH,
+    apart,
+    at_path,
+    both,
+    covers,
+    disable_hidden,
+    given,
+    without_repetitions,
+)
+from balancer.migration.path_changes import pattern_of
 from balancer.migration.plan import Listener, Loss, Match, Place, Plan, Rule
 from balancer.migration.shared_settings import share_settings
+from balancer.migration.units import present
 from balancer.migration.yaml_text import flow
 
 _LOCAL: Final = ("127.", "[::1]")
@@ -28,16 +40,19 @@ def arrange(plan: Plan) -> list[Rule]:
     for listener in plan.listeners:
         possible = [rule for rule in listener.rules if not _never_matches(rule.match)]
         listener.rules = without_repetitions(_with_bare_prefixes(possible))
+        disable_hidden(listener.rules)
     _share_ports(plan)
     _close_without_certificates(plan)
     for listener in plan.listeners:
-        _redirect_whole_listener(listener, any(each.secure for each in plan.listeners))
+        _redirect_whole_listener(listener, plan)
     # A listener without routes may still get routes later, from the labels of containers.
     if "containers" not in plan.settings:
         plan.listeners = [each for each in plan.listeners if each.rules or each.settings.get("redirect_to_https")]
     carry_grpc(plan)
     routes = _merged(plan.listeners)
+    _note_restored_prefixes(plan, routes)
     share_settings(plan, routes)
+    write_defaults(plan, routes)
     settings = [listener.settings for listener in (*plan.listeners, *plan.streams)]
     used = _texts([*settings, *(each for rule in routes for each in (rule.action, rule.settings))])
     plan.pools = {name: pool for name, pool in plan.pools.items() if name in used}
@@ -78,6 +93,7 @@ def _with_bare_prefixes(rules: list[Rule]) -> list[Rule]:
             if at_path(rule.match, path) is not None:
                 made.append(rule.copy(both(rule.match, Match(path=[path]))))
                 del made[-1].settings["rewrite"]
+                made[-1].settings |= present(rewrite=pattern_of(rewrite))
         made.append(rule)
     return made
 
@@ -167,7 +183,8 @@ def _join_certificates(listener: Listener, one: Listener) -> None:
 
 def _without_addresses(listener: Listener) -> tuple[object, ...]:
     rules = [(rule.match, rule.action, rule.settings, rule.headers, rule.to_https) for rule in listener.rules]
-    return (listener.secure, listener.certificates, listener.tls, listener.settings, rules)
+    closed = [rule.needs_login for rule in listener.rules]
+    return (listener.secure, listener.certificates, listener.tls, listener.settings, rules, closed)
 
 
 def _close_without_certificates(plan: Plan) -> None:
@@ -192,7 +209,19 @@ def _close_without_certificates(plan: Plan) -> None:
         listener.secure = False
 
 
-def _redirect_whole_listener(listener: Listener, speaks_https: bool) -> None:
+def _note_restored_prefixes(plan: Plan, routes: list[Rule]) -> None:
+    """nginx translates some redirects itself, so its reader has a note of its own."""
+    forwarding = [
+        rule.settings for rule in routes if "pool" in rule.action and "rewrite_responses" not in rule.settings
+    ]
+    if plan.product != "nginx" and any("strip_prefix" in each.get("rewrite", {}) for each in forwarding):
+        plan.remark(
+            f"If a backend redirects to a path, the path gets the removed prefix back, unlike in {plan.product}. "
+            "`rewrite_responses: off` of a route prevents this."
+        )
+
+
+def _redirect_whole_listener(listener: Listener, plan: Plan) -> None:
     """Replace redirects to https by the setting `redirect_to_https` of the listener.
 
     This is only possible if no later rule could match the same requests. Otherwise, the redirects become routes.
@@ -206,7 +235,11 @@ def _redirect_whole_listener(listener: Listener, speaks_https: bool) -> None:
         for other in rest
     )
     permanent = all(rule.action.get("redirect", {}).get("status", 308) in (301, 308) for rule in redirects)
+    speaks_https = any(each.secure for each in plan.listeners)
     if redirects and is_last and permanent and speaks_https and not listener.secure:
+        changes = [fields for rule in redirects for fields in (rule.headers.response, rule.headers.response_add)]
+        if lost := dict.fromkeys(name for fields in changes for name, value in fields.items() if value):
+            plan.remark(f"The redirects of `redirect_to_https` do not have these fields: {', '.join(lost)}.")
         listener.settings["redirect_to_https"] = True if port == 443 else port
         listener.settings |= {key: value for key, value in redirects[0].settings.items() if key == "access_log"}
         listener.rules = rest
@@ -217,6 +250,10 @@ def _redirect_whole_listener(listener: Listener, speaks_https: bool) -> None:
         rule.action = {"redirect": {"to": f"https://{authority}{{target}}", **rule.action.get("redirect", {})}}
 
 
+def _are_twins(one: Rule, other: Rule) -> bool:
+    return one.match == other.match and one.same_effect(other) and one.needs_login == other.needs_login
+
+
 def _merged(listeners: Iterable[Listener]) -> list[Rule]:
     """Return the rules of all listeners in one list, in their order. A rule that listeners share appears only once."""
     merged: list[Rule] = []
@@ -224,7 +261,7 @@ def _merged(listeners: Iterable[Listener]) -> list[Rule]:
         position = 0
         for index, rule in enumerate(listener.rules):
             places = range(position, len(merged))
-            same = next((at for at in places if merged[at].match == rule.match and merged[at].same_effect(rule)), None)
+            same = next((at for at in places if _are_twins(merged[at], rule)), None)
             if same is None:
                 merged.insert(position, rule)
                 position += 1

@@ -7,6 +7,7 @@ site stays closed.
 from collections.abc import Mapping
 from typing import Any, Final
 
+from balancer.config.checks.foreign_variables import with_decoded_parameters
 from balancer.migration.plan import ACCESS, Listener, Loss, Match, Place, Plan, Rule
 from balancer.migration.units import present
 
@@ -60,7 +61,7 @@ def with_url(text: str) -> str:
     """Convert a login page's address for `sign_in`. The requested URL inside this address becomes `{url}`."""
     for url in _URLS:
         text = text.replace(url, "{url}")
-    return text
+    return with_decoded_parameters(text)  # `sign_in` escapes its values itself
 
 
 def combined(one: Mapping[str, Any], other: Mapping[str, Any]) -> dict[str, Any] | None:

@@ -7,9 +7,10 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
+from balancer.config.labels.replacements import has_alternatives
 from balancer.config.schema.path_pattern import compile_path_pattern
 from balancer.migration.overlaps import Overlaps
-from balancer.migration.patterns import extensions, has_alternatives
+from balancer.migration.patterns import extensions
 from balancer.migration.plan import Match, Rule
 
 RULES_MAX = 2000  # `change_when` can double the number of rules, so it stops at this number
@@ -240,15 +241,22 @@ def change_when(rules: list[Rule], when: Match, change: Callable[[Rule], None]) 
     return True
 
 
-def _without_taken_exceptions(match: Match, earlier: list[Rule]) -> Match:
-    """Remove needless exceptions from `match`.
+def replaces(other: Rule, rule: Rule) -> bool:
+    """Whether `other` matches all requests of `rule`, and stays in the file at least as long.
 
-    An exception is needless if a rule in `earlier` already takes all its requests.
+    The user removes a closed rule (a temporary 403). So it replaces only closed rules that the user removes with it:
+    those for the same line of the original, or for the same requests.
     """
+    goes_along = rule.needs_login and (other.place == rule.place or other.match == rule.match)
+    return (not other.needs_login or goes_along) and covers(other.match, rule.match)
+
+
+def _without_taken_exceptions(match: Match, earlier: list[Rule]) -> Match:
+    """Remove the exceptions of `match` whose requests a permanent rule in `earlier` already takes."""
     for exception in match.excluded:
         rest = replace(match, excluded=[each for each in match.excluded if each != exception])
         excepted = both(rest, exception)
-        if any(covers(rule.match, excepted) for rule in earlier if rule.settings.get("enabled", True)):
+        if any(covers(rule.match, excepted) for rule in earlier if not rule.needs_login):
             match = rest
     return match
 
@@ -256,8 +264,7 @@ def _without_taken_exceptions(match: Match, earlier: list[Rule]) -> Match:
 def without_repetitions(rules: list[Rule]) -> list[Rule]:
     """Remove rules that get no requests, and rules for which a later rule gives the same result.
 
-    A closed rule (a temporary 403) can also hide later rules. But the user may remove the 403, so these later rules are
-    kept and only disabled.
+    Invariant: the result stays right when the user removes closed rules. So the rules that they hide are kept.
     """
     overlaps = Overlaps(rules)
     kept: dict[int, Rule] = {}
@@ -265,19 +272,10 @@ def without_repetitions(rules: list[Rule]) -> list[Rule]:
         near = overlaps.of(rule.match)
         before = [kept[place] for place in near if place in kept]
         rule.match = _without_taken_exceptions(rule.match, before)
-        earlier = next(
-            (each for each in before if each.settings.get("enabled", True) and covers(each.match, rule.match)), None
-        )
-        if earlier is not None:
-            is_hidden = any(not each.needs_login and covers(each.match, rule.match) for each in before)
-            if not is_hidden and not rule.needs_login:
-                rule.settings["enabled"] = False
-                kept[index] = rule
+        if any(replaces(each, rule) for each in before):
             continue
         for later in (rules[place] for place in near if place > index):
-            # A closed rule is only temporary. So it must not make a permanent rule redundant.
-            is_lasting = rule.needs_login or not later.needs_login
-            if is_lasting and later.same_effect(rule) and covers(later.match, rule.match):
+            if later.same_effect(rule) and replaces(later, rule):
                 break
             if not apart(rule.match, later.match):
                 kept[index] = rule
@@ -285,3 +283,13 @@ def without_repetitions(rules: list[Rule]) -> list[Rule]:
         else:
             kept[index] = rule
     return list(kept.values())
+
+
+def disable_hidden(rules: list[Rule]) -> None:
+    """Disable the rules whose requests all go to a closed rule. The user enables them after writing the protection."""
+    closed: list[Match] = []
+    for rule in rules:
+        if rule.needs_login:
+            closed.append(rule.match)
+        elif any(covers(each, rule.match) for each in closed):
+            rule.settings = {**rule.settings, "enabled": False}

@@ -5,6 +5,7 @@ module also translates such conditions.
 """
 
 import re
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,6 +13,8 @@ from msgspec.structs import replace
 from balancer.migration.matching import below, both
 from balancer.migration.patterns import escaped
 from balancer.migration.plan import Match, Place, Plan, Rule
+
+_OF_URL: Final = re.compile(r"\{(?:path|target|query|map)")
 
 
 class PathChange(Struct, frozen=True):
@@ -29,7 +32,7 @@ class PathChange(Struct, frozen=True):
             if f"{self.new}/".startswith(f"{removed}/"):
                 rest, new = "", new + self.new.removeprefix(removed)
             made = {"strip_prefix": self.prefix.rstrip("/") + rest or "/"}
-            rule.settings["rewrite"] = {**made, **({"replace_prefix": new} if new else {})}
+            rule.settings["rewrite"] = {**made, **({"replace_prefix": new} if new else {}), **pattern_of(later)}
 
     def before(self, match: Match) -> Match | None:
         """Rewrite a condition on the changed path so that it tests the original path.
@@ -98,6 +101,23 @@ class PathChange(Struct, frozen=True):
             pattern = f"{escaped(self.prefix.rstrip('/'))}(/.*)"
             rule.match = replace(match, path_prefix=[], path_regex=pattern, values_regex=values)
             rule.action["redirect"]["to"] = to.replace("{path}", f"{self.new}{{1}}")
+
+
+def pattern_of(rewrite: dict[str, str]) -> dict[str, str]:
+    """Return the keys of a `rewrite` that apply after its change of the prefix."""
+    return {key: rewrite[key] for key in ("regex", "to") if key in rewrite}
+
+
+def _tests_url(match: Match) -> bool:
+    """Whether a condition could have another result after a change of the path or the query."""
+    texts = "".join([*match.values, *match.values_regex])
+    own = match.path or match.path_prefix or match.path_regex or match.query or match.query_regex
+    return bool(own or _OF_URL.search(texts)) or any(map(_tests_url, match.any + match.excluded))
+
+
+def uses_url(rule: Rule) -> bool:
+    """Whether the conditions, the action or the header fields of a rule depend on the path or the query."""
+    return _tests_url(rule.match) or _OF_URL.search(str((rule.action, rule.headers))) is not None
 
 
 def note_lost_slash(prefix: str, new: str, place: Place, plan: Plan) -> None:

@@ -4,6 +4,7 @@ import re
 from typing import Final
 from urllib.parse import quote
 
+from balancer.config.labels.replacements import has_alternatives
 from balancer.config.schema.path_pattern import PatternError, compile_path_pattern
 from balancer.migration.plan import Match
 
@@ -42,11 +43,6 @@ def whole(pattern: str, *, ignore_case: bool = False) -> str:
     except PatternError as error:
         raise UnsupportedPatternError(str(error)) from None
     return made
-
-
-def of_query(pattern: str) -> str:
-    """Return a pattern for `{query}`, which begins with the question mark in our configuration."""
-    return re.sub(r"(?<![\\[])\^", r"^\\??", pattern)
 
 
 def with_escapes(pattern: str) -> str:
@@ -144,11 +140,3 @@ def replaced_prefix(pattern: str, to: str, *, partly: bool = False) -> tuple[str
     if not made.endswith(rest):
         return None
     return removed_prefix(pattern, prefix), made.removesuffix(rest).rstrip("/")
-
-
-def has_alternatives(pattern: str) -> bool:
-    """Whether the pattern has a `|` outside of parentheses."""
-    inner, outer = "", re.sub(r"\\.|\[[^\]]*\]", "", pattern)
-    while inner != outer:
-        inner, outer = outer, re.sub(r"\([^()]*\)", "", outer)
-    return "|" in outer

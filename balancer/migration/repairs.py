@@ -83,7 +83,7 @@ def _dispensable(section: str, settings: dict[str, Any], steps: Steps) -> Steps:
     if key in _VITAL or section == "maps":  # a table without one of its entries could let other clients pass
         return ()
     # If only one cache setting were removed, the cache could share private responses.
-    return steps[: {"headers": 4, "cache": 1, "rewrite": 1}.get(key, 2)]
+    return steps[: {"headers": 4, "cache": 1, "rewrite": 1, "mirror": 1}.get(key, 2)]
 
 
 def _repair_part(sections: Sections, steps: Steps, problem: Problem, plan: Plan) -> Steps:

@@ -73,7 +73,7 @@ def _reached(site: Match, rules: list[Rule]) -> Iterator[Rule]:
     """Yield the rules that can get requests for a site."""
     for rule in rules:
         yield rule
-        if rule.settings.get("enabled", True) and covers(rule.match, site) and not rule.needs_login:
+        if covers(rule.match, site) and not rule.needs_login:
             return
 
 

@@ -28,6 +28,7 @@ def share_settings(plan: Plan, routes: list[Rule]) -> None:
     # A route and its fallback pool must agree on the Host field, so there the route sets it.
     pairs = [(rule.action.get("pool"), rule.settings["fallback"]) for rule in routes if "fallback" in rule.settings]
     paired = {name for pair in pairs for name in pair}
+    _hosts_of_mirrors(plan, routes, {*by_pool, *paired})
     for name, pool in plan.pools.items():
         users = by_pool.get(name, [])
         if users:
@@ -44,6 +45,14 @@ def share_settings(plan: Plan, routes: list[Rule]) -> None:
     for listener in plan.listeners:
         if size := listener.settings.pop("max_body", 0):
             listener.settings.setdefault("limits", {})["max_body"] = byte_size(size)
+
+
+def _hosts_of_mirrors(plan: Plan, routes: list[Rule], answering: set[Any]) -> None:
+    """Move the Host of each mirror to its pool, unless the pool also answers clients, whose routes then decide."""
+    for mirror in [each for rule in routes for each in rule.settings.get("mirror", ())]:
+        host = mirror.pop("host", "keep")
+        if host != "keep" and "{" not in host and mirror["pool"] not in answering:
+            plan.pools[mirror["pool"]].settings["host"] = host
 
 
 def _host(users: list[Rule], settings: dict[str, Any], *, has_names: bool) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-from balancer.config.checks.foreign_variables import translated
+from balancer.config.checks.foreign_variables import translated, with_decoded_parameters
 from balancer.migration.units import duration, present, seconds
 from balancer.migration.words import flag, use
 
@@ -36,7 +36,7 @@ def by_key(text: str) -> dict[str, Any] | str:
         return {"sticky": "address"}
     if unknown or "{" not in made:
         return f"{unknown[0] if unknown else text} has no counterpart; write sticky: cookie, or another hash_by"
-    return {"strategy": "consistent_hash", "hash_by": made}
+    return {"strategy": "consistent_hash", "hash_by": with_decoded_parameters(made)}
 
 
 def of_nginx(name: str, args: Sequence[str]) -> dict[str, Any] | str:

@@ -30,6 +30,9 @@ class Environment:
         self._secret = secret
         self.unset: dict[str, str] = {}
 
+    def is_set(self, name: str) -> bool:
+        return name in self._values
+
     def value(self, name: str) -> str:
         """Return the present value of a variable, or "" if it is not set."""
         return self._values.get(name, "")

@@ -14,9 +14,11 @@ from balancer.migration.aliases import with_aliases
 from balancer.migration.comments import Comments
 from balancer.migration.layout import arrange
 from balancer.migration.matching import given
+from balancer.migration.named_binds import replace_named_binds
 from balancer.migration.names import of_listener, of_rule, unique
 from balancer.migration.plan import Edits, Listener, Match, MigrationError, Part, Plan, Rule
 from balancer.migration.repairs import Sections, repair
+from balancer.migration.request_ids import replace_request_ids
 from balancer.migration.shared_fields import share_fields
 from balancer.migration.variables import filled, readable
 from balancer.migration.yaml_text import entry, item
@@ -41,13 +43,15 @@ def write(plan: Plan, environ: Mapping[str, str]) -> str:
         if not repair(sections, [each for each in problems if each.tolerated or not each.warning], plan):
             break
     if not sections["listeners"] or not (not plan.listeners or sections["routes"] or "containers" in plan.settings):
-        reason = f" ({plan.omissions[-1]})" if plan.omissions else ""
+        reason = f" ({min(reversed(plan.omissions), key=lambda each: each.loss)})" if plan.omissions else ""
         raise MigrationError(f"{plan.source}: nothing is left to import{reason}")
     return _text(sections, plan, Comments(sections, plan))
 
 
 def _sections(plan: Plan) -> Sections:
     _without_missing_logs(plan)
+    replace_request_ids(plan)
+    replace_named_binds(plan)
     routes = arrange(plan)
     hosts = {host: Part({"headers": _headers(edits)}) for host, edits in share_fields(plan).items()}
     maps = {name: Part(each) for name, each in plan.maps.items()}
@@ -58,6 +62,8 @@ def _sections(plan: Plan) -> Sections:
             plan.remark(f"{plan.product} follows all symbolic links. {_LINKS}")
         rule.name = unique(of_rule(rule), made["routes"])
         made["routes"][rule.name] = Part(_route(rule), rule.place, [*rule.notes], rule.site)
+        if "mirror" in rule.settings:
+            made["routes"][rule.name].notes.append(f"As in {plan.product}, the mirror also gets POST: unsafe_methods.")
     for listener in (*plan.listeners, *plan.streams):
         settings = _listener(listener, [rule.name for rule in listener.rules], len(routes))
         name = unique(of_listener(listener), made["listeners"])

@@ -23,6 +23,7 @@ _IMPORTS_MAX: Final = 10_000
 _VARIABLE: Final = re.compile(r"(^[ \t]*)?\{(?:\$|env\.)([A-Za-z_]\w*)(?::([^}]*))?\}([ \t]*$)?", re.MULTILINE)
 """A reference to a variable. If it is alone on its line, the match includes the spaces around it."""
 _PLACEHOLDER: Final = re.compile(r"\{([a-z][\w.-]*)\}")
+_OPTIONAL_QUERY: Final = re.compile(r"\{(?:\?query|http\.request\.uri\.prefixed_query)\}$")
 _ARGUMENT: Final = re.compile(r"\{args(?:\.|\[)(\d+)\]?\}")
 _ALL_ARGUMENTS: Final = re.compile(r"\{args\[(\d*):(\d*)\]\}")
 _BLOCK: Final = re.compile(r"\{block(?:s\.([^{}]+))?\}")
@@ -116,6 +117,8 @@ class _Reader:
         for line in rest:
             words = [new for word in (line.name, *line.args) for new in _with_arguments(word, args)]
             name, shown = "".join(words[:1]), " ".join(words)
+            if name in ("rewrite", "try_files"):  # for a new target, both forms keep the query
+                words = [_OPTIONAL_QUERY.sub("?{query}", word) for word in words]
             place = replace(line.place, text=shown if len(shown) <= 80 else f"{shown[:77]}...")
             if depth > _DEPTH_MAX:
                 raise MigrationError(f"{place}: blocks or imports are nested more than {_DEPTH_MAX} times")
@@ -180,7 +183,7 @@ def use_all(*directives: Directive) -> None:
 
 def with_values(text: str) -> tuple[str, list[str]]:
     """Return `text` with our placeholders, and the placeholders that have no counterpart."""
-    made, unknown = translated(text)
+    made, unknown = translated(text.replace("{query}", "{http.request.uri.query}"))  # ours has the question mark
     return made, unknown or [found[0] for found in _PLACEHOLDER.finditer(made) if not is_known(found[1])]
 
 

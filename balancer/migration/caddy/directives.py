@@ -173,16 +173,15 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         },
     ),
     "tls": _table(
-        "ca ca_root client_auth dns issuer key_type protocols",
+        "ca ca_root client_auth dns issuer key_type propagation_delay protocols resolvers",
         missing={
             "force_automate": "write the name into `tls.acme.hosts`",
             "insecure_secrets_log": "secrets of TLS are not logged",
             "renewal_window_ratio": _RENEWAL,
             "reuse_private_keys": "each certificate has a new key",
-            **with_one_reason(
-                "dns_ttl dns_challenge_override_domain propagation_delay propagation_timeout resolvers",
-                "the program in `dns_program` decides about DNS records",
-            ),
+            "dns_challenge_override_domain": "the balancer follows a CNAME of _acme-challenge by itself",
+            "dns_ttl": "DNS records have the shortest lifetime that is usual at their provider",
+            "propagation_timeout": "the balancer waits up to 5 minutes for the name servers",
             **with_one_reason("ciphers curves", "they cannot be chosen"),
             "alpn": "write it as `http2`",
             "eab": _ACCOUNT,

@@ -4,17 +4,21 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
+
+from balancer.config.labels.replacements import regex_rewrite
 from balancer.migration.caddy.blocks import Directive, inside
 from balancer.migration.caddy.leftovers import leave_out
 from balancer.migration.logins import UnsupportedLoginError
 from balancer.migration.matching import at_path, covers
-from balancer.migration.path_changes import PathChange, note_lost_slash
+from balancer.migration.path_changes import PathChange, note_lost_slash, uses_url
 from balancer.migration.patterns import escaped, replaced_prefix
 from balancer.migration.plan import Loss, Match, Plan, Rule
 from balancer.migration.words import use
 
 Change = Callable[[Rule], None]
 _PATH: Final = r"\{(?:http\.request\.)?(?:uri|path|uri\.path)\}"
+_GROUP: Final = re.compile(r"\{(?:re|http\.regexp)\.(?:[\w-]+\.)?(\w+)\}")
 _PREFIXES_ONLY: Final = "only prefixes of paths can be replaced"
 LONGER_NAMES: Final = "Caddy also removes the prefix /api from longer names such as /apix. Here they stay as they are."
 
@@ -38,15 +42,54 @@ class _WholePath(PathChange, frozen=True):
             files["fallback_file"] = self.new
 
 
+class NewPath(Struct, frozen=True):
+    """Builds the path from the groups of a pattern."""
+
+    rewrite: dict[str, str]
+
+    def __call__(self, rule: Rule) -> None:
+        if "pool" in rule.action or "files" in rule.action:
+            rule.settings["rewrite"] = dict(self.rewrite)
+
+    def check(self, rules: list[Rule]) -> None:
+        """Raise UnsupportedLoginError if the later `rules` use the new path. Ours would see that of the client."""
+        if any(uses_url(rule) or "rewrite" in rule.settings for rule in rules):
+            raise UnsupportedLoginError(f"later lines use the new path, and then {_PREFIXES_ONLY}")
+
+
+def _by_pattern(each: Directive, args: list[str], where: Match) -> NewPath | None:
+    """Translate `uri path_regexp`, or a `rewrite` with the groups of its matcher `path_regexp`."""
+    made = None
+    has_one_pattern = bool(where.path_regex) and not (where.values_regex or where.headers_regex)
+    if each.name == "uri" and len(args) == 3 and args[0] == "path_regexp" and "?" not in args[2]:
+        made = None if _prefixes(args) else regex_rewrite(args[1], args[2], partly=True)
+    elif each.name == "rewrite" and args and _GROUP.search(args[-1]) and has_one_pattern:
+        to, mark, query = _GROUP.sub(r"${\1}", args[-1]).partition("?")
+        rest = re.sub(r"(?:^|&)\{(?:http\.request\.uri\.)?query\}$", "", query)
+        to += f"?{rest}" * bool(rest) + mark * (rest == query)  # a new query replaces that of the client
+        made = regex_rewrite(re.sub(r"^(\(\?i\))?(\.\*)?", _from_start, where.path_regex) + "$", to)
+    if made is not None:
+        use(*(args if each.name == "uri" else args[-1:]))
+    return None if made is None else NewPath(made)
+
+
+def _from_start(found: re.Match[str]) -> str:
+    """Anchor a pattern for whole paths. Caddy takes the groups of the first match."""
+    return f"{found[1] or ''}^{'.*?' if found[2] else ''}"
+
+
 def rewritten(each: Directive, args: list[str], where: Match, plan: Plan) -> Change | None:
     """Return the change of the path for requests that meet `where`, or None if the path does not change.
 
     Raises UnsupportedLoginError if the change cannot be translated. It is not safe to leave the change out: clients
     could then reach other paths at the backends, and these paths may be private.
     """
+    if (new_path := _by_pattern(each, args, where)) is not None:
+        return new_path
     to, _, query = args[-1].partition("?") if args else ("", "", "")
     to = args[0] if each.name == "uri" and len(args) > 1 else to  # `uri` may replace a prefix by nothing
-    if not to or re.fullmatch(_PATH, to) or args[0] in ("query", "strip_suffix"):
+    is_same = re.fullmatch(_PATH, to) and not (each.name == "try_files" and len(args) > 1)
+    if not to or is_same or args[0] in ("query", "strip_suffix"):
         leave_out(each, "backends get the path and the query of the client", plan, Loss.BROKEN)
         return None
     if each.name != "uri" and not re.fullmatch(r"|\{(?:http\.request\.uri\.)?query\}", query):
@@ -82,7 +125,7 @@ def _tried(each: Directive, args: list[str], plan: Plan) -> Change:
     last = args[-1].partition("?")[0]
     is_fixed = not last.startswith(("{", "=")) and "{" not in last
     extensions = [arg.removeprefix("{path}") for arg in args if re.fullmatch(r"\{path\}\.\w+", arg)]
-    for arg in args[: len(args) - is_fixed]:
+    for arg in [arg.partition("?")[0] for arg in args[: len(args) - is_fixed]]:
         if not re.fullmatch(r"\{path\}(?:/(?:index\.(?:html|php))?)?|=404", arg) and arg[6:] not in extensions[:1]:
             plan.omit(each.place, f"{arg} is not tried", Loss.BROKEN)
 
@@ -96,6 +139,7 @@ def _tried(each: Directive, args: list[str], plan: Plan) -> Change:
             files.setdefault("fallback_file", "/" + last.lstrip("/"))
         if (is_fixed or last == "=404") and not last.endswith(".php") and "{path}/" not in " ".join(args):
             files["index"] = []  # requests for folders get the same answer as for missing files
+            files.pop("listing", None)
 
     return change
 

@@ -10,6 +10,7 @@ from balancer.migration.caddy.leftovers import leave_out
 from balancer.migration.matching import apart, both, change_when, covers
 from balancer.migration.patterns import glob
 from balancer.migration.plan import ACCESS, Loss, Match, Plan, Rule
+from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
 
 FOLDER: Final = "/srv"  # the working directory in Caddy's container, from which Caddy sends files by default
@@ -17,13 +18,14 @@ FOLDER: Final = "/srv"  # the working directory in Caddy's container, from which
 
 def served(each: Directive, args: list[str], plan: Plan) -> dict[str, Any]:
     """Return the action for `file_server`. Later, when the folder is known, `complete` translates its key `hide`."""
-    advice = "folders without an index file are not listed"
-    if flag(args, "browse"):
-        plan.omit(each.place, advice)
-    files: dict[str, Any] = {}
+    files: dict[str, Any] = {"listing": "on"} if flag(args, "browse") else {}
     for line in each.block:
         if line.name == "browse":
-            leave_out(line, advice, plan)
+            files["listing"] = "on"
+            if line.args or line.block:
+                leave_out(
+                    line, "listings have no template and no options; folders come first, then files by name", plan
+                )
         elif line.name == "root" and line.args:
             files["root"] = folder(line, plan)
         elif line.name in ("index", "hide") and line.args:
@@ -68,13 +70,18 @@ def join_with_files(made: list[Rule] | None, rules: list[Rule], match: Match, *,
     def change(rule: Rule) -> None:
         rule.action = {**rule.action, **own.action}
         rule.action["files"] = {**rule.action["files"], **({} if folders else {"index": []})}
+        if not folders:
+            rule.action["files"].pop("listing", None)
         rule.settings |= own.settings if "pool" in own.action else {}
 
     return not any(set(ACCESS) & rule.settings.keys() for rule in behind) and change_when(rules, match, change)
 
 
-def complete(rules: list[Rule], plan: Plan) -> list[Rule]:
-    """Complete settings that depend on several directives: the folder, hidden files, and header fields."""
+def complete(rules: list[Rule], plan: Plan, start: str) -> list[Rule]:
+    """Complete settings that depend on several directives: the folder, hidden files, and header fields.
+
+    `start` is the folder of the Caddyfile.
+    """
     made = []
     scripts = next((rule.action["files"]["php"] for rule in rules if "php" in rule.action.get("files", ())), "")
     for rule in rules:
@@ -87,6 +94,10 @@ def complete(rules: list[Rule], plan: Plan) -> list[Rule]:
                     files.setdefault("php", scripts)
                 elif "php" not in files:
                     plan.omit(rule.place, f"no directive runs {files.pop('fallback_file')}", Loss.BROKEN)
+            if rule.place is not None and _contains(files["root"], rule.place.file, start):
+                files["hide"] = [*files.get("hide", []), os.path.basename(rule.place.file)]  # Caddy hides its own file
+            if "listing" in files:
+                _complete_listing(files, plan)
             hidden = _hidden(files.pop("hide", []), files["root"])
             if hidden:
                 made.append(rule.copy(both(rule.match, hidden)))
@@ -95,6 +106,20 @@ def complete(rules: list[Rule], plan: Plan) -> list[Rule]:
                 rule.action.pop("files" if "scripts_only" in files else "pool", None)
         made.append(rule)
     return made
+
+
+def _contains(root: str, file: str, start: str) -> bool:
+    """Whether `file` is in or below the folder `root`. Relative paths begin at `start`."""
+    root, file = (os.path.realpath(os.path.join(start, path)) for path in (filled(root), file))
+    return os.path.commonpath([root, file]) == root
+
+
+def _complete_listing(files: dict[str, Any], plan: Plan) -> None:
+    """Leave out the names that Caddy hides. Of a path, only the last name counts, which may hide more."""
+    plan.remark("Listings in JSON have the fields name, type, mtime, size and url, which differ from those of Caddy.")
+    # `drafts/*` hides the name `drafts`. The route that `_hidden` describes also closes the listing of that folder.
+    if names := [os.path.basename(pattern.removesuffix("/*").rstrip("/")) for pattern in files.get("hide", [])]:
+        files["listing"] = {"hide": list(dict.fromkeys(names))}
 
 
 def _hidden(patterns: list[str], root: str) -> Match | None:

@@ -13,9 +13,31 @@ _OPTIONS: Final = {
     "policy": "lb_policy",
 }
 _NEEDLESS: Final = ("transparent", "websocket", "without")
+_WITHOUT_PREFIX: Final = ("root", "redir", "rewrite", "log", "errors", "tls", "proxy", "fastcgi")
+"""The first argument of these directives is a file or a whole path, or `_modern` translates it."""
 
 
-def modern(each: Directive) -> list[Directive]:
+def modernize(sites: list[Directive]) -> None:
+    """If a directive shows that the file is for Caddy 1, translate all its sites.
+
+    Caddy 1 sends the files of `root` without a further directive, and its paths are prefixes.
+    """
+    if not any(_modern(line) != [line] for site in sites for line in site.block):
+        return
+    for site in sites:
+        site.block = [made for line in site.block for made in _modern(_with_prefix(line))]
+        names = {line.name: line for line in site.block}
+        if "root" in names and "file_server" not in names:
+            site.block.append(Directive("file_server", [], names["root"].place))
+
+
+def _with_prefix(each: Directive) -> Directive:
+    if each.name in _WITHOUT_PREFIX or not each.args or not each.args[0].startswith("/"):
+        return each
+    return replace(each, args=[f"{each.args[0].rstrip('*')}*", *each.args[1:]])
+
+
+def _modern(each: Directive) -> list[Directive]:
     """Return the directives of Caddy 2 for `each`. In Caddy 1, a path includes all paths below it."""
     name, args = each.name, each.args
     if name == "gzip":
@@ -23,8 +45,7 @@ def modern(each: Directive) -> list[Directive]:
     is_login = name == "basicauth" and len(args) == 3 and not each.block  # a path, a user and a password
     if not is_login and (name not in ("proxy", "fastcgi") or len(args) < 2):
         return [each]
-    prefix = args[0].rstrip("/")
-    below = f"{prefix}/*"
+    below = f"{args[0].rstrip('*')}*"
     if is_login:
         return [replace(each, args=[below, *args[1:]])]
     if name == "fastcgi":  # in Caddy 1, `fastcgi` also sends static files

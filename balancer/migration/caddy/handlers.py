@@ -12,10 +12,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from balancer.config.labels.draft import services_of
 from balancer.migration.caddy import matchers
 from balancer.migration.caddy.blocks import Directive, inside, use_all, with_values
 from balancer.migration.caddy.directives import NESTING, SITE, note
-from balancer.migration.caddy.edits import LONGER_NAMES, Change, note_bare_prefix, rewritten
+from balancer.migration.caddy.edits import LONGER_NAMES, Change, NewPath, note_bare_prefix, rewritten
 from balancer.migration.caddy.files import FOLDER, folder, join_with_files, served, with_scripts
 from balancer.migration.caddy.headers import edited, field_lines
 from balancer.migration.caddy.letters import guards_page
@@ -35,6 +36,8 @@ _PROXIES: Final = ("reverse_proxy", "php_fastcgi")
 _NOT_FOUND: Final = {"respond": {"status": 404}}
 _UNLOGGED: Final = ("log_skip", "skip_log")
 _ALGORITHMS: Final = ("zstd", "br", "gzip")
+_SUBSTITUTES: Final = frozenset(("fallback_file", "php"))  # these keys of `files` answer for missing files
+_GROUP: Final = re.compile(r"\{(?:re|http\.regexp)\.(?:([\w-]+)\.)?(\w+)\}")
 _USUAL_FILES: Final = re.compile(r"not|file|try_files|\{(?:http\.request\.uri\.)?path\}(?:/(?:index\.html)?)?")
 
 
@@ -118,6 +121,14 @@ class Handlers:
         if each.name == "rewrite":
             tried = replace(each, name="try_files", args=["{path}/" if folders else "{path}", *args])
             self._apply(tried, match, rules, outer)
+        elif each.name == "header":
+            # Our errors get no Cache-Control, so a route that sends only the requested file needs no test for it.
+            names = {line[0].lstrip("+?>").lower() for line in field_lines(each, args)}
+            reached = [rule.action for rule in rules if not apart(match, rule.match) and "redirect" not in rule.action]
+            is_plain = all(set(action) == {"files"} and _SUBSTITUTES.isdisjoint(action["files"]) for action in reached)
+            if names != {"cache-control"} or _is_for_missing(scope[matcher]) or not is_plain:
+                return False
+            self._apply(each, match, rules, outer)
         elif not join_with_files(self._final(each, args, match, scope, rules), rules, match, folders=folders):
             return False
         if others := [word for word in words if not _USUAL_FILES.fullmatch(word)]:
@@ -136,12 +147,14 @@ class Handlers:
             change = self._change(each, args, both(outer, match))
             removed = [line[0][1:] for line in field_lines(each, args) if line[0].startswith("-")]
             for name in removed if each.name == "request_header" else ():
-                for login in [rule.settings["forward_auth"] for rule in rules if "forward_auth" in rule.settings]:
+                for login in [one for rule in rules for one in services_of(rule.settings.get("forward_auth"))]:
                     # The login service must not get this field.
                     login["headers"] = {"remove": [name], **login.get("headers", {})}
                 if any(re.search(rf"(?i)['.]{re.escape(name)}['}}]", str(rule.match)) for rule in rules):
                     reason = f"conditions behind it must not see {name} of clients"
                     rules.insert(0, refusal(both(match, having("headers", name, "*")), each.place, reason, self._plan))
+            if isinstance(change, NewPath):
+                change.check(rules)
             if isinstance(change, PathChange):
                 match = both(match, Match(path_prefix=[change.prefix] * (change.prefix != "/")))
                 change.move(rules, match)
@@ -182,7 +195,8 @@ class Handlers:
                 if each.args[0] == f"{prefix}*":
                     self._plan.remark(LONGER_NAMES)
             note_bare_prefix(each, inner, self._plan)
-            missing = name != "route" and not any(covers(made.match, match) for made in inner)
+            lasting = [made.match for made in inner if not made.needs_login]
+            missing = name != "route" and not any(covers(other, match) for other in lasting)
             self._gaps |= {each.place} if missing else set()
             return [*inner, *([Rule(match, deepcopy(_NOT_FOUND), place=each.place)] * missing)]
         if name in _PROXIES:
@@ -190,7 +204,7 @@ class Handlers:
         if name == "file_server":
             rule.action = served(each, args, self._plan)
         elif name == "redir":
-            self._redirect(rule, each, args)
+            self._redirect(rule, each, args, scope)
         elif name in ("respond", "error", "abort"):
             self._respond(rule, each, args)
         else:
@@ -205,14 +219,15 @@ class Handlers:
         lines = [*(transport or each).block, scope.get("root", each)]
         root = next((folder(line, self._plan) for line in lines if line.name == "root" and line.args), FOLDER)
         self._proxies.fill(rule, each, args, fastcgi=root)
+        if transport is not None and "pool" in rule.action and all(line.name != "split" for line in transport.block):
+            _for_one_program(self._plan.pools[rule.action["pool"]].settings["fastcgi"])
         return with_scripts(rule, [] if transport else behind) if "pool" in rule.action else [rule]
 
-    def _redirect(self, rule: Rule, each: Directive, args: list[str]) -> None:
+    def _redirect(self, rule: Rule, each: Directive, args: list[str], scope: Scope) -> None:
         to, code = [*args, "", ""][:2]
         status = 301 if code == "permanent" else int(code) if re.fullmatch("30[12378]", code) else 302
         use(to, *[code] * (code in ("permanent", "temporary", str(status))))
-        to = re.sub(r"\{re\.(?:\w+\.)?(\d)\}", r"{\1}", to) if rule.match.path_regex else to
-        made, unknown = with_values(to)
+        made, unknown = with_values(_with_groups(to, rule.match.path_regex, scope.get(_split(each)[0])))
         if unknown:
             self._plan.omit(each.place, f"{unknown[0]} is unknown; write a redirect for each value", Loss.BROKEN)
             rule.action = {"respond": {"status": 503}}
@@ -220,7 +235,7 @@ class Handlers:
             rule.to_https = True
             rule.action = {"redirect": {"status": status}}
         else:
-            made = made if re.match(r"/|https?://|\{", made) else f"/{made}"
+            made = made if re.match(r"/|https?://|\{\D", made) else f"/{made}"
             rule.action = {"redirect": {"to": made, "status": status}}
 
     def _respond(self, rule: Rule, each: Directive, args: list[str]) -> None:
@@ -271,6 +286,27 @@ class Handlers:
             return rewritten(each, args, where, self._plan)
         note(SITE, each, self._plan)
         return None
+
+
+def _for_one_program(fastcgi: object) -> None:
+    """Without `split`, a program that `SCRIPT_FILENAME` names has no script name, and gets the whole path."""
+    if isinstance(fastcgi, dict) and "SCRIPT_FILENAME" in fastcgi.get("params", ()):
+        fastcgi["params"] = {"SCRIPT_NAME": "", "PATH_INFO": "{path}", **fastcgi["params"]}
+
+
+def _with_groups(text: str, pattern: str, matcher: Directive | None) -> str:
+    """Return `text` with our names for the groups of `path_regexp` in `matcher`. `pattern` is its translation."""
+    lines = [line for line in matcher.inner if line.name == "path_regexp"] if matcher and pattern else []
+    if matcher is None or not lines:
+        return text
+    own = lines[0].args[0] if len(lines[0].args) > 1 else matcher.name.removeprefix("@")
+    names = re.findall(r"(?<!\\)\((?:\?P?<(\w+)>|(?!\?))", pattern)
+    numbers = {key: str(at) for at, name in enumerate(names, 1) for key in (name, str(at))}
+
+    def ours(found: re.Match[str]) -> str:
+        return f"{{{numbers[found[2]]}}}" if found[1] in (None, own) and found[2] in numbers else found[0]
+
+    return _GROUP.sub(ours, text)
 
 
 def _compression(each: Directive, args: list[str]) -> dict[str, object] | str:

@@ -23,9 +23,10 @@ _OWN_FIELDS: Final = {
     "x-forwarded-proto": ("{scheme}",),
     "x-forwarded-host": ("{host}", "{header.Host}"),
     "x-forwarded-port": ("{port}",),
-    "x-request-id": ("{request_id}",),
 }
 """The header fields that our backends always get. Each field maps to the equivalent values in Caddy."""
+_OF_PROXY: Final = ("x-forwarded-for", "x-forwarded-proto", "x-forwarded-host")
+"""`reverse_proxy` writes these fields after `request_header` has changed them, except for trusted proxies."""
 _OF_ANSWERS: Final = ("accept-ranges", "content-type", "etag", "last-modified", "location")
 """The balancer writes these fields into its own responses. A value of the site replaces them, as in Caddy."""
 _UPSTREAM: Final = re.compile(r"\{[\w.]*upstream[\w.]*\}(?::\{[\w.]*upstream[\w.]*\})?")
@@ -41,7 +42,9 @@ class _Stage(IntEnum):
 
 class _Edit(Struct, frozen=True):
     stage: _Stage
-    kind: str  # a value of _KINDS, or "host", or "unknown" for a request field whose value has no counterpart
+    # A value of _KINDS, or "host". For request fields also "unknown" if the value has no counterpart, and "usual" if
+    # the balancer sends this value anyway.
+    kind: str
     name: str
     value: str
     place: Place
@@ -85,9 +88,13 @@ def _edit(line: list[str], part: str, stage: _Stage, place: Place, plan: Plan) -
         return None  # our names are plain text, so these words stay unused
     use(field, *texts[: 0 if kind == "remove" else 2])
     lower, of_request = name.lower(), part == "request"
-    value, unknown = with_values(" ".join(texts[:2]).replace("{http.request.uuid}", "{request_id}"))
-    if len(texts) > 1 and value not in _OWN_FIELDS.get(lower, ()):
+    value, unknown = with_values(" ".join(texts[:2]))
+    is_usual = value in _OWN_FIELDS.get(lower, ())
+    if len(texts) > 1 and not is_usual:
         plan.omit(place, f"parts of header fields cannot be replaced, so {name} stays as it is")
+    elif of_request and stage is _Stage.EARLY and lower in _OF_PROXY and kind != "remove" and not is_usual:
+        advice = "so backends get the usual value; if all clients are such proxies, set it in `headers.request`"
+        plan.omit(place, f"Caddy passes this {name} on only for `trusted_proxies`, {advice}")
     elif lower == "host" and of_request and (_UPSTREAM.fullmatch(value) if unknown else kind == "set"):
         host = "backend" if unknown else "keep" if value in ("{host}", "{header.Host}") else value
         return _Edit(stage, "host", name, host, place)
@@ -98,8 +105,10 @@ def _edit(line: list[str], part: str, stage: _Stage, place: Place, plan: Plan) -
         plan.omit(place, f"{name} has no value, so it is not sent")
     elif lower in UNEDITABLE_FIELDS:
         plan.skip(name, "the balancer writes the fields of connections itself")
-    # Skip values that backends get anyway. Setting them again could overwrite a value from a login.
-    elif not of_request or not (value in _OWN_FIELDS.get(lower, ()) or value.lower() == f"{{header.{lower}}}"):
+    # Backends get these values anyway. Setting them again could overwrite a value from a login.
+    elif of_request and (stage is _Stage.EARLY and lower in _OF_PROXY if kind == "remove" else is_usual):
+        return _Edit(stage, "usual", name, "", place)
+    elif not of_request or value.lower() != f"{{header.{lower}}}":
         value = "" if kind == "remove" else value.strip()
         return _Edit(_Stage.DEFERRED if kind == "default" else stage, kind, name, value, place)
     return None
@@ -126,6 +135,9 @@ def _request_field(rule: Rule, edits: list[_Edit]) -> None:
             rule.settings["host"] = edit.value
         elif edit.kind == "unknown":
             rule.headers.withhold(name)
+        elif edit.kind == "usual":
+            rule.headers.request.pop(name, None)
+            added.pop(name, None)
         elif edit.kind == "add":
             added[name] = f"{added[name]}, {edit.value}" if name in added else edit.value
         else:

@@ -18,7 +18,7 @@ grace_period gzip header header_down health_body health_fails health_headers hea
 health_passes health_path health_port health_status health_timeout health_uri http_port https_port index issuer
 keepalive keepalive_idle_conns_per_host key_type lb_policy lb_retries local_certs log log_skip max_conns_per_host
 max_fails minimum_length output protocols read_timeout redir request_buffers resolvers response_header_timeout
-shutdown_delay skip_log timeouts transport try_files unhealthy_request_count zstd
+propagation_delay shutdown_delay skip_log timeouts transport try_files unhealthy_request_count zstd
 """
 """No word of these directives can refuse clients."""
 _ROTATION: Final = "roll_at roll_disabled roll_interval roll_keep roll_keep_for roll_local_time roll_size"

@@ -4,6 +4,7 @@ import binascii
 import re
 from typing import Any, Final
 
+from balancer.config.labels.draft import in_a_row
 from balancer.config.schema.password_lines import kind_of
 from balancer.migration.caddy.blocks import Directive, use_all, with_values
 from balancer.migration.caddy.directives import SITE
@@ -30,8 +31,10 @@ def leads_to_login(redirect: str) -> bool:
 
 
 def add_login(login: dict[str, Any], place: Place, plan: Plan, rule: Rule) -> None:
-    """Add the settings `login` to a rule. Close the rule if it has another login of the same kind."""
-    if any(rule.settings.setdefault(key, value) != value for key, value in login.items()):
+    """Add the settings `login` to a rule. A service comes before those of the rule. A second password closes it."""
+    if "forward_auth" in login:
+        rule.settings["forward_auth"] = in_a_row(login["forward_auth"], rule.settings.get("forward_auth"))
+    elif any(rule.settings.setdefault(key, value) != value for key, value in login.items()):
         rule.action = closed(plan, place, "a later login of the same kind also applies, and a route has only one")
         rule.settings, rule.needs_login = {}, True
 

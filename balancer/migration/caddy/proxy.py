@@ -18,6 +18,10 @@ from balancer.migration.words import flag, use
 
 _PER_BACKEND: Final = ("max_conns_per_host", "unhealthy_request_count")
 _ATTEMPTS_MAX: Final = 10
+_REPEATS: Final = (
+    "If a backend got a request and did not answer, `lb_retries` repeats only GET. Here all idempotent methods are "
+    "repeated, such as PUT and DELETE. `retry.when: [connect_failure]` prevents this."
+)
 
 
 class Proxies:
@@ -25,7 +29,7 @@ class Proxies:
 
     def __init__(self, plan: Plan, folder: str) -> None:
         self._plan = plan
-        self._folder = folder  # the folder of the Caddyfile
+        self.folder = folder  # the folder of the Caddyfile
         self.hosts: list[str] = []  # the hosts of the current site, which can become names of pools
 
     def fill(self, rule: Rule, each: Directive, upstreams: list[str], *, fastcgi: str | None = None) -> None:
@@ -56,7 +60,7 @@ class Proxies:
         negotiates = self._versions(each, lines, settings)
         backends = self._backends(lines, addresses, settings)
         if fastcgi is not None:
-            root = fastcgi if has_reference(fastcgi) else os.path.normpath(os.path.join(self._folder, fastcgi))
+            root = fastcgi if has_reference(fastcgi) else os.path.normpath(os.path.join(self.folder, fastcgi))
             settings["fastcgi"] = {"root": root, **settings["fastcgi"]} if "fastcgi" in settings else root
         made: dict[str, Any] = {"backends": backends, **settings}
         known = self._plan.pools.items()
@@ -119,7 +123,11 @@ class Proxies:
         elif name in POOL_SETTINGS:
             _setting(line, settings)
         elif name == "lb_retries" and (retries := _number(line)):
-            settings["retry"] = {"attempts": min(retries + 1, _ATTEMPTS_MAX)}
+            settings["retry"] = {
+                "attempts": min(retries + 1, _ATTEMPTS_MAX),
+                "when": ["connect_failure", "reset", "timeout"],
+            }
+            self._plan.remark(_REPEATS)
         elif name == "request_buffers" and line.args and (most := size(line.args[0])):
             use(line.args[0])
             settings["buffer_requests"] = byte_size(most)

@@ -10,7 +10,7 @@ from balancer.migration.authorities import order_from
 from balancer.migration.caddy.blocks import Directive, read
 from balancer.migration.caddy.directives import ordered
 from balancer.migration.caddy.files import complete
-from balancer.migration.caddy.first_version import modern
+from balancer.migration.caddy.first_version import modernize
 from balancer.migration.caddy.handlers import Handlers
 from balancer.migration.caddy.leftovers import account
 from balancer.migration.caddy.letters import ignore_case
@@ -52,8 +52,7 @@ class _Site(Struct):
 def read_caddy(files: SourceFiles, environment: Environment) -> Plan:
     """Return the plan for a Caddyfile. Raises MigrationError."""
     options, blocks = read(files, environment)
-    for each in blocks:
-        each.block = [made for line in each.block for made in modern(line)]
+    modernize(blocks)
     if not blocks:
         raise MigrationError(f"{files.name(files.main)}: there is no site in this file, so there is nothing to import")
     plan = _plan(options, blocks, files.folder)
@@ -124,11 +123,11 @@ def _site(block: Directive, options: dict[str, list[str]], refusal: str) -> _Sit
 
 
 def _bound(bind: list[str], options: dict[str, list[str]], site: _Site) -> list[str]:
-    """Return the IP addresses on which Caddy listens for a site."""
+    """Return the addresses on which Caddy listens for a site."""
     bound: list[str] = []
     for text in bind or options["default_bind"]:
         host = use(text).removeprefix("tcp/").strip("[]").replace("localhost", "127.0.0.1")
-        if not re.fullmatch(r"[\d.]+|[\da-fA-F:]+", filled(host)):
+        if not re.fullmatch(r"[\w.-]+|[\da-fA-F:]+", filled(host)):
             use(*bind)
             site.refusal = f"{text} in `bind` is no IP address"
             return ["0.0.0.0"]
@@ -171,7 +170,7 @@ def _listener(server: tuple[str, bool], sites: list[_Site], plan: Plan, proxies:
         plan.sites[heading] = place
         for rule in rules:
             rule.site = heading
-        listener.rules += complete(rules, plan)
+        listener.rules += complete(rules, plan, proxies.folder)
         listener.hosts += [host for host in hosts if re.fullmatch(r"[\w.*-]+", host)]
         listener.certificates += [each for each in site.certificates if each not in listener.certificates]
     if secure:

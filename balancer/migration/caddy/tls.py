@@ -8,13 +8,14 @@ from balancer.migration.authorities import Authority
 from balancer.migration.caddy.blocks import Directive, inside, use_all
 from balancer.migration.caddy.leftovers import leave_out
 from balancer.migration.client_certificates import Demand
-from balancer.migration.plan import Listener, Place, Plan
+from balancer.migration.dns_providers import DnsProvider, of_caddy
+from balancer.migration.plan import Listener, Loss, Place, Plan
 from balancer.migration.words import flag, use
 
 _AUTHORITY: Final = ("acme_ca", "ca", "dir")
 _ISSUERS: Final = ("cert_issuer", "issuer")
 _OPTIONS: Final = ("acme_", "cert_issuer", "dns", "email", "key_type")
-_OF_ORDERS: Final = (*_OPTIONS, "ca", "issuer")
+_OF_ORDERS: Final = (*_OPTIONS, "ca", "issuer", "propagation_delay", "resolvers")
 
 
 def is_internal(tls: Directive, options: list[Directive]) -> bool:
@@ -46,8 +47,28 @@ def authority(options: list[Directive], tls: list[Directive], plan: Plan) -> Aut
     use_all(
         *(each for each in lines if each.name in ("acme_dns", "dns") and each.args[:1] == [provider])
     )  # its secrets
+    has_dns = [any(line.name == "dns" for line in inside(each.block)) for each in tls]
+    if provider and not all(has_dns) and not any(each.name in ("acme_dns", "dns") for each in inside(options)):
+        advice = f"all names of the listener now use the DNS challenge, so {provider} must have their zones"
+        plan.omit(next(each.place for each in lines if each.name == "dns"), advice, Loss.BROKEN)
     roots = value("acme_ca_root", "ca_root", "trusted_roots")
-    return Authority(place, url, roots, email, value("key_type"), provider)
+    return Authority(place, url, roots, email, value("key_type"), provider, _dns(provider, lines))
+
+
+def _dns(provider: str, lines: list[Directive]) -> DnsProvider:
+    """Translate the DNS provider. `lines` are all settings for orders."""
+    found = [each for each in lines if each.name in ("acme_dns", "dns") and each.args[:1] == [provider]]
+    options = [
+        {"": "".join(each.args[1:2]), **{one.name: "".join(one.args[:1]) for one in each.block}} for each in found
+    ]
+    made = of_caddy(provider, options[0] if options else {})
+    if any(other != options[0] for other in options):
+        made.notes.append("`dns_provider` has the credentials of the first site, which must cover all its zones.")
+    waiting = [each for each in lines if each.name in ("resolvers", "propagation_delay")]
+    resolvers = dict.fromkeys(arg for each in waiting if each.name == "resolvers" for arg in each.args)
+    made.wait(resolvers, next((arg for each in waiting if each.name != "resolvers" for arg in each.args), ""))
+    use_all(*(waiting if made.section else ()))
+    return made
 
 
 def skip_orders(options: list[Directive], tls: list[Directive], plan: Plan) -> None:

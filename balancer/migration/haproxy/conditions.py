@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from balancer.config.checks.foreign_variables import translated
+from balancer.config.checks.foreign_variables import translated, with_decoded_parameters
 from balancer.migration.conditions import (
     Condition,
     UnsupportedConditionError,
@@ -16,6 +16,7 @@ from balancer.migration.conditions import (
     compared,
     methods,
     opposite,
+    with_escapes_kept,
 )
 from balancer.migration.haproxy.logins import Asked
 from balancer.migration.haproxy.rate_limits import BODY, MARK, RATE, Counted
@@ -207,6 +208,8 @@ class Acls:
         is_number = method == "int" or "hdr(" not in criterion
         if _SIZE.fullmatch(criterion) and is_number and (exceeds := self._limit(BODY, "", patterns)) is not None:
             return exceeds
+        if is_number and _SIZE.fullmatch(criterion) and "hdr" in criterion and patterns in (["gt", "0"], ["ge", "1"]):
+            return Match(headers_regex={"Content-Length": "0*[1-9][0-9]*"})
         found = _FETCH.match(criterion)
         if found is None:
             raise UnsupportedConditionError(f"{criterion} has no counterpart")
@@ -230,10 +233,12 @@ class Acls:
         method = method or suffix
         subject = _subject(name, argument, is_prefix=method == "beg" and "?" not in "".join(patterns))
         _check_converters(criterion, converters, subject)
+        subject = subject if ",url_dec" in converters else with_escapes_kept(subject, patterns)
         if subject[0] in ("host", "path"):  # many files repeat this flag between patterns, where it matches nothing
             patterns = [each for each in patterns if each != "-i"]
         parts = {"host": "header host", "headers": f"header {subject[1].lower()}", "cookies": "header cookie"}
-        self._check_unchanged(parts.get(subject[0], "path" if "path" in " ".join(subject) else subject[0]))
+        if _ALIASES.get(name, name) != "ssl_fc_sni":  # no rule changes the server name of TLS
+            self._check_unchanged(parts.get(subject[0], "path" if "path" in " ".join(subject) else subject[0]))
         if method == "cnt" and subject[0] == "host":
             return _includes(patterns, 1)  # always 1: the balancer refuses requests with no host or several
         if method == "cnt" and patterns in (["0"], ["eq", "0"]):
@@ -349,7 +354,7 @@ def _subject(name: str, argument: str, *, is_prefix: bool) -> tuple[str, str]:
         raise UnsupportedConditionError(f"{name} has no counterpart")
     if made == "{path}" or (made == "{target}" and is_prefix):
         return "path", ""
-    family, _, member = made.strip("{}").partition(".")
+    family, _, member = with_decoded_parameters(made).strip("{}").partition(".")
     if family == "host" or member.lower() == "host":
         return "host", ""
     return (_FAMILIES[family], member) if member and family in _FAMILIES else ("values", made)

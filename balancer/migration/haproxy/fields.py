@@ -10,6 +10,8 @@ from msgspec import Struct
 from balancer.migration.plan import Edits, Place, Plan, Rule
 
 _OF_BACKEND: Final = "changes of the backend"  # a key in the settings of a rule
+_USUAL: Final = "usual fields of the backend"  # another such key
+APPENDED: Final = "fields of options"  # another such key
 
 
 class FieldChange(Struct):
@@ -41,6 +43,18 @@ class FieldChange(Struct):
             self.plan.omit(self.place, "a route can add only one Set-Cookie")
 
 
+def send_usual(name: str, rule: Rule, *, in_backend: bool = False, appends: bool = False) -> None:
+    """Undo earlier changes of a request field, because a later line writes the value that the balancer sends anyway.
+
+    A line that `appends` its value undoes only a removal. A backend's line also undoes the changes of the frontend.
+    """
+    for fields in (rule.headers.request, rule.headers.request_add):
+        for own in [own for own, value in fields.items() if own.lower() == name.lower() and not (appends and value)]:
+            del fields[own]
+    if in_backend:
+        rule.settings[_USUAL] = [*rule.settings.get(_USUAL, ()), (name, appends)]
+
+
 def set_aside(rule: Rule) -> None:
     """Take a backend's changes of requests out of `rule`. HAProxy applies them after those of the frontend."""
     rule.settings[_OF_BACKEND] = (rule.headers.request, rule.headers.request_add, rule.settings.pop("host", ""))
@@ -49,9 +63,13 @@ def set_aside(rule: Rule) -> None:
 
 def restore(rule: Rule, place: Place, plan: Plan) -> None:
     """Apply the changes that `set_aside` has taken out."""
+    for name, appends in rule.settings.pop(_USUAL, ()):
+        send_usual(name, rule, appends=appends)
     replaced, added, host = rule.settings.pop(_OF_BACKEND, ({}, {}, ""))
     for kind, fields in (("request", replaced), ("request_add", added)):
         for name, value in fields.items():
             FieldChange(kind, name, value, place, plan)(rule)
     if host:
         rule.settings["host"] = host
+    for name in rule.settings.pop(APPENDED, ()):  # HAProxy adds these fields after all rules
+        send_usual(name, rule, appends=True)

@@ -8,6 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from balancer.config.checks.foreign_variables import with_decoded_parameters
 from balancer.migration.conditions import UnsupportedConditionError
 from balancer.migration.haproxy.sections import Section
 from balancer.migration.haproxy.values import placeholder
@@ -42,7 +43,7 @@ def rate_limit(
         subject, tables, condition = _tracked(section, digit or (words.pop(0) if words else "0"))
         words += tables
     table = sections.get("".join(words[:1]), section)
-    by = placeholder(subject)
+    by = with_decoded_parameters(placeholder(subject))
     if not by or (kind != "http_req_rate" and by != "{client}"):
         raise UnsupportedConditionError(f"no limit counts by {subject}; choose another `by` in `rate_limits`")
     if kind == "conn_cur":

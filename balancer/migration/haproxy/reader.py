@@ -45,7 +45,6 @@ _ONLY_HTTP: Final = (
 )
 """HAProxy ignores these lines in sections for TCP."""
 _REFERRED_TO: Final = ("cache", "defaults", "http-errors", "resolvers", "userlist")
-_BUFFER_BYTES: Final = 16384  # the default of `tune.bufsize`
 
 _BY_NAME: Final = "only the server name of a TLS client can choose the pool of a TCP connection"
 
@@ -244,7 +243,8 @@ class _Reader:
         made = pools(section, self._tls, port, self.plan, tcp=tcp, routed=routed)
         for pool, ending in zip(made, ("", "-backups"), strict=False):
             if any(each.option("http-buffer-request") for each in (self._current, section)) and not tcp:
-                pool.settings["buffer_requests"] = byte_size(size(self._globals.value("tune.bufsize")) or _BUFFER_BYTES)
+                most = size(self._globals.value("tune.bufsize")) or settings.BUFFER_BYTES
+                pool.settings["buffer_requests"] = byte_size(most)
             others = {name for name, other in self.plan.pools.items() if other != pool}
             names.append(unique(clean(section.name, "pool") + ending, others))
             self.plan.pools.setdefault(names[-1], pool)

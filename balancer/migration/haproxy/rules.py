@@ -5,13 +5,15 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from balancer.config.labels.draft import in_a_row
+from balancer.config.labels.replacements import regex_rewrite
 from balancer.migration.access_lists import holds, networks
 from balancer.migration.conditions import Condition, UnsupportedConditionError, all_of, opposite
 from balancer.migration.haproxy import cache
 from balancer.migration.haproxy.answers import redirect, response, status_of
 from balancer.migration.haproxy.conditions import Acls, Others, Refusal
 from balancer.migration.haproxy.directives import ACTION, account, entry
-from balancer.migration.haproxy.fields import FieldChange
+from balancer.migration.haproxy.fields import APPENDED, FieldChange, send_usual
 from balancer.migration.haproxy.leftovers import guards
 from balancer.migration.haproxy.logins import ACTIONS, LET_IN, forward_auth, users_of
 from balancer.migration.haproxy.options import Options
@@ -87,6 +89,8 @@ class Rules:
             lines += [(acls, line) for line in part.lines if line.args[:1] != ["forwardfor"]]
         # The setting of the backend wins over the setting of the frontend.
         forwarding = section.option("forwardfor") or others.forwarding
+        self._appended = ["X-Forwarded-For"] * (forwarding is not None and "header" not in forwarding.args)
+        self._appended += ["Forwarded"] * (section.option("forwarded") is not None)
         if forwarding is not None:
             _forwarding(forwarding, others)
         if section.kind == "frontend":
@@ -126,6 +130,8 @@ class Rules:
             self._apply(rules, line, condition, change)
             if line.name == "http-after-response":
                 self._apply(self.answers, line, condition, change)
+        for rule in rules if self._appended and not self.others.is_stream else ():
+            rule.settings[APPENDED] = [*rule.settings.get(APPENDED, ()), *self._appended]
         return [*self.answers, *rules]
 
     def _apply(self, rules: list[Rule], line: Line, condition: Condition, change: Change) -> None:
@@ -437,7 +443,10 @@ class Rules:
         is_own_port = (lower, made) == ("x-forwarded-port", str(self.others.port))
         other_scheme = "http" if self.others.listener.secure else "https"
         if request and (is_own_port or (made in _OUR_FIELDS.get(lower, ()) and made != other_scheme)):
-            return None
+            if f"header {lower}" not in self.variables:  # no earlier line has changed the field
+                return None
+            appends = statement(line).action == "add-header"
+            return partial(send_usual, field, in_backend=self.section.kind == "backend", appends=appends)
         if request and lower == "host":
             host = "keep" if made in ("", "{header.host}") else made
             return lambda rule: rule.settings.update(host=host)
@@ -463,11 +472,17 @@ class Rules:
         if regsub is not None:
             pattern, to = regsub.groups()
         found = replaced_prefix(pattern, to, partly=regsub is not None)
+        prefix, inserted = found or ("", "")
+        rewrite: dict[str, str] | None = {"strip_prefix": prefix, **({"replace_prefix": inserted} if inserted else {})}
         if found is None:
-            self.plan.omit(line.place, "only prefixes of paths can be replaced", Loss.BROKEN)
+            is_plain = rule.action in ("replace-path", "set-path") and not re.search(r"[$?%]", to)
+            to = re.sub(r"\\(\d)", r"${\1}", to)
+            rewrite = regex_rewrite(pattern, to, partly=regsub is not None) if is_plain else None
+        if rewrite is None:
+            self.plan.omit(line.place, "its pattern or its new path has no counterpart", Loss.BROKEN)
             return None
-        prefix, inserted = found
-        rewrite = {"strip_prefix": prefix, **({"replace_prefix": inserted} if inserted else {})}
+        if found is not None and not prefix.endswith("/") and re.match(pattern, f"{prefix}x"):
+            self.plan.remark(f"The prefix {prefix} stays in longer names such as {prefix}x, unlike in HAProxy.")
 
         def change(rule: Rule) -> None:
             if rule.settings.setdefault("rewrite", rewrite) != rewrite:
@@ -513,7 +528,8 @@ def _protect(settings: dict[str, Any], rule: Rule) -> None:
     """Add a login or a rate limit to a rule. Redirects to https need no protection."""
     if not rule.to_https:
         limits = rule.settings.get("rate_limits", []) + settings.get("rate_limits", [])
-        rule.settings |= settings | present(rate_limits=limits)
+        services = in_a_row(rule.settings.get("forward_auth"), settings.get("forward_auth"))
+        rule.settings |= settings | present(rate_limits=limits, forward_auth=services)
 
 
 def _if_proxied(change: Change, rule: Rule) -> None:

@@ -33,6 +33,7 @@ _FAILURES: Final[dict[str, list[str | int]]] = {
     **{str(status): [status] for status in (401, 403, 404, 408, 421, 425, 429, 500, 501, 502, 503, 504)},
 }
 """The words of `retry-on`, with those of `retry.when`."""
+_RETRIES: Final = 3  # the default of `retries`
 _ONE_BACKUP: Final = (
     "HAProxy uses one backup at a time, and the balancer would use all at once; so this one has `weight: 0`; give it a "
     "weight if it may serve beside the others"
@@ -272,16 +273,16 @@ def _check_tls(words: Options, of_pool: dict[str, Any] | None, tls: TlsReader) -
 def _timeouts(section: Section, backends: list[dict[str, Any]], plan: Plan, *, tcp: bool) -> dict[str, Any]:
     """Return the timeouts that differ from our defaults. A pool for TCP connections gets no timeout for answers."""
     connect, answer, tunnel, queue = map(section.timeout, ("connect", "server", "tunnel", "queue"))
-    answers = duration(answer) if answer not in (0, 60) and not tcp else ""
-    if tcp and not tunnel:
+    answers = "" if tcp or answer == 60 else duration(answer) if answer else "off"
+    if not tunnel and answer:  # without `timeout tunnel`, the other timeouts apply to tunnels, too
         tunnel = max(answer, 3600)
-        if 0 < answer < 3600:
+        if tcp and answer < 3600:
             plan.remark("`timeout server` closes quiet TCP connections. Here they stay for an hour (`tunnel_idle`).")
     queue = queue or connect  # as in HAProxy
     waits = queue not in (0, 5) and any("max_connections" in each for each in backends)
     return present(
         timeouts=present(connect=connect and duration(connect, most=600), first_byte=answers, body_idle=answers),
-        tunnel_idle=tunnel not in (0, 3600) and duration(tunnel, most=2592000),
+        tunnel_idle=tunnel != 3600 and duration(tunnel, most=2592000) if tunnel else "off",
         queue_timeout=waits and duration(queue, most=3600),
     )
 
@@ -291,7 +292,9 @@ def _retry(section: Section, plan: Plan, *, tcp: bool) -> dict[str, Any]:
     words = [use(word) for word in (line.args if line is not None else ()) if word in (*_FAILURES, "none")]
     if retries == 0 or ("none" in words and not tcp):
         return {"retry": "off"}
-    when = [] if tcp else list(dict.fromkeys(each for word in words for each in _FAILURES[word]))
+    listed = list(dict.fromkeys(each for word in words for each in _FAILURES[word]))
+    when = [] if tcp else listed or _FAILURES["conn-failure"]
     if set(when) - {"connect_failure"}:
+        retries = retries or _RETRIES
         plan.remark("`retry-on` also repeats POST. Here only routes with `retry_non_idempotent: true` do.")
     return present(retry=present(attempts=retries and min(retries + 1, 10), when=when))

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from balancer.config.checks.log_variables import variables
+from balancer.migration.defaults import LONGEST_PAUSE
 from balancer.migration.haproxy.options import Options, number
 from balancer.migration.haproxy.sections import Line, Section
 from balancer.migration.names import of_rate_limit
@@ -22,7 +23,8 @@ _CHAIN: Final = (
     "write the networks of a CDN or proxy in front there."
 )
 _CODE: Final = re.compile(r"%(?:\{[^}]*\})?(?:[A-Za-z]+|\[[^]]*\])")  # a value in a log format
-_HEAD_BYTES: Final = 65536  # the default of `limits.head_bytes`
+_SIZES: Final = {"head_bytes": 65536, "uri_bytes": 8192}  # our defaults in `limits`
+BUFFER_BYTES: Final = 16384  # the default of `tune.bufsize`
 
 
 def read_globals(globals_: Section, plan: Plan) -> None:
@@ -76,7 +78,7 @@ def _log_format(section: Section, plan: Plan) -> str:
 def add_http(listener: Listener, section: Section, globals_: Section, plan: Plan) -> None:
     """Add the settings of a section to its HTTP listener. Timeouts that equal our defaults are left out."""
     head, idle, client = map(section.timeout, ("http-request", "http-keep-alive", "client"))
-    streaming = client not in (0, 30) and duration(client)
+    streaming = client != 30 and duration(client) if client else LONGEST_PAUSE
     timeouts = present(
         head=head not in (0, 10) and duration(head, most=3600),
         keepalive_idle=idle not in (0, 75) and duration(idle),
@@ -93,8 +95,9 @@ def add_http(listener: Listener, section: Section, globals_: Section, plan: Plan
     listener.settings |= compression(section)
     limit(listener, "header_count", globals_.parsed(["tune.http.maxhdr"], number))
     limit(listener, "max_requests_per_connection", globals_.parsed(["tune.h2.fe.max-total-streams"], number))
-    if (buffer := globals_.parsed(["tune.bufsize"], size) or 0) > _HEAD_BYTES:
-        listener.settings.setdefault("limits", {})["head_bytes"] = byte_size(min(buffer, 2**20))
+    buffer = min(globals_.parsed(["tune.bufsize"], size) or BUFFER_BYTES, 2**20)  # a head must fit into it
+    sizes = {key: byte_size(buffer) for key, usual in _SIZES.items() if buffer > usual}
+    listener.settings |= present(limits=listener.settings.get("limits", {}) | sizes)
 
 
 def compression(section: Section) -> dict[str, Any]:

@@ -6,7 +6,7 @@ Invariant: a value counts as unknown if one of its arguments or converters has n
 import re
 from typing import Final
 
-from balancer.config.checks.foreign_variables import translated
+from balancer.config.checks.foreign_variables import translated, with_optional_query
 from balancer.config.model.value_names import PLACEHOLDER
 from balancer.migration.names import unique
 from balancer.migration.plan import Plan
@@ -16,9 +16,18 @@ VALUE: Final = re.compile(r"%%|%(?:\{[^}]*\})?(?:\[(?P<sample>[^]]*)\]|(?P<short
 _SAMPLE: Final = re.compile(r"([\w.-]+(?:\([^),]*\))?)((?:,.*)?)")
 _CHANGED: Final = re.compile(r"(.*),regsub\(([^,]*),([^,)]*)(?:,([a-z]*))?\)")
 """A value of the request with the converter `regsub`, which replaces a part of the value."""
+_LAST_HOP: Final = re.compile(r"(?i)(?:req\.)?hdr(?:_ip)?\(x-forwarded-for(?:,-1)?\)")
+"""The last address of the list. Clients can forge the earlier ones, which `{header.X-Forwarded-For}` includes."""
 OF_HOST: Final = re.compile(r"(?:,(?:lower|host_only|field\(1,:\)))+")
 """Converters that make a host as `{host}` is: in lower case, and without its port."""
-_SHORT: Final = {"ci": "{client}", "ID": "{request_id}", "HM": "{method}", "HU": "{target}", "fp": "{port}"}
+_SHORT: Final = {
+    "ci": "{client}",
+    "ID": "{request_id}",
+    "fp": "{port}",
+    "HM": "{method}",
+    "HU": "{target}",
+    "HQ": "{query}",
+}
 
 
 def placeholder(sample: str) -> str:
@@ -29,6 +38,8 @@ def placeholder(sample: str) -> str:
         return ""
     if made.lower() in ("{header.host}", "{host}") and OF_HOST.fullmatch(found[2]):
         return "{host}"
+    if made.startswith("{raw_query.") and found[2] == ",url_dec":
+        return made.replace("raw_", "", 1)
     return made if not found[2] or (made, found[2]) == ("{tls.serial}", ",hex") else ""
 
 
@@ -40,7 +51,7 @@ def converted(text: str, plan: Plan) -> tuple[str, list[str]]:
         if found[0] == "%%":
             return "%"
         sample = found["sample"]
-        made = _SHORT.get(found["short"], "") if sample is None else placeholder(sample) or _table(sample, plan)
+        made = _SHORT.get(found["short"], "") if sample is None else _value(sample, plan)
         if not made:
             unknown.append(found[0])
         elif found[0].startswith("%{"):
@@ -48,7 +59,15 @@ def converted(text: str, plan: Plan) -> tuple[str, list[str]]:
         return made or found[0]
 
     literal = PLACEHOLDER.sub(lambda found: found[0] if found["literal"] else f"{{{found[0]}}}", text)
-    return VALUE.sub(ours, literal).replace("?{query}", "{query}"), unknown
+    return with_optional_query(VALUE.sub(ours, literal)), unknown
+
+
+def _value(sample: str, plan: Plan) -> str:
+    if _LAST_HOP.fullmatch(sample):
+        table = {"of": "{header.X-Forwarded-For}", "values_regex": {r"(?:.*,)?\s*(?P<last>[^,]*)": "{last}"}}
+        plan.maps["last_forwarded_for"] = table
+        return "{map.last_forwarded_for}"
+    return placeholder(sample) or _table(sample, plan)
 
 
 def _table(sample: str, plan: Plan) -> str:

@@ -77,6 +77,8 @@ def ask_service(login: dict[str, Any], serving: list[Rule], plan: Plan) -> dict[
     # balancer sends requests to the service.
     if len(serving) > 1 or "pool" not in rule.action:
         raise UnsupportedLoginError(f"{uri} does not only lead to a service")
+    if "to" in rule.settings.get("rewrite", {}):
+        raise UnsupportedLoginError(f"a pattern changes {uri}; write the path for the service in `proxy_pass`")
     fields = dict(rule.headers.request)
     if not all(value for name, value in fields.items() if name.lower() != "early-data"):
         raise UnsupportedLoginError("a field for the service has no counterpart")

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
+from balancer.config.checks.foreign_variables import with_decoded_parameters
 from balancer.config.model.value_names import named
 from balancer.migration.conditions import Condition, UnsupportedConditionError, any_of
 from balancer.migration.matching import both
@@ -19,7 +20,7 @@ from balancer.migration.units import duration, present, seconds
 from balancer.migration.words import flag, use
 
 _UNLESS: Final = "unless"  # a temporary key for the condition that skips the cache; `divided` turns it into a rule
-_IN_EACH_KEY: Final = ("scheme", "host", "header.Host", "port", "method", "path", "query", "target")
+_IN_EACH_KEY: Final = ("scheme", "host", "header.Host", "port", "method", "path", "query", "raw_query", "target")
 _OF_BACKEND: Final = re.compile(r"\$\{?proxy_(?:host|port)\b\}?")  # each of our cache keys already names the pool
 _USUAL: Final = ("200", "301", "302")  # the statuses of `proxy_cache_valid` if it names none
 _ANY: Final = (*_USUAL, "404")
@@ -105,8 +106,8 @@ def _key(text: str, scope: Scope, context: Context) -> str:
     made, unknown = text_of(_OF_BACKEND.sub("", text), scope, context)
     if unknown:
         raise UnsupportedConditionError(f"{unknown[0]} in the key has no counterpart")
-    names = list(named(made))
-    start = "{target}" if {"target", "query"} & set(names) else "{path}"
+    names = list(named(with_decoded_parameters(made)))
+    start = "{target}" if {"target", "query", "raw_query"} & set(names) else "{path}"
     # Numbered groups are left out: they are parts of the path, which the key already contains.
     key = start + "".join(f"{{{name}}}" for name in names if name not in _IN_EACH_KEY and not name.isdigit())
     return "" if key == "{target}" else key
@@ -128,7 +129,7 @@ def _exceptions(scope: Scope, prefix: str, context: Context) -> tuple[list[str],
         made, unknown = text_of(arg, scope, context)
         if cookie := re.fullmatch(r"\$cookie_(\w+)", arg):
             cookies.append(cookie[1])
-        elif any(named(made)) and not unknown and "{query." not in made:
+        elif any(named(made)) and not unknown and "{raw_query." not in made:
             texts.append(made)
             cookies += _cookies_in(made, context)
         elif re.fullmatch(r"\$\w+|\$\{\w+\}|[^$]*", arg):

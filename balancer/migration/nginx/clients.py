@@ -31,7 +31,7 @@ _CHAIN: Final = "If a CDN or proxy stands in front, add it to `trusted_proxies`,
 
 def limit_clients(listener: Listener, servers: list[Scope], plan: Plan) -> None:
     """Set `timeouts` and `limits` of a listener."""
-    timeouts: dict[str, str] = {}
+    timeouts = {"body_idle": "60s", "send": "60s"}  # the defaults of nginx
     limits: dict[str, Any] = {}
     for scope in _shared("keepalive_requests", servers, plan):
         if (count := scope.parsed("keepalive_requests", whole_number)) is not None:
@@ -42,7 +42,9 @@ def limit_clients(listener: Listener, servers: list[Scope], plan: Plan) -> None:
             if name == "keepalive_timeout":
                 use(*filter(seconds, scope.directives[0].args[1:2]))  # it only announces the time to clients
                 limits |= present(max_requests_per_connection=int(time == 0))
-            if time and time != default:
+            if time == default:
+                timeouts.pop(key, None)
+            elif time:
                 timeouts[key] = duration(time, most=most)
     for scope in _shared("large_client_header_buffers", servers, plan):
         words = scope.directives[0].args[:2]

@@ -13,6 +13,7 @@ from balancer.migration.conditions import (
     compared,
     methods,
     opposite,
+    with_escapes_kept,
 )
 from balancer.migration.matching import either, having
 from balancer.migration.nginx.blocks import Directive, Scope
@@ -222,6 +223,7 @@ def _of_request(name: str, method: str, value: str, scope: Scope, context: Conte
         subject = _SUBJECTS[name], ""
     elif kind in _PARTS and part:
         subject = _PARTS[kind], part.replace("_", "-") if kind == "http" else part
+        subject = with_escapes_kept(subject, [value])
     else:
         made, unknown = text_of(f"${name}", scope, context)
         if unknown or "{" not in made:

@@ -34,10 +34,10 @@ def _each(protocols: str, endings: str) -> str:
 
 _TRANSLATED: Final = f"""
     access_log add_header alias allow auth_basic auth_basic_user_file auth_request auth_request_set break
-    client_max_body_size default_type deny disable_symlinks error_page expires fastcgi_param
+    autoindex autoindex_format client_max_body_size default_type deny disable_symlinks error_page expires fastcgi_param
     geo gzip http http2 http2_max_concurrent_streams if include index internal keepalive_time
     limit_except limit_req limit_req_zone listen
-    location log_format map more_set_headers return rewrite root satisfy
+    location log_format map mirror mirror_request_body more_set_headers return rewrite root satisfy
     server server_name set set_real_ip_from ssl ssl_certificate ssl_certificate_key ssl_client_certificate
     ssl_protocols ssl_reject_handshake stream try_files upstream user valid_referers
     brotli client_body_timeout client_header_timeout fastcgi_index health_check keepalive_requests keepalive_timeout
@@ -120,7 +120,7 @@ _NEEDLESS: Final = {
     **with_one_reason(_each("proxy fastcgi grpc", "pass_header"), "clients get the fields of backends"),
     **with_one_reason(
         f"""acme_shared_zone addition_types auth_jwt_claim_set auth_jwt_header_set auth_jwt_key_cache auth_jwt_key_file
-        auth_jwt_key_request auth_jwt_leeway auth_jwt_type autoindex_exact_size autoindex_format autoindex_localtime
+        auth_jwt_key_request auth_jwt_leeway auth_jwt_type autoindex_exact_size autoindex_localtime
         charset_types create_full_put_path dav_access f4f_buffer_size hls_buffers hls_forward_args hls_fragment
         hls_mp4_buffer_size hls_mp4_max_buffer_size image_filter_buffer image_filter_interlace image_filter_jpeg_quality
         image_filter_sharpen image_filter_transparency image_filter_webp_quality js_context_reuse js_engine
@@ -128,7 +128,7 @@ _NEEDLESS: Final = {
         js_fetch_keepalive_timeout js_fetch_max_response_buffer_size js_fetch_protocols js_fetch_proxy js_fetch_timeout
         js_fetch_trusted_certificate js_fetch_verify js_fetch_verify_depth js_import js_include
         js_load_http_native_module js_path js_preload_object js_shared_dict_zone js_var limit_conn_dry_run
-        limit_conn_status limit_conn_zone limit_rate_after limit_zone match min_delete_depth mirror_request_body
+        limit_conn_status limit_conn_zone limit_rate_after limit_zone match min_delete_depth
         mp4_buffer_size mp4_limit_rate mp4_limit_rate_after mp4_max_buffer_size mp4_start_key_frame oidc_provider
         otel_exporter otel_resource_attr otel_service_name otel_span_attr otel_span_name otel_trace_context perl_modules
         perl_require secure_link_md5 session_log_format session_log_zone ssi_last_modified ssi_min_file_chunk
@@ -200,7 +200,6 @@ _MISSING: Final = {
     ),
     **with_one_reason("proxy_cache_min_uses fastcgi_cache_min_uses", "responses are stored at the first request"),
     **with_one_reason("etag if_modified_since max_ranges", "files always have ETag, conditions and ranges"),
-    "autoindex": "folders without an index file are not listed",
     "fastcgi_catch_stderr": "messages of scripts do not count as failures",
     "proxy_http_version": "backends get HTTP/1.1, or HTTP/2 with `protocol: http2` of the pool",
     **with_one_reason("grpc_ssl_verify_depth proxy_ssl_verify_depth", "chains of certificates can have any length"),
@@ -220,7 +219,6 @@ _MISSING: Final = {
     "max_headers": "write `limits.head_bytes` of a listener",
     "merge_slashes": "paths are always compared with single slashes",
     "mgmt": "it belongs to the license of nginx",
-    "mirror": "requests are not copied",
     "otel_trace": "requests are not traced",
     "proxy_pass_request_headers": "all header fields are sent to backends",
     "proxy_redirect": "redirects of backends are translated by `rewrite` alone",
@@ -273,7 +271,7 @@ _OTHER_MISSING: Final = {
     ),
     **with_one_reason("geoip2 geoip2_proxy geoip2_proxy_recursive", "its variables have no value"),
     **with_one_reason("vhost_traffic_status vhost_traffic_status_zone", "the admin API has the metrics"),
-    "fancyindex": "folders without an index file are not listed",
+    "fancyindex": "folders without an index file are not listed; write `listing: on` in `files`",
     "opentracing": "set `tracing` in the new file to send traces",
     **with_one_reason("track_uploads upload_progress", "the progress of uploads is not reported"),
     "rtmp": "only HTTP and TCP are forwarded",

@@ -9,7 +9,7 @@ from balancer.migration.units import duration, present, seconds
 from balancer.migration.words import flag, option, use
 
 _FAILURES: Final = {"error": ("connect_failure", "reset"), "timeout": ("timeout",), "invalid_header": ("reset",)}
-_USUAL: Final = {"connect_failure", "reset", "timeout", 502, 503, 504}  # the default of `retry.when`
+_ONE_ADDRESS: Final = re.compile(r"unix:.*|(?:localhost|[\d.]+|\[.*\]):\d+")
 _ATTEMPTS_MAX: Final = 10
 _EJECTION_MAX: Final = 300  # the default of `max_ejection`, in seconds
 
@@ -27,7 +27,22 @@ def retry(scope: Scope, prefix: str) -> dict[str, Any] | str:
             when.append(int(use(word).removeprefix("http_")))
     if flag(words, "off") or tries == 1:
         return "off"
-    return present(attempts=tries and min(tries, _ATTEMPTS_MAX), when=set(when) != _USUAL and [*dict.fromkeys(when)])
+    return present(attempts=tries and min(tries, _ATTEMPTS_MAX), when=[*dict.fromkeys(when)])
+
+
+def once_per_server(written: dict[str, Any] | str, backends: list[Any]) -> dict[str, Any] | str:
+    """Complete the `retry` of a pool. nginx asks each server at most once, by default after `error` and `timeout`.
+
+    A host name may stand for several servers. This is assumed only if the original has settings for retries.
+    """
+    if isinstance(written, str):
+        return written
+    addresses = [each["address"] if isinstance(each, dict) else each for each in backends]
+    is_counted = all(map(_ONE_ADDRESS.fullmatch, addresses))
+    if len(addresses) == 1 and (is_counted or not written):
+        return {"when": ["connect_failure"]}
+    made = {**written, "when": written.get("when", [*_FAILURES["error"], *_FAILURES["timeout"]])}
+    return made | present(attempts=is_counted and min(made.get("attempts", 0), len(addresses)))
 
 
 def repeats_all_methods(scope: Scope, prefix: str) -> bool:

@@ -20,7 +20,7 @@ DEFAULTS: Final = {
     "x-forwarded-proto": ("$scheme", "$http_x_forwarded_proto", "{scheme}"),
     "x-forwarded-host": ("$host", "$http_host", "$host:$server_port"),
     "x-forwarded-port": ("$server_port",),
-    "x-request-id": ("$request_id", "$http_x_request_id"),
+    "x-request-id": ("$http_x_request_id",),
 }
 # These header fields let applications use X-Accel-Redirect. Without them, applications send their files themselves.
 _FOR_FILES: Final = ("x-sendfile-type", "x-accel-mapping")
@@ -149,6 +149,8 @@ def _request_field(each: Directive, scope: Scope, context: Context, edits: Edits
         return
     made, unknown = text_of(value, scope, context)
     if {value, made} & {*DEFAULTS.get(name.lower(), ())}:
+        if not value.startswith("$http_"):  # this line sends the field, although an earlier one has cleared it
+            edits.request.pop(_key(edits.request, name), None)
         return
     if unknown:
         context.plan.omit(each.place, f"{unknown[0]} has no counterpart, so the field is not set")

@@ -20,7 +20,7 @@ from balancer.migration.logins import UnsupportedLoginError, closed, combined
 from balancer.migration.matching import apart, at_path, both, covers, without_repetitions
 from balancer.migration.nginx.access import ask_service
 from balancer.migration.nginx.headers import keep_private, response_fields
-from balancer.migration.path_changes import PathChange
+from balancer.migration.path_changes import PathChange, pattern_of
 from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Rule
 
 _JUMPS_MAX: Final = 10  # nginx has the same limit
@@ -100,7 +100,7 @@ def at_page(rule: Rule, page: str, plan: Plan, groups: str = "") -> Rule:
             rule.action, rule.settings = dict(_MISSING), {}
         else:
             prefix = rule.match.path[0] if rule.match.path else "/"
-            rule.settings["rewrite"] = {"strip_prefix": prefix, "replace_prefix": path}
+            rule.settings["rewrite"] = {"strip_prefix": prefix, "replace_prefix": path, **pattern_of(own)}
     elif "to" in rule.action.get("redirect", {}):
         rule.action["redirect"]["to"] = target_for(rule.action["redirect"]["to"], groups, page)
     return rule
@@ -122,11 +122,16 @@ class _Jumps:
             return [rule]
         path = login["uri"].partition("?")[0]
         request = Rule(both(Match(hosts=rule.match.hosts), Match(path=[path])), {}, {"jump": Jump(path)})
+        found = self.followed(request)
+        lasting = [each for each in found if not each.needs_login]
         try:
-            rule.settings["forward_auth"] = ask_service(login, self.followed(request), self._plan)
+            rule.settings["forward_auth"] = ask_service(login, lasting, self._plan)
         except UnsupportedLoginError as error:
             del rule.settings["forward_auth"]
             refusal = _with_action(rule, closed(self._plan, _place(rule), error))
+            return [replace(refusal, needs_login=True), rule]
+        if lasting != found:
+            refusal = _with_action(rule, closed(self._plan, _place(rule), "the location of its login is closed"))
             return [replace(refusal, needs_login=True), rule]
         return [rule]
 
@@ -168,7 +173,7 @@ class _Jumps:
                 jump.change.redirect(made)
             is_page = jump.change is None and jump.is_certain and not is_named
             yield at_page(made, jump.to, self._plan, each.match.path_regex) if is_page else made
-            if covers(when, rule.match):
+            if covers(when, rule.match) and not each.needs_login:
                 return
         yield _with_action(rule, _MISSING)
 
@@ -188,7 +193,7 @@ class _Jumps:
         made, place = rule.copy(target.match), _place(rule)
         files, others = made.action["files"], target.action.get("files", {})
         if refuses(target):
-            return [made]
+            return [replace(made, needs_login=target.needs_login)]
         access = _demands(rule, target)
         if access is None:
             return [_with_action(made, closed(self._plan, place, "two locations protect it"))]
@@ -263,6 +268,11 @@ class _Jumps:
                 made.action, made.settings = rule.action, {**rule.settings, **_access(other)}
             elif "files" not in other.action:
                 made = at_page(made, page, self._plan, other.match.path_regex)
+            # nginx jumps only if the index file exists. A route cannot test that, so the protection always applies.
+            serves_others = "jump" in rule.settings or "listing" in files
+            if serves_others and not other.needs_login and (refuses(other) or not adds_no_check(rule, other)):
+                advice = f"it also protects folders that have no {names[0]}, which nginx serves without this check"
+                self._plan.omit(_place(other), advice, Loss.BROKEN)
             made = self._joined(rule, made)
             made.settings = {name: value for name, value in made.settings.items() if name != "internal"}
             made.settings |= {name: rule.settings[name] for name in ("internal",) if name in rule.settings}

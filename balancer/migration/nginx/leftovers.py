@@ -66,6 +66,8 @@ _LEFTOVERS: Final = Leftovers(
         **_keys(_OF_CLIENTS, "*", ONE_LISTENER),
         **_keys("ssl_protocols", "*", "clients need TLS 1.2 or 1.3"),
         "access_log if": "all requests are logged; `skip` of an access log can leave some out",
+        "autoindex *": "write `listing` in `files`",
+        "autoindex_format *": "folders are listed in JSON",
         "client_max_body_size *": "write `max_body` of the route",
         **_keys("more_clear_headers underscores_in_headers", "*", ""),
         "error_page *": "clients get the error itself",
@@ -80,6 +82,7 @@ _LEFTOVERS: Final = Leftovers(
 )
 _SETTINGS: Final = names(
     f"""access_log add_header alias auth_basic_user_file brotli client_max_body_size default_type disable_symlinks
+    autoindex autoindex_format
     error_page expires fastcgi_cache fastcgi_cache_bypass fastcgi_cache_key fastcgi_index fastcgi_no_cache
     fastcgi_param gzip http2 index limit_req_dry_run limit_req_zone log_format more_clear_headers
     more_clear_input_headers more_set_headers more_set_input_headers proxy_cache proxy_cache_bypass proxy_cache_key

@@ -4,6 +4,7 @@ import os
 import re
 from typing import Any, Final
 
+from balancer.config.labels.replacements import regex_rewrite
 from balancer.migration.captured_hosts import for_each_host
 from balancer.migration.conditions import UnsupportedConditionError
 from balancer.migration.logins import UnsupportedLoginError, combined, refusal
@@ -12,6 +13,7 @@ from balancer.migration.nginx import conditions
 from balancer.migration.nginx.access import basic_auth, forward_auth, networks
 from balancer.migration.nginx.blocks import Directive, Scope, located
 from balancer.migration.nginx.cache import cache, ignored_fields
+from balancer.migration.nginx.chosen_backends import by_backend
 from balancer.migration.nginx.compression import compress
 from balancer.migration.nginx.directives import HANDLERS, TO_HTTPS, closing, dismiss, inside, why_closed
 from balancer.migration.nginx.failures import repeats_all_methods
@@ -25,7 +27,7 @@ from balancer.migration.nginx.pools import PROTOCOLS, Target, Upstreams, max_bod
 from balancer.migration.nginx.rate_limits import rate_limits
 from balancer.migration.nginx.text import Context, filled, text_of
 from balancer.migration.path_changes import PathChange, note_lost_slash
-from balancer.migration.patterns import UnsupportedPatternError, path_match, prefix_change, whole
+from balancer.migration.patterns import UnsupportedPatternError, path_match, prefix_change, whole, with_escapes
 from balancer.migration.plan import Loss, Match, Place, Rule
 from balancer.migration.units import present
 from balancer.migration.words import flag, option, use
@@ -37,6 +39,11 @@ _JUMPS: Final = ("auth_request", "index", "mirror", "rewrite", "try_files")
 _WITHOUT_EFFECT: Final = (  # in `proxy_ignore_headers`; with a cache, the last five get a note
     *("x-accel-limit-rate", "x-accel-buffering", "x-accel-charset"),
     *("x-accel-expires", "expires", "cache-control", "set-cookie", "vary"),
+)
+_COPIES: Final = re.compile(r"https?://[^/$]+\$request_uri")
+_ABOUT_COPIES: Final = (
+    "As in nginx, a `mirror` also gets POST and all other methods (`unsafe_methods`). Unlike there, copies have the "
+    "path and the header fields of their route, and none is sent for a body over 1 MiB (`max_body`)."
 )
 _PAGES: Final = (".html", ".htm", ".json", ".txt", ".xml")
 # This lookup table replaces the `?` of a query by `&`, so that the query can be appended to another query.
@@ -50,6 +57,12 @@ _SAME_FILE: Final = re.compile(r"/?\$(\{?(uri|document_uri|fastcgi_script_name|1
 _OWN_ERRORS: Final = re.compile(r"40[0135]|41[34]|429|49\d|5\d\d")  # nginx can answer any request with these statuses
 _FOLDER: Final = re.compile(r"/$|/index\.")
 _SAME_URL: Final = re.compile(r"https://(\$host|\$http_host|\$server_name|[\w.-]+)(?::(\d+|\$\w+))?\$request_uri/?$")
+
+
+def _new_path(pattern: str, to: str) -> dict[str, str] | None:
+    """Return our `rewrite` for one of nginx. Both append the client's query, unless `to` ends with `?`."""
+    to = re.sub(r"(?:\$is_args|[?&])\$args\??$", "", to)
+    return regex_rewrite(with_escapes(pattern), re.sub(r"\$(\d)", r"${\1}", to))
 
 
 class Locations:
@@ -92,7 +105,8 @@ class Locations:
             elif each.name == "rewrite" and len(each.args) > 1:
                 made += self._rewrite(each, scope, match, place, path, content=content)
         else:
-            made += self._protected(self._content(scope, match, place, path), scope) if content else []
+            for chosen, when in by_backend(scope, match, self.context) if content else ():
+                made += self._protected(self._content(chosen, when, place, path), scope)
         if scope.one("internal") is not None:
             if content:
                 self._internal(scope, match, place, path)
@@ -295,10 +309,15 @@ class Locations:
         when = both(match, when)
         if when.path == [NO_PATH]:
             return []
+        is_other = change is None if page is None else not when.path and ".php" not in to
+        if is_other and kind == "break" and content and scope.own("proxy_pass") and (new := _new_path(pattern, to)):
+            rule = self._content(scope, when, place, path)
+            rule.settings |= {"rewrite": new} if "pool" in rule.action else {}
+            return self._protected(rule, scope)
         if page is not None:
             self._note_query(each, to)
         elif change is None:
-            self._lost(each.place, "only prefixes of paths can be replaced")
+            self._lost(each.place, "except with `break` and `proxy_pass`, only prefixes of paths can be replaced")
         moved = PathChange(change.get("strip_prefix", "/"), change.get("replace_prefix", "")) if change else None
         if kind == "break" and content and (page is not None or change is not None):
             rule = self._content(scope, when, place, path)
@@ -310,6 +329,7 @@ class Locations:
                 moved(rule)
                 if "files" in rule.action:  # with the changed path, the index file may belong to another location
                     rule.action["files"]["index"] = []
+                    rule.action["files"].pop("listing", None)  # it would show what an index file hides
                     self.context.plan.omit(each.place, "its folders have no index file")
             return self._protected(rule, scope)
         if change == {}:
@@ -350,43 +370,77 @@ class Locations:
         """
         match, place = rule.match, rule.place or Place("", 0)
         guards = _guards(scope, self.context)
-        names = {each.name for each in guards}
-        one_is_enough = scope.choice("satisfy", "any", "all") == "any" and bool(names) and names <= _OF_SATISFY
-        if one_is_enough and len(guards) > 1:
-            self.context.plan.omit(guards[1].place, "clients need all logins here, although one is enough for nginx")
+        choices = [each for each in guards if each.name in _OF_SATISFY]
+        one_is_enough = scope.choice("satisfy", "any", "all") == "any" and bool(choices)
+        if one_is_enough and len(choices) > 1:
+            self.context.plan.omit(choices[1].place, "clients need all logins here, although one is enough for nginx")
         found = networks(scope, exempt=one_is_enough)
-        if found is None or names - set(_LOGINS):  # all clients are refused before the login
+        if found is None:  # all clients are refused before the login
             dismiss(scope.own(*_LOGINS, "auth_basic_user_file"))
         if found is None and not one_is_enough:
             return [self._rule(match, {"respond": {"status": 403}}, place, scope), rule]
         logins: dict[str, Any] = {}
+        problems: list[tuple[Place, object]] = []
         for guard in guards:
-            if guard.name not in _LOGINS:
-                return [refusal(match, guard.place, why_closed(guard), self.context.plan), rule]
             try:
-                if guard.name == "auth_basic":
+                if guard.name not in _LOGINS:
+                    problems.append((guard.place, why_closed(guard)))
+                elif guard.name == "auth_basic":
                     logins["basic_auth"] = basic_auth(guard, scope, self.context)
                 else:
                     logins["forward_auth"] = forward_auth(scope, self.server, self.context)
             except UnsupportedLoginError as error:
                 dismiss(guards)
-                return [refusal(match, guard.place, error, self.context.plan), rule]
-        satisfy = {"satisfy": "any"} if one_is_enough and found else {}
+                problems.append((guard.place, error))
+        satisfy = {"satisfy": "any"} if one_is_enough and found and logins else {}
         access = combined({**(found or {}), **satisfy, **logins}, rule.settings)
         if access is None:
-            return [refusal(match, place, "two locations protect it", self.context.plan), rule]
-        rule.settings.update(access)
-        return [rule]
+            problems.append((place, "two locations protect it"))
+        rule.settings.update(access or {})
+        return [*(refusal(match, *problem, self.context.plan) for problem in problems), rule]
 
     def _content(self, scope: Scope, match: Match, place: Place, path: str) -> Rule:
         proxy = next((each for each in scope.directives if each.name in PROXIES and each.args), None)
         if proxy is not None:
-            return self._proxied(proxy, scope, match, place, path)
-        for each in scope.own(*HANDLERS):
+            return self._mirrored(self._proxied(proxy, scope, match, place, path), scope)
+        lines = scope.own(*HANDLERS)
+        if lines and all(each.name == "echo" and not re.search(r"^-|\$", " ".join(each.args)) for each in lines):
+            body = "".join(f"{' '.join(map(use, each.args))}\n" for each in lines)
+            return self._return(Directive("return", ["200", body], lines[0].place), scope, match, place)
+        for each in lines:
             self._lost(each.place, f"{HANDLERS[each.name]}, so this part answers with 404")
             use(*each.args)
             return self._rule(match, {"respond": {"status": 404}}, place, scope)
         return self._files(scope, match, place, path)
+
+    def _mirrored(self, rule: Rule, scope: Scope) -> Rule:
+        """Add the pools to which the locations in `mirror` send their copies."""
+        plan = self.context.plan
+        for each in scope.all("mirror") if "pool" in rule.action and not rule.settings.get("scripts") else ():
+            uri = use(*each.args[:1])
+            if uri == "off" or scope.one("internal") is not None:
+                continue
+            found = [one for one in self.server.own("location") if one.args in ([uri], ["=", uri])]
+            inner = Scope(found[0].block or [] if found else [], self.server)
+            proxy = next((one for one in inner.own("proxy_pass") if _COPIES.fullmatch("".join(one.args))), None)
+            if proxy is None or inner.own("if", "return", "rewrite"):
+                plan.omit(each.place, "requests are not copied: its location needs only `proxy_pass URL$request_uri`")
+                continue
+            copy = self._proxied(proxy, inner, Match(path=[uri]), found[0].place, uri)
+            pool = copy.action.get("pool")
+            if pool in (None, rule.action["pool"], rule.settings.get("fallback")):
+                plan.omit(each.place, "requests are not copied: a mirror needs a pool of its own")
+                continue
+            has_body = scope.choice("mirror_request_body", "on", "off") != "off"
+            mirror = {
+                "pool": pool,
+                "host": copy.settings["host"],
+                "unsafe_methods": True,
+                **({} if has_body else {"body": False}),
+            }
+            rule.settings["mirror"] = [*rule.settings.get("mirror", ()), mirror]
+            plan.remark(_ABOUT_COPIES)
+        return rule
 
     def _proxied(self, proxy: Directive, scope: Scope, match: Match, place: Place, path: str) -> Rule:
         to = target(filled(use(proxy.args[0]), scope, self.context))
@@ -529,6 +583,9 @@ class Locations:
             self.context.plan.omit(scope.all("default_type")[0].place, advice)
         if scope.all("index") and index != ["index.html"]:
             files["index"] = index
+        if scope.is_on("autoindex"):
+            is_html = scope.choice("autoindex_format", "html", "json") == "html" or not scope.all("autoindex_format")
+            files["listing"] = {"format": "html" if is_html else "json"}
         rule = self._rule(match, {"files": files}, place, scope)
         rule.settings |= present(rewrite=rewrite)
         self._fallback(rule, scope)
@@ -565,6 +622,7 @@ class Locations:
             use(*(word for word in tries.args if (found := _EXTENSION.fullmatch(word)) and found[1] == extensions[0]))
         if words and not any(_FOLDER.search(word) for word in words):
             files["index"] = []  # requests for folders are treated like requests for missing files
+            files.pop("listing", None)
         page = _PAGE.match(last)
         if last.startswith("@") or page is not None:
             rule.settings["jump"] = Jump(last if page is None else page[0])

@@ -8,7 +8,7 @@ from msgspec import Struct
 from balancer.migration.names import of_backend, unique
 from balancer.migration.nginx.blocks import Directive, Scope, located, number, parsed_option, whole_number
 from balancer.migration.nginx.directives import UPSTREAM, note_omissions
-from balancer.migration.nginx.failures import ejection, health_check, retry
+from balancer.migration.nginx.failures import ejection, health_check, once_per_server, retry
 from balancer.migration.nginx.text import Context
 from balancer.migration.plan import Place, Plan, Pool
 from balancer.migration.stickiness import of_nginx
@@ -62,6 +62,7 @@ class Upstreams:
         self._blocks = {each.args[0]: each for each in http.own("upstream") if each.args}
         self._http = http
         self._names: dict[tuple[str, ...], str] = {}
+        self._defaults: dict[str, dict[str, str]] = {}  # by pool
         self._unset: set[tuple[str, str]] = set()  # pools and keys for which a location has no setting
 
     def pool(
@@ -69,7 +70,8 @@ class Upstreams:
     ) -> str:
         """Return the name of the pool for `to`. `fastcgi` has the settings for PHP, or is None for HTTP."""
         tls = _tls(scope, to.module, context.folder) if to.scheme in ("https", "grpcs") else None
-        key = (to.authority.lower(), str(fastcgi), str(tls), str(to.http2))
+        streams = not fastcgi and not to.http2 and scope.choice("proxy_request_buffering", "on", "off") == "off"
+        key = (to.authority.lower(), str(fastcgi), str(tls), str(to.http2), str(streams))
         if key in self._names:
             return self._names[key]
         block = self._blocks.get(to.authority)
@@ -110,8 +112,16 @@ class Upstreams:
                 plan.omit(proxy.place, f"the pool {name} already has another `{key}`; write a second pool")
             if key in settings and (name, key) in self._unset:
                 plan.remark(f"`{key}` of the pool {name} applies to all its routes, and not only to some locations.")
+        if not tcp:
+            self._defaults.setdefault(name, {"buffer_requests": _BUFFER} if _collects(scope, prefix, plan) else {})
         if check := health_check(scope, plan, tcp=tcp):
             settings["health_check"] = check
+
+    def write_defaults(self, plan: Plan) -> None:
+        """Complete the pools for HTTP with the defaults of nginx, after all locations have set their own values."""
+        for name, defaults in self._defaults.items():
+            settings = plan.pools[name].settings
+            settings |= defaults | {"retry": once_per_server(settings.get("retry", {}), settings["backends"])}
 
     def host(self, to: Target) -> str:
         """Return the Host field that nginx sends by default. "" stands for the address of the backend."""
@@ -132,6 +142,18 @@ def _buffer(scope: Scope, prefix: str) -> str:
     if (prefix, wanted) == ("proxy", "on"):
         return _BUFFER
     return "off" if (prefix, wanted) == ("fastcgi", "off") else ""
+
+
+def _collects(scope: Scope, prefix: str, plan: Plan) -> bool:
+    """Whether nginx collects request bodies for backends with HTTP/1, which then get them with Content-Length."""
+    version = scope.value("proxy_http_version")
+    is_off = scope.choice("proxy_request_buffering", "on", "off") == "off"
+    if prefix == "proxy" and is_off and version in ("", "1.0"):
+        plan.remark(
+            "With HTTP/1.0 to backends, nginx collects chunked bodies despite `proxy_request_buffering off`. Here they "
+            "stay chunked. Add `buffer_requests` to the pool if its backends need Content-Length."
+        )
+    return prefix == "proxy" and not is_off and version != "2"
 
 
 def max_body(scope: Scope) -> int:

@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
+from balancer.config.checks.foreign_variables import with_decoded_parameters
 from balancer.migration.names import of_rate_limit
 from balancer.migration.nginx.blocks import Directive, Scope, number
 from balancer.migration.nginx.directives import inside
@@ -55,6 +56,7 @@ def _limits(each: Directive, scope: Scope, context: Context) -> Iterator[str]:
         return
     option(zone.args, "zone")
     by, unknown = text_of(use(zone.args[0]), scope, context)
+    by = with_decoded_parameters(by)
     if unknown:
         context.plan.omit(each.place, f"requests cannot be limited by {unknown[0]}; choose another `by`")
         return

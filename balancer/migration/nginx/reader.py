@@ -84,6 +84,7 @@ def _translated(directives: list[Directive], plan: Plan, files: SourceFiles) -> 
     upstreams = Upstreams(http)
     for address in dict.fromkeys(address for site in sites for address in site.listens):
         plan.listeners.append(_listener(address, sites, context, upstreams))
+    upstreams.write_defaults(plan)
     for stream in top.own("stream"):
         read_streams(Scope(stream.block or []), context)
     if not plan.listeners and not plan.streams:

@@ -9,7 +9,7 @@ from balancer.config.checks.foreign_variables import translated
 from balancer.config.checks.tables import PATTERNS_MAX
 from balancer.migration.names import unique
 from balancer.migration.nginx.blocks import Directive, Scope
-from balancer.migration.patterns import UnsupportedPatternError, of_query, whole
+from balancer.migration.patterns import UnsupportedPatternError, escaped, whole
 from balancer.migration.plan import Plan
 from balancer.migration.units import present
 from balancer.migration.variables import has_reference
@@ -19,6 +19,7 @@ _ANSWERED: Final = re.compile(r"\$\{?upstream_http_(\w+)\}?")
 # This variable is "" for requests without early data. The balancer accepts no early data, so it is always "" here.
 _NO_EARLY_DATA: Final = re.compile(r"\$\{?ssl_early_data\b\}?")
 _CAPITALS: Final = re.compile(r"\$\{?arg_(\w*[A-Z]\w*)\}?")
+_IS_ARGS: Final = re.compile(r"\$(?:is_args\b|\{is_args\})")
 # The maximum number of replacements, because the value of a variable may contain other variables.
 _ROUNDS_MAX: Final = 5
 
@@ -80,9 +81,12 @@ def from_login(text: str, scope: Scope) -> str | None:
 def text_of(text: str, scope: Scope, context: Context) -> tuple[str, list[str]]:
     """Return `text` with our values of the request, and a list of the variables without a counterpart."""
     text = _NO_EARLY_DATA.sub("", filled(text, scope, context))
-    text = _CAPITALS.sub(lambda found: f"{{query.{found[1]}}}", text)
+    text = _CAPITALS.sub(lambda found: f"{{raw_query.{found[1]}}}", text)
     text = _VARIABLE.sub(lambda found: _from_map(found, context), text)
     made, _ = translated(text)
+    if _IS_ARGS.search(made):
+        context.plan.maps["is_args"] = {"of": "{query}", "values_regex": {".+": "?"}}
+        made = _IS_ARGS.sub("{map.is_args}", made)
     return made, [found[0] for found in _VARIABLE.finditer(made) if not (found[1] or found[2]).isdigit()]
 
 
@@ -112,10 +116,22 @@ def _from_map(found: re.Match[str], context: Context) -> str:
     return f"{{map.{name}}}"
 
 
+def _with_host_patterns(results: dict[str, str]) -> dict[str, str]:
+    """Return the entries of a `map` with `hostnames`. Its wildcards become patterns, in the order of their priority."""
+    wildcards = [key for key in results if key.startswith(("*.", ".")) or (key.endswith(".*") and key[0] != "~")]
+    made = {}
+    for key in sorted(wildcards, key=lambda key: (key.endswith(".*"), -len(key.lstrip("*")))):
+        pattern = escaped(key.strip("*."))
+        start = r".+\." if key[0] == "*" else r"(?:.+\.)?"
+        made[rf"~*^{pattern}\..+$" if key.endswith(".*") else f"~*^{start}{pattern}$"] = results[key]
+    return made | {key: text for key, text in results.items() if key not in (*wildcards, "hostnames")}
+
+
 def _lookup_table(source: str, results: dict[str, str]) -> dict[str, Any] | None:
     """Convert a `map` block into a lookup table. Returns None if a part of the block has no counterpart."""
     of, _ = translated(source)
-    if {"include", "hostnames", "volatile"} & set(results) or _VARIABLE.search(of) or has_reference(of):
+    results = _with_host_patterns(results) if "hostnames" in results else results
+    if {"include", "volatile"} & set(results) or _VARIABLE.search(of) or has_reference(of):
         return None
     made: dict[str, Any] = {"of": of, "values": {}, "values_regex": {}, "default": ""}
     for key, result in results.items():
@@ -128,12 +144,12 @@ def _lookup_table(source: str, results: dict[str, str]) -> dict[str, Any] | None
         if sign is not None:
             try:
                 pattern = key.removeprefix(sign[0])
-                pattern = whole(of_query(pattern) if of == "{query}" else pattern, ignore_case=sign[0] == "~*")
+                pattern = whole(pattern, ignore_case=sign[0] == "~*")
             except UnsupportedPatternError:
                 return None
             made["values_regex"].setdefault(pattern, text)
         elif key == "default":
             made["default"] = text
         else:
-            made["values"]["?" * (of == "{query}" and key != "") + key.removeprefix("\\")] = text
+            made["values"][key.removeprefix("\\")] = text
     return present(**made) if len(made["values_regex"]) <= PATTERNS_MAX else None

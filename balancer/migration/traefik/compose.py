@@ -29,6 +29,15 @@ _USUAL: Final = tuple(
     f"{folder}/traefik.{ending}" for folder in ("/etc/traefik", "") for ending in ("yml", "yaml", "toml")
 )
 _CONFIG_FILE: Final = "configfile"
+_SAMPLES: Final = {
+    "sourcerange|excludedips": "192.0.2.1",
+    "port|average|burst|amount|priority|attempts|seconds|bytes|maxage": "1",
+    "period|interval|timeout": "1s",
+    r"\.enable|\.tls|permanent|passhostheader": "true",
+    "scheme": "https",
+    r"prefix(?:es)?|\.path": "/example",
+}
+"""Maps the endings of labels to valid values."""
 
 Option = tuple[tuple[str, ...], tuple[int, ...], str]
 """An option of a file: the steps of its name, the line of each step, and the value as text."""
@@ -39,7 +48,8 @@ class Service(Struct):
 
     `settings` has the options in the form of traefik.yml. `files` has the paths at which Traefik searches for
     traefik.yml. `volumes` maps paths inside the container to paths on the machine. `labels` has the labels of all
-    services.
+    services. `fill` replaces the variables in a text. `variables` is the environment of the service; a value is "" if
+    it depends on a variable of the machine.
     """
 
     name: str = ""
@@ -47,6 +57,8 @@ class Service(Struct):
     files: list[str] = field(default_factory=list)
     volumes: dict[str, str] = field(default_factory=dict)
     labels: dict[str, dict[str, Scalar]] = field(default_factory=dict)
+    fill: Callable[[str], str] = str
+    variables: dict[str, str] = field(default_factory=dict)
 
     @property
     def streams(self) -> Iterator[Option]:
@@ -68,34 +80,67 @@ def traefik_service(root: Node | None, source: SourceFiles, environment: Environ
     for name, service in nodes.items():
         image = _child(service, "image")
         if isinstance(image, Scalar) and _IMAGE.fullmatch(image.text):
-            labels = {name: dict(_pairs(_child(each, "labels"))) for name, each in nodes.items()}
-            fill = _filler(source, environment)
+            known = _known_values(source, environment)
+            labels = {name: dict(_labels(each, known)) for name, each in nodes.items()}
+            fill = _filler(known, environment)
             made = _service(name, service, labels, fill)
             made.volumes |= _configs(_child(service, "configs"), _child(root, "configs"), fill)
             for path in made.volumes.values():
                 source.mount(path)
+            # The import only names these files, so it needs no permission to read them.
+            secrets = _configs(_child(service, "secrets"), _child(root, "secrets"), fill)
+            made.volumes |= {_secret_path(target): path for target, path in secrets.items()}
+            variables = _pairs(_child(service, "environment"))
+            made.variables = {variable: "" if "$" in value.text else value.text for variable, value in variables}
             return made
     return Service()
 
 
-def _filler(source: SourceFiles, environment: Environment) -> Callable[[str], str]:
-    """Return a function that replaces variables as Compose does, with values from `.env` and the environment."""
+def _secret_path(target: str) -> str:
+    return target if target.count("/") > 1 else f"/run/secrets/{target.lstrip('/')}"
+
+
+def _known_values(source: SourceFiles, environment: Environment) -> Callable[[str], str]:
+    """Return a function that gives the value of a variable, or "". As in Compose, the environment wins over `.env`."""
     path = os.path.join(source.folder, ".env")
-    known = dict(_SET.findall(source.read(path))) if os.path.isfile(path) else {}
+    written = dict(_SET.findall(source.read(path))) if os.path.isfile(path) else {}
+    return lambda name: environment.value(name) or written.get(name, "")
+
+
+def _filler(known: Callable[[str], str], environment: Environment) -> Callable[[str], str]:
+    """Return a function that replaces variables as Compose does."""
 
     def value(found: re.Match[str]) -> str:
         dollar, bare, name, sign, default = found.groups()
         name, usual = bare or name, default if sign == "-" else ""
-        return "$" if dollar else known.get(name) or filled(environment.reference(name, usual, stand_in(name)))
+        return "$" if dollar else known(name) or filled(environment.reference(name, usual, stand_in(name)))
 
     return partial(_VARIABLE.sub, value)
 
 
+def _labels(service: Node, known: Callable[[str], str]) -> Iterator[tuple[str, Scalar]]:
+    """Yield the labels of a service, with the values of their variables. Variables that are not set remain."""
+
+    def value(found: re.Match[str]) -> str:
+        dollar, bare, name, sign, default = found.groups()
+        text = "" if dollar else known(bare or name)
+        return (
+            default * bool(text) if sign == "+" else text.replace("$", "$$") or (default if sign == "-" else found[0])
+        )
+
+    for label, each in _pairs(_child(service, "labels")):
+        yield _VARIABLE.sub(value, label), Scalar(line=each.line, column=1, text=_VARIABLE.sub(value, each.text))
+
+
 def example(label: str, text: str) -> str:
-    """Return the label value `text`, with each variable replaced by a sample value."""
-    if "$" in text and label.lower().endswith("basicauth.users"):
+    """Return the label value `text`, with a value that suits the label for each variable that is not set."""
+    if label.lower().endswith("basicauth.users") and any(not found[1] for found in _VARIABLE.finditer(text)):
         return "user:{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA="
-    return _VARIABLE.sub(lambda found: "$" if found[1] else "example", text)
+    sample = next((sample for ending, sample in _SAMPLES.items() if re.search(f"(?i)(?:{ending})$", label)), "example")
+    if label.lower().endswith((".address", ".url")) and "://" not in text:
+        sample = "http://example"
+    text = re.sub(r"(?<=\w:)\$\{?\w*PORT\b\}?", "8080", text)
+    return _VARIABLE.sub(lambda found: "$" if found[1] else sample, text)
 
 
 def _service(name: str, node: Node, labels: dict[str, dict[str, Scalar]], fill: Callable[[str], str]) -> Service:
@@ -114,7 +159,7 @@ def _service(name: str, node: Node, labels: dict[str, dict[str, Scalar]], fill: 
         text = item.text if isinstance(item, Scalar) else f"{ends.get('source')}:{ends.get('target')}"
         outside, _, inside = fill(text).partition(":")
         volumes |= {inside.partition(":")[0].rstrip("/"): outside} if inside else {}
-    return Service(name, settings, places or list(_USUAL), volumes, labels)
+    return Service(name, settings, places or list(_USUAL), volumes, labels, fill)
 
 
 def _configs(used: Node | None, defined: Node | None, fill: Callable[[str], str]) -> dict[str, str]:

@@ -91,6 +91,7 @@ SERVICES: Final = Table(
         "loadbalancer.sticky.cookie loadbalancer.sticky.cookie.* loadbalancer.healthcheck.* "
         "loadbalancer.passhostheader loadbalancer.serverstransport weighted.services.name weighted.services.weight "
         "weighted.sticky weighted.sticky.* failover.service failover.fallback mirroring.service "
+        "mirroring.mirrors.name mirroring.mirrors.percent mirroring.mirrorbody mirroring.maxbodysize "
         "loadbalancer.passivehealthcheck.failurewindow loadbalancer.passivehealthcheck.maxfailedattempts"
     ),
     needless={
@@ -103,7 +104,6 @@ SERVICES: Final = Table(
         ),
     },
     missing={
-        "mirroring.*": "requests are not copied",
         "loadbalancer.servers.preservepath": "write the path as `replace_prefix` in `rewrite` of the routes",
         "highestrandomweight.*": "write one pool with all backends, and `strategy: consistent_hash`",
         "failover.*": "`fallback` of a route applies if its pool has no usable backend, and not after a status",
@@ -234,9 +234,12 @@ TLS_OPTIONS: Final = Table(
 )
 
 TLS_STORES: Final = Table(
-    translated=names("defaultcertificate.certfile defaultcertificate.keyfile"),
+    translated=names(
+        "defaultcertificate.certfile defaultcertificate.keyfile defaultgeneratedcert.resolver "
+        "defaultgeneratedcert.domain.main defaultgeneratedcert.domain.sans"
+    ),
     needless={},
-    missing={"defaultgeneratedcert.*": "write its names as `tls.acme.hosts` of the listener"},
+    missing={},
     guards={},
 )
 
@@ -306,7 +309,8 @@ ENTRY_POINTS: Final = Table(
 RESOLVERS: Final = Table(
     translated=names(
         "acme.email acme.caserver acme.cacertificates acme.dnschallenge acme.dnschallenge.provider acme.httpchallenge "
-        "acme.httpchallenge.entrypoint acme.tlschallenge acme.keytype"
+        "acme.httpchallenge.entrypoint acme.tlschallenge acme.keytype acme.dnschallenge.resolvers "
+        "acme.dnschallenge.delaybeforecheck acme.dnschallenge.propagation.delaybeforechecks"
     ),
     needless={
         **with_one_reason(
@@ -316,9 +320,8 @@ RESOLVERS: Final = Table(
             "the balancer stores and renews certificates by itself",
         ),
         **with_one_reason(
-            "acme.dnschallenge.delaybeforecheck acme.dnschallenge.disablepropagationcheck acme.dnschallenge.resolvers "
-            "acme.dnschallenge.propagation acme.dnschallenge.propagation.*",
-            "`dns_program` returns when the record is public",
+            "acme.dnschallenge.disablepropagationcheck acme.dnschallenge.propagation acme.dnschallenge.propagation.*",
+            "the balancer waits for the name servers that it can reach",
         ),
     },
     missing={
@@ -358,6 +361,11 @@ OWN: Final = Table(
         **with_one_reason("accesslog accesslog.addinternals accesslog.bufferingsize", _ALWAYS_LOGGED),
         **with_one_reason("log log.nocolor", _ALWAYS_LOGGED),
         **with_one_reason("api api.*", "the dashboard is at the admin address"),
+        **with_one_reason(
+            "checknewversion debug defaultentrypoints insecureskipverify loglevel maxidleconnsperhost "
+            "sendanonymoususage",
+            "Traefik ignores it since version 2",
+        ),
         "core.stricttlsoptions": "hosts with conflicting demands for certificates always get 403",
         **with_one_reason("tcp.* udp.*", "each router for TCP or UDP that is left out is named"),
         "core.defaultrulesyntax": "the rules of Traefik 2 and 3 are both read",

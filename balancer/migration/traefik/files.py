@@ -8,7 +8,7 @@ import re
 import textwrap
 import tomllib
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -18,6 +18,7 @@ from balancer.errors import ConfigError
 from balancer.migration.plan import MigrationError, Place
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.traefik.compose import Option, Service, traefik_service
+from balancer.migration.traefik.templates import chosen_branches
 from balancer.migration.variables import Environment, filled, stand_in
 from balancer.migration.words import Word, use
 
@@ -37,8 +38,8 @@ _VARIABLE: Final = re.compile(
 """A variable in a Go template, with the usual ways to give it a default."""
 _TEMPLATE: Final = re.compile(r"\{\{.*")
 _UNFILLED: Final = (
-    "is a template, which only Traefik can fill; the import fills only `env`, with `default`. Traefik logs the filled "
-    "file with `providers.file.debugLogGeneratedTemplate: true` and `log.level: DEBUG`; import that text"
+    "is a template, which only Traefik can fill; the import fills only `env`, with `default` and `if`. Traefik logs "
+    "the filled file with `providers.file.debugLogGeneratedTemplate: true` and `log.level: DEBUG`; import that text"
 )
 _OWN: Final = re.compile(r"^(?:\s*\[+)?(?i:entrypoints|providers|services)\b", re.MULTILINE)
 _SECTIONS: Final = re.compile(r"^(?:\s*\[+)?(?i:http|tcp|udp|tls)\b", re.MULTILINE)
@@ -47,7 +48,7 @@ _SECTIONS: Final = re.compile(r"^(?:\s*\[+)?(?i:http|tcp|udp|tls)\b", re.MULTILI
 class Entry(Struct):
     """A router, service or other object. `reason` is why its part of the site must stay closed, or "".
 
-    `fallback` is the service that replaces a failed service.
+    `fallback` is the service that replaces a failed service. `mirrors` is the `mirror` of its routes.
     """
 
     place: Place
@@ -55,6 +56,7 @@ class Entry(Struct):
     lines: dict[str, int] = field(default_factory=dict)
     reason: str = ""
     fallback: str = ""
+    mirrors: list[dict[str, Any]] = field(default_factory=list)
 
 
 class TraefikFiles(Struct):
@@ -149,7 +151,7 @@ def _tree(files: SourceFiles, path: str, environment: Environment) -> Node:
         default, quote = found["before"] or found["after"] or "", '"' * bool(found["quoted"])
         return quote + filled(environment.reference(found["name"], default, stand_in(found["name"]))) + quote
 
-    text = _VARIABLE.sub(value, text)
+    text = _VARIABLE.sub(value, chosen_branches(text, name, environment))
     template = _TEMPLATE.search(re.sub(r"(?m)^[ \t]*#.*", "", text))
     if template and not _OWN.search(text):  # Traefik does not fill templates in its own settings
         line = template.string.count("\n", 0, template.start()) + 1

@@ -9,6 +9,7 @@ from balancer.config.labels.definitions import Settings
 from balancer.config.labels.options import LabelError, truth
 from balancer.config.model.acme import public_names
 from balancer.migration.authorities import Authority, order_from
+from balancer.migration.dns_providers import of_lego
 from balancer.migration.http2 import choose_http2
 from balancer.migration.plan import Listener, Match, Plan, Rule, accept_proxy_protocol
 from balancer.migration.traefik.directives import ENCODED_CHARACTERS, LIMITS, OF_AUTHORITIES
@@ -181,6 +182,21 @@ def add_tls(point: Point, found: TraefikFiles, plan: Plan) -> None:
     _add_certificates(point, found, plan)
 
 
+def _label_values(found: TraefikFiles, option: str) -> list[str]:
+    """Return the values that routers in labels have for `option`, which is a pattern."""
+    pattern = re.compile(rf"(?i)traefik\.http\.routers\.[^.]+\.{option}")
+    labels = [each for labels in found.service.labels.values() for each in labels.items()]
+    return [found.service.fill(value.text) for label, value in labels if pattern.fullmatch(label)]
+
+
+def _names_in_labels(found: TraefikFiles) -> tuple[list[str], list[str]]:
+    """Return the names that labels order with `tls.domains`, and the hosts in the rules of labels."""
+    lists = _label_values(found, r"tls\.domains\[\d+\]\.(?:main|sans)(?:\[\d+\])?")
+    calls = [call for rule in _label_values(found, "rule") for call in re.findall(r"\bHost\(([^)]*)\)", rule)]
+    ordered = [name.lower() for text in lists for name in re.findall(r"[\w*.-]+", text)]
+    return ordered, [name.lower() for call in calls for name in re.findall(r"[\w.-]+", call)]
+
+
 def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     """Add Traefik's certificate files to a listener. If Traefik orders certificates, the listener does so too."""
     listener = point.listener
@@ -193,9 +209,21 @@ def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     listener.hosts = sorted({host for rule in listener.rules for host in rule.match.hosts})
     used = [point.tls_of(router) or {} for router in (*found["http.routers"].values(), point.entry)]
     domains = [name for each in used for key in each if key.startswith("domains") for name in names(each, key)]
+    ordered, labelled = _names_in_labels(found) if "containers" in plan.settings else ([], [])
+    domains += [name for name in ordered if name not in labelled]
+    generated = section(usual.settings, "defaultgeneratedcert") or {} if usual else {}
+    domains += [name for key in ("domain.main", "domain.sans") for name in names(generated, key)]
     wildcards = [name[1:] for name in domains if name.startswith("*.")]
-    hosts = [host for host in public_names(listener.hosts) if f".{host.partition('.')[2]}" not in wildcards]
-    chosen = [name for each in used for name in names(each, "certresolver")] + list(found["certificatesresolvers"])
+    # A list of hosts ends the automatic choice, so it must have those of the containers, too.
+    wanted = [*listener.hosts, *(labelled if domains else ())]
+    hosts = [host for host in public_names(wanted) if f".{host.partition('.')[2]}" not in wildcards]
+    chosen = [name for each in used for name in names(each, "certresolver")]
+    chosen += [
+        *names(generated, "resolver"),
+        *_label_values(found, r"tls\.certresolver"),
+        *found["certificatesresolvers"],
+    ]
+    chosen = [name for name in chosen if name in found["certificatesresolvers"]] or chosen
     has_labels = "containers" in plan.settings and not listener.certificates
     if not has_labels and not (chosen and (hosts or domains)):
         return
@@ -207,7 +235,12 @@ def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     resolver = resolvers.get(chosen[0] if chosen else "", Entry(found.own.place))
     acme = section(resolver.settings, "acme") or {}
     known = {field: use(acme[option]) for option, field in OF_AUTHORITIES.items() if option in acme}
-    order_from(Authority(resolver.place, **known), listener, hosts, domains, plan)
+    dns = of_lego(known.get("dns_provider", ""), found.service.variables, found.service.outside)
+    delays = [acme.get(f"dnschallenge.{key}", "") for key in ("propagation.delaybeforechecks", "delaybeforecheck")]
+    dns.wait(names(acme, "dnschallenge.resolvers"), use(*filter(None, delays)))
+    order_from(Authority(resolver.place, dns=dns, **known), listener, hosts, domains, plan)
+    if "containers" in plan.settings and "hosts" in listener.tls["acme"]:
+        plan.remark("Only the names in `tls.acme.hosts` get certificates. Add the names of further containers there.")
     use(acme.get("httpchallenge.entrypoint", ""))  # each listener for http answers the challenge
     # With this challenge, port 80 may be closed. The authority cannot pass a check of client certificates.
     if section(acme, "tlschallenge") and not section(acme, "httpchallenge") and "client_ca" not in listener.tls:

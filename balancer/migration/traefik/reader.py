@@ -96,6 +96,7 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
         _place_containers(found, points, plan)
     if "containers" in plan.settings:
         routers.check_labels(files.name(files.main))
+        _note_priorities(found, plan)
     for entry in found["tcp.routers"].values():
         plan.omit(entry.place, "write a listener with `tcp` for it", Loss.BROKEN)
     add_udp(found, plan)
@@ -238,3 +239,14 @@ def _place_containers(found: TraefikFiles, points: dict[str, Point], plan: Plan)
     for listener in empty:
         listener.rules.append(Rule(Match(), {"respond": {"status": 404}}, name=_LAST, notes=notes))
     plan.listeners.sort(key=lambda listener: listener not in empty)  # this moves the new route to the end of the file
+
+
+def _note_priorities(found: TraefikFiles, plan: Plan) -> None:
+    """Name the routers that containers probably outrank in Traefik: those for all hosts, or with a lowered priority."""
+    redirects = {rule.place for listener in plan.listeners for rule in listener.rules if rule.to_https}
+    for entry in (each for each in found["http.routers"].values() if each.place not in redirects):
+        rule, priority = entry.settings.get("rule", ""), entry.settings.get("priority", "").strip()
+        rank = int(priority) if re.fullmatch(r"-?\d{1,19}", priority) and int(priority) else len(rule)
+        if rank < len(rule) or (rank == len(rule) and "Host(" not in rule):
+            advice = "it comes before all containers, whatever their priority; `containers.before` changes this"
+            plan.omit(entry.place, advice, Loss.BROKEN)

@@ -2,22 +2,24 @@
 
 import re
 from collections.abc import Iterator
+from copy import copy, deepcopy
 from typing import Any, Final
 
 from msgspec import convert
+from msgspec.structs import replace
 
 from balancer.config.labels.access_middlewares import USERS_FILE
 from balancer.config.labels.checked import Checker
 from balancer.config.labels.container import Container
 from balancer.config.labels.definitions import Definition, Definitions, LabelProblem, Settings
-from balancer.config.labels.draft import CLIENT
+from balancer.config.labels.draft import CLIENT, in_a_row
 from balancer.config.labels.file_names import with_file_names
 from balancer.config.labels.options import LabelError
 from balancer.config.labels.services import pool_of
 from balancer.config.labels.translation import EntryPoint, Surroundings, translate, written_routers
 from balancer.config.model.containers import Containers
 from balancer.migration.http2 import accept_grpc
-from balancer.migration.logins import COUNTS_ALL, close, closed
+from balancer.migration.logins import COUNTS_ALL, close, refusal
 from balancer.migration.matching import apart
 from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Pool, Rule
 from balancer.migration.traefik.compose import STREAM, example
@@ -29,6 +31,11 @@ from balancer.migration.words import use
 _OF_LISTENERS: Final = (*ACCESS, "compress", "cors", "rate_limits", "max_body")
 _ACTIONS: Final = ("pool", "redirect", "respond")
 _TO_HTTPS: Final = re.compile(r"https://\{host\}(?::(\d+))?\{target\}")
+_BUFFER: Final = "1GiB"  # larger bodies are sent as they arrive
+_ABOUT_COPIES: Final = (
+    "As in Traefik, a `mirror` also gets POST and all other methods (`unsafe_methods`). No copy is sent for a body "
+    "over its `max_body`, which is 1 MiB by default and at most 16 MiB."
+)
 _NOOP: Final = 418  # the status of the service noop@internal
 
 
@@ -40,6 +47,7 @@ class Routers:
         self._points = points
         self._plan = plan
         self._checker = Checker()
+        self._buffered: set[str] = set()  # the pools behind a middleware `buffering`
         self._known = Definitions((), Containers())
         for name, entry in found["http.middlewares"].items():
             self._known.middlewares[name] = _definition(name, entry.settings)
@@ -50,8 +58,8 @@ class Routers:
     def add(self) -> None:
         """Add the rules of all routers to their listeners.
 
-        A router and its entry point may both have access settings. The router then answers 403, but only at this entry
-        point.
+        A router and its entry point may both have passwords or networks. The router then answers 403, but only at
+        this entry point.
         """
         routers = self._found["http.routers"]
         for point in self._points.values():
@@ -63,11 +71,22 @@ class Routers:
                     rule.headers.response.pop(field, None)
                 if CLIENT[0] in shared.get("request", {}):
                     _without_client(rule)
+                if "forward_auth" in rule.settings:  # it replaces the services of the listener, so it repeats them
+                    first = deepcopy(point.listener.settings.get("forward_auth"))
+                    rule.settings["forward_auth"] = in_a_row(first, rule.settings["forward_auth"])
                 point.listener.rules.append(rule)
         for entry in routers.values():
             if not any(point.serves(entry) for point in self._points.values()):
                 advice = "no listener serves it: its entry point is missing, or only one of the two has `tls`"
                 self._plan.omit(entry.place, advice, Loss.BROKEN)
+        for name in self._buffered:
+            self._plan.pools[name].settings["buffer_requests"] = _BUFFER
+            self._plan.remark("`buffering` becomes `buffer_requests`, which applies to all routes of a pool.")
+
+    def _buffers(self, router: Entry) -> bool:
+        """Whether Traefik collects the request bodies of a router, so that backends get them with Content-Length."""
+        used = [self._known.middlewares.get(name) for name in self._unchained(names(router.settings, "middlewares"))]
+        return any(key.startswith("buffering") for each in used if each is not None for key in each.settings)
 
     def _share_middlewares(self, point: Point) -> None:
         """Move the middlewares of an entry point to its listener. They then also apply to the routes of containers."""
@@ -94,8 +113,8 @@ class Routers:
             options |= {"entrypoints": place, "tls": str(point.tls_of(entry) is not None).lower()}
             self._known.routers[name] = _definition(name, options)
         problems: list[LabelProblem] = []
-        around = self._around(Containers(entry_points={place: place}))
-        for router in written_routers(self._known, around, self._checker, problems):
+        around = self._around(Containers(entry_points={place: place}), joined="forward_auth")
+        for router in list(written_routers(self._known, around, self._checker, problems)):
             entry = routers[router.container]
             used = [entry]
             for option, kind in (("middlewares", "http.middlewares"), ("service", "http.services")):
@@ -105,6 +124,9 @@ class Routers:
             rules = [_rule(route, entry.place) for route in self._routes(router.parts, entry.place)]
             # The last rule has the condition of the whole router. Earlier rules cover only some of its paths.
             whole = rules[-1].match
+            if reasons:
+                yield replace(refusal(whole, entry.place, reasons[0], self._plan), name=f"{rules[-1].name}-closed")
+                rules = self._opened(router.container, entry.place, around) if router.is_closed else rules
             for rule in rules:
                 prefix = rule.settings.get("rewrite", {}).get("strip_prefix", "/")
                 if not prefix.endswith("/") and not apart(whole, Match(path=[f"{prefix}x"])):
@@ -112,16 +134,36 @@ class Routers:
                     self._plan.remark(f"The prefix {longer}, unlike in Traefik.")
                 if "rate_limits" in rule.settings and {"basic_auth", "forward_auth"} & set(rule.settings):
                     self._plan.omit(entry.place, COUNTS_ALL)
-                if not reasons and rule.action.get("pool") in self._found["http.services"]:
+                if rule.action.get("pool") in self._found["http.services"]:
                     self._add_fallback(rule)
-                if reasons:
-                    action = closed(self._plan, entry.place, reasons[0], body="")
-                    rule = Rule(rule.match, action, name=rule.name, place=entry.place)
+                    self._buffered |= {rule.action["pool"]} if self._buffers(entry) else set()
+                    self._add_mirrors(rule)
                 yield rule
         for problem in problems:
             at = routers[problem.container].place
             if not any(each.place == at and each.loss is Loss.CLOSED for each in self._plan.omissions):
                 self._plan.omit(at, problem.text, Loss.BROKEN)
+
+    def _opened(self, name: str, place: Place, around: Surroundings) -> list[Rule]:
+        """Return the rules of a closed router without the middlewares that close it. Empty if it has other problems."""
+        known = copy(self._known)
+        settings = known.routers[name].settings
+
+        def parts(middlewares: list[str]) -> list[dict[str, Any]]:
+            known.routers = {name: _definition(name, {**settings, "middlewares": ",".join(middlewares)})}
+            return [each.parts for each in written_routers(known, around, self._checker, []) if not each.is_closed]
+
+        kept: list[str] = []
+        for middleware in self._unchained(names(settings, "middlewares")):
+            kept += [middleware] if parts([*kept, middleware]) else []
+        return [_rule(route, place) for each in parts(kept) for route in self._routes(each, place)]
+
+    def _unchained(self, middlewares: list[str], outer: tuple[str, ...] = ()) -> Iterator[str]:
+        """Yield `middlewares`, with the members of each chain in its place. `outer` are the chains around them."""
+        for name in middlewares:
+            found = self._known.middlewares.get(name)
+            members = names(found.settings, "chain.middlewares") if found is not None and name not in outer else []
+            yield from self._unchained(members, (*outer, name)) if members else [name]
 
     def _add_fallback(self, rule: Rule) -> None:
         """If the rule's service is a `failover`, let its second service get the requests when the first one fails."""
@@ -139,6 +181,23 @@ class Routers:
         if reason:
             self._plan.omit(service.place, f"{name} does not replace it when it fails: {reason}", Loss.BROKEN)
 
+    def _add_mirrors(self, rule: Rule) -> None:
+        """If the rule's service is a `mirroring`, let its other services get copies of the requests."""
+        services = self._found["http.services"]
+        service = services[rule.action["pool"]]
+        for mirror in service.mirrors:
+            name = mirror["pool"]
+            reason = services[name].reason if name in services else "there is no such service"
+            try:
+                if not reason:
+                    add_pool(name, pool_of(self._known.services[name].settings), self._found, self._plan)
+                    rule.settings["mirror"] = [*rule.settings.get("mirror", ()), dict(mirror)]
+                    self._plan.remark(_ABOUT_COPIES)
+            except LabelError as error:
+                reason = str(error)
+            if reason:
+                self._plan.omit(service.place, f"{name} gets no copies: {reason}")
+
     def _routes(self, parts: dict[str, Any], place: Place) -> list[dict[str, Any]]:
         """Return the routes in `parts`, which belong to one router. The plan gets the pools and other parts."""
         parts = with_file_names(parts)
@@ -153,11 +212,11 @@ class Routers:
         routes: list[dict[str, Any]] = parts["routes"]
         return routes
 
-    def _around(self, settings: Containers) -> Surroundings:
-        """Describe the listeners in the form that the package `labels` needs."""
+    def _around(self, settings: Containers, joined: str = "") -> Surroundings:
+        """Describe the listeners in the form that the package `labels` needs. Routers may add to the key `joined`."""
         points = []
         for each in (point.listener for point in self._points.values()):
-            guards: dict[str, str] = {key: key for key in ACCESS if key in each.settings}
+            guards: dict[str, str] = {key: key for key in ACCESS if key in each.settings and key != joined}
             proxied = "trusted_proxies" in each.settings
             points.append(EntryPoint(each.name, tls=each.secure, proxied=proxied, guarded=guards))
         return Surroundings(settings, tuple(points))

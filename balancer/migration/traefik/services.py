@@ -10,10 +10,12 @@ from balancer.migration.plan import Loss, Plan, Pool
 from balancer.migration.traefik.directives import OF_POOLS, OF_TRANSPORTS, TLS_OF_POOLS
 from balancer.migration.traefik.files import Entry, TraefikFiles
 from balancer.migration.traefik.points import section, switch
+from balancer.migration.units import byte_size
 from balancer.migration.variables import with_port
 from balancer.migration.words import use
 
 _SERVER: Final = "loadbalancer.servers["
+_COPIED_MAX: Final = 16 << 20  # the largest `max_body` of a mirror
 _SINGLE: Final = ("mirroring.service", "failover.service")
 
 
@@ -50,12 +52,27 @@ def join_services(services: dict[str, Entry], key: str = "url") -> None:
         elif members:
             sticky = {key: value for key, value in entry.settings.items() if key.startswith("weighted.sticky")}
             entry.fallback = entry.settings.get("failover.fallback", "").removesuffix("@file")
+            entry.mirrors = _mirrors(entry.settings)
             entry.settings = shared[0] | {key.replace("weighted", "loadbalancer"): sticky[key] for key in sticky}
             weights = _weights([(members[name], _listed(settings, _SERVER)) for name, settings in inner.items()], key)
             for index, (url, weight) in enumerate(weights.items()):
                 entry.settings[f"{_SERVER}{index}].{key}"] = url
                 if len(set(weights.values())) > 1:
                     entry.settings[f"{_SERVER}{index}].weight"] = str(weight)
+
+
+def _mirrors(settings: Settings) -> list[dict[str, Any]]:
+    """Return `mirror` for a `mirroring` service. In Traefik, a mirror without `percent` gets nothing."""
+    shared: dict[str, Any] = {"unsafe_methods": True}
+    if settings.get("mirroring.mirrorbody", "").lower() == "false":
+        shared["body"] = False
+    if (size := settings.get("mirroring.maxbodysize", "")).isdecimal():
+        shared["max_body"] = byte_size(min(max(int(size), 1), _COPIED_MAX))
+    mirrors = [each for each in _listed(settings, "mirroring.mirrors[") if each.get("percent", "0") != "0"]
+    return [
+        {"pool": each.get("name", "").removesuffix("@file"), "share": f"{each['percent']}%", **shared}
+        for each in mirrors
+    ]
 
 
 def _weight(options: Settings) -> int:

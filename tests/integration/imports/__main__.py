@@ -8,7 +8,7 @@ import argparse
 import sys
 from collections import Counter
 
-from tests.integration.imports.campaign import PRODUCTS, SITES, Verdict, run
+from tests.integration.imports.campaign import PRODUCTS, SITES, Verdict, run, run_empty
 from tests.integration.imports.judge import Result
 from tests.integration.imports.report import findings, summary
 
@@ -20,11 +20,17 @@ def main() -> int:
     parser.add_argument("--sites", type=int, default=3000, metavar="N", help="default: 3000")
     parser.add_argument("--first", type=int, default=1, metavar="SEED", help="the seed of the first file (default: 1)")
     parser.add_argument("--explain", type=int, default=3, metavar="N", help="print N sites of each kind (default: 3)")
+    parser.add_argument("--closed", action="store_true", help="close a part of each site, and open it after the import")
+    parser.add_argument("--empty", action="store_true", help="try only the product's defaults; takes over two minutes")
     options = parser.parse_args()
     shown: Counter[Result] = Counter()
     verdicts: list[Verdict] = []
-    for seed in range(options.first, options.first - (-options.sites // SITES)):
-        for verdict in run(options.product, seed):
+    for seed in [0] if options.empty else range(options.first, options.first - (-options.sites // SITES)):
+        for verdict in (
+            run(options.product, seed, closes=options.closed)
+            if not options.empty
+            else run_empty(options.product, waits=True)
+        ):
             verdicts.append(verdict)
             for result, text in findings(verdict, seed):
                 if shown[result] < options.explain:

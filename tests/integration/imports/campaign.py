@@ -1,20 +1,32 @@
 """Runs an original product and the import of its configuration side by side, and sends both the same requests."""
 
 import json
-import shutil
 import socket
 import tempfile
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
 from types import ModuleType
 
 from balancer.migration.importing import Imported, import_file
-from tests.integration.imports import caddy, haproxy, nginx, traefik
-from tests.integration.imports.judge import Result, Seen, compare, seen
-from tests.integration.imports.sites import KEY, LONGER, RELEASE, USER, Asked, Site, Surroundings
+from tests.integration.imports import caddy, empty, haproxy, nginx, traefik
+from tests.integration.imports.closed_parts import offending, opened
+from tests.integration.imports.judge import Result, Seen, compare, seen, with_arrivals
+from tests.integration.imports.sites import (
+    FAULT,
+    KEY,
+    LONGER,
+    NEAR,
+    RELEASE,
+    USER,
+    Asked,
+    Site,
+    Surroundings,
+    unusual_requests,
+)
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.scripted import PATIENCE, CutError, Message, Origin, Talk, ok
 from tests.support.network.ports import free_ports
@@ -72,25 +84,68 @@ def _is_longer(target: str) -> bool:
     return target.partition("?")[0].endswith(LONGER)
 
 
-def run(product: str, seed: int, count: int = SITES) -> list[Verdict]:
-    """Try one file with random sites. The same seed gives the same sites."""
+def run(product: str, seed: int, count: int = SITES, *, closes: bool = False) -> list[Verdict]:
+    """Try one file with random sites. The same seed gives the same sites.
+
+    With `closes`, the import gets each site with a line that closes a part of it, and these parts are then opened.
+    """
+    made, rng = PRODUCTS[product], Random(f"{product} {seed}")
+    with _surroundings() as (around, backends), PhpFpm(around.folder):
+        around.fill()
+        sites = [made.site(rng, number, around) for number in range(count)]
+        sites = [replace(site, requests=site.requests + unusual_requests(site)) for site in sites]
+        texts = made.files(sites, around)
+        imported = _imported(made, texts, around)
+        text = imported.text
+        if closes and "-closed" in text:  # opening would also affect the parts that were closed without such lines
+            notes = {site.host: " ".join(_notes(imported, site, texts)) for site in sites}
+            sites = [site for site in sites if "stays closed" not in notes[site.host]]
+        if closes:
+            changed = made.files([offending(product, site, rng) for site in sites], around)
+            text = opened(_imported(made, changed, around).text)
+            _write(texts, around)
+        verdicts = [Verdict(site, notes=_notes(imported, site, texts), remarks=imported.remarks) for site in sites]
+        _try(made, text, verdicts, around, backends)
+        return verdicts
+
+
+def run_empty(product: str, *, waits: bool = False) -> list[Verdict]:
+    """Try a file that names only a port and a backend. With `waits`, one answer takes more than a minute."""
     made = PRODUCTS[product]
-    folder = Path(tempfile.mkdtemp(prefix="imports-"))
-    try:
-        with Origin() as first, Origin() as second, Origin() as login, PhpFpm(folder):
-            first.fallback = second.fallback = _tell
-            login.fallback = _login
-            around = Surroundings(free_ports(1)[0], (first.port, second.port), login.port, folder)
-            around.fill()
-            rng = Random(f"{product} {seed}")
-            sites = [made.site(rng, number, around) for number in range(count)]
-            return list(_tried(made, sites, around))
-    finally:
-        shutil.rmtree(folder)
+    with _surroundings() as (around, backends):
+        texts = empty.files(product, around)
+        site = Site("s0.example", tuple(texts.values()), empty.REQUESTS + empty.SLOW * waits)
+        verdicts = [Verdict(site)]
+        _try(made, _imported(made, texts, around).text, verdicts, around, backends)
+        return verdicts
+
+
+@contextmanager
+def _surroundings() -> Iterator[tuple[Surroundings, list[Origin]]]:
+    """Yield what sites can use, and its two backends."""
+    with (
+        tempfile.TemporaryDirectory(prefix="imports-") as folder,
+        Origin() as first,
+        Origin() as second,
+        Origin() as login,
+    ):
+        first.fallback = second.fallback = _tell
+        login.fallback = _login
+        around = Surroundings(free_ports(1)[0], (first.port, second.port), login.port, Path(folder))
+        yield around, [first, second]
 
 
 def _tell(talk: Talk, request: Message) -> bool:
-    """Answer with the request that arrived, or release a file."""
+    """Answer with the request that arrived, release a file, or fail as the request says."""
+    fault = request.field(FAULT)
+    if fault == "reset":
+        talk.reset()
+        return False
+    if fault.isdecimal():
+        talk.send(ok(b"", status=f"{fault} Failed"))
+        return True
+    if fault:
+        time.sleep(float(fault.removesuffix("s")))
     target = request.line.split()[1]
     if target.startswith(f"{RELEASE}/"):
         talk.send(ok(b"", f"X-Accel-Redirect: {target.removeprefix(RELEASE)}", "Content-Type: text/plain"))
@@ -108,28 +163,35 @@ def _login(talk: Talk, request: Message) -> bool:
     return True
 
 
-def _tried(made: ModuleType, sites: Sequence[Site], around: Surroundings) -> Iterator[Verdict]:
-    theirs, (ours,) = around.port, free_ports(1)
-    path = around.folder / made.FILE
-    texts = made.files(sites, around)
+def _write(texts: Mapping[str, str], around: Surroundings) -> None:
     for name, text in texts.items():
         (around.folder / name).write_text(text)
-    imported = import_file(str(path), "", {})
-    process = made.start(path)
+
+
+def _imported(made: ModuleType, texts: Mapping[str, str], around: Surroundings) -> Imported:
+    _write(texts, around)
+    return import_file(str(around.folder / made.FILE), "", {})
+
+
+def _try(made: ModuleType, text: str, verdicts: list[Verdict], around: Surroundings, backends: list[Origin]) -> None:
+    """Start the original and a balancer with the configuration `text`, and fill the verdicts."""
+    theirs, (ours,) = around.port, free_ports(1)
+    process = made.start(around.folder / made.FILE)
     daemon = None
     try:
-        daemon = Daemon(imported.text.replace(f":{theirs}", f":{ours}"), around.folder)
+        daemon = Daemon(text.replace(f":{theirs}", f":{ours}"), around.folder)
         assert wait_until(lambda: process.poll() is not None or _listens(theirs), PATIENCE)
         assert process.poll() is None, f"the original refuses its file: {_log(around.folder)}"
-        clients = _Client(theirs), _Client(ours)
-        for site in sites:
-            verdict = Verdict(site, notes=_notes(imported, site, texts), remarks=imported.remarks)
-            for asked in site.requests:
-                found = [client.ask(site.host, asked) for client in clients]
+        clients = _Client(theirs, backends), _Client(ours, backends)
+        if made is traefik:  # it listens before it has read its routers
+            assert wait_until(lambda: clients[0].ask(traefik.READY, Asked("/", NEAR)).status != 404, PATIENCE)
+        for verdict in verdicts:
+            host = verdict.site.host
+            for asked in verdict.site.requests:
+                found = [client.ask(host, asked) for client in clients]
                 if any(asked.slashed.target == each.location for each in found):  # clients follow such redirects
-                    found = [client.ask(site.host, asked.slashed) for client in clients]
+                    found = [client.ask(host, asked.slashed) for client in clients]
                 verdict.add(asked, *found)
-            yield verdict
     finally:
         if daemon is not None:
             daemon.kill()
@@ -163,17 +225,27 @@ def _listens(port: int) -> bool:
 class _Client:
     """Clients of one server. They keep their connections."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, backends: Sequence[Origin]) -> None:
+        self._backends = backends
         self._port = port
         self._talks: dict[str, Talk] = {}  # by the address of the client
 
     def ask(self, host: str, asked: Asked) -> Seen:
-        """Return what the client sees."""
+        """Return what the client and the backends see."""
+        known = [len(backend.requests) for backend in self._backends]
+        found = self._answer(host, asked)
+        arrived = [each for backend, at in zip(self._backends, known, strict=True) for each in backend.requests[at:]]
+        return with_arrivals(found, [each for each in arrived if each.field("x-probe")])  # health checks lack it
+
+    def _answer(self, host: str, asked: Asked) -> Seen:
+        asked = replace(asked, fields=(*asked.fields, ("X-Probe", "1")))
         while True:
             fresh = asked.source not in self._talks
             if fresh:
                 address = ("127.0.0.1", self._port)
-                self._talks[asked.source] = Talk(socket.create_connection(address, PATIENCE, (asked.source, 0)))
+                self._talks[asked.source] = Talk(
+                    socket.create_connection(address, PATIENCE, (asked.source, 0)), 3 * PATIENCE
+                )
             talk = self._talks[asked.source]
             try:
                 answer = talk.send(asked.text(host)).response(asked.method)

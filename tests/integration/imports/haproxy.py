@@ -61,7 +61,7 @@ def start(path: Path) -> subprocess.Popen[bytes]:
 
 def files(sites: Sequence[Site], around: Surroundings) -> dict[str, str]:
     """Return the text of a file with these sites, and the texts of the files that it names."""
-    everywhere = Random(sites[0].parts[1]).choice(_EVERYWHERE)
+    everywhere = Random(repr(sites[0].requests)).choice(_EVERYWHERE)
     text = f"""
 defaults usual
     mode http
@@ -198,6 +198,7 @@ def _backend(rng: Random, name: str, path: str, around: Surroundings) -> str:
         "http-response add-header X-Site more",
         "http-response set-header X-Site usual unless { res.hdr(X-Site) -m found }",
         f"http-request set-log-level silent if {rng.choice(_TESTS)}",
+        "http-request del-header X-Forwarded-Proto\n    http-request set-header X-Forwarded-Proto http",
         "retries 2",
         "retry-on conn-failure 503",
         "timeout server 45s",

@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 
@@ -13,8 +14,11 @@ BARE_FOLDER = "/static"  # it has a file, but no index
 CLOSED = 0  # in place of a status, if the connection was closed without an answer
 _FIELDS = ("location", "cache-control", "x-frame-options", "x-site", "content-security-policy")
 _RECEIVED = ("host", "x-real-ip", "x-kind", "x-key")
+_RELIED_ON = ("content-length", "x-forwarded-for", "x-forwarded-proto")
+"""Backends must get these fields if the original sends them. They may also get them otherwise."""
 _REPEATED = {301: 308, 302: 307}
 """For GET, these redirects mean the same: clients send a GET again, and remember the new URL equally long."""
+_LISTING = re.compile(rb"<title>Index of |Served with\s+<a ")  # each product has its own look
 _OWN_HOST = re.compile(r"https?://s\d+\.example(:\d+)?(?=/)")
 
 
@@ -36,6 +40,8 @@ class Seen:
     fields: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
     received: str = ""  # by the backend
+    arrivals: int = 0  # how often backends got the request
+    relied_on: frozenset[str] = frozenset()  # the fields of _RELIED_ON that the backend got
 
     @property
     def location(self) -> str:
@@ -68,11 +74,25 @@ def seen(answer: Message | None, method: str = "GET") -> Seen:
         if answer.status in (302, 307) and fields.get("cache-control") == "no-cache":
             del fields["cache-control"]  # clients store such a redirect only if it says so
         status = _REPEATED.get(answer.status, answer.status) if method == "GET" else answer.status
-        return Seen(status, tuple(fields.items()), answer.body if answer.status == 200 else b"")
+        body = b"listing" if _LISTING.search(answer.body) else answer.body
+        if body == b"listing" and "nonce-" in fields.get("content-security-policy", ""):
+            # This policy is for the scripts in Caddy's own page.
+            return seen(replace(answer, fields=[each for each in answer.fields if "nonce-" not in each[1]]), method)
+        return Seen(status, tuple(fields.items()), body if answer.status == 200 else b"")
     told = json.loads(answer.body or b'{"line": "HEAD", "fields": []}')
     received = {name.lower(): value for name, value in told["fields"]}
     shown = [f"{name}={received[name]}" for name in _RECEIVED if name in received]
     return Seen(answer.status, tuple(fields.items()), received=" ".join([told["line"].rpartition(" ")[0], *shown]))
+
+
+def with_arrivals(found: Seen, arrived: Sequence[Message]) -> Seen:
+    """Add what the backends got because of one request."""
+    if not arrived:
+        return found
+    last = arrived[-1]
+    names = frozenset(name for name in _RELIED_ON if last.all(name) not in ([], ["0"]))
+    body = f" body={last.body.decode()}" if last.body else ""
+    return replace(found, received=found.received + body, arrivals=len(arrived), relied_on=names)
 
 
 def compare(original: Seen, ours: Seen, path: str, *, refuses_methods: bool = False) -> Result:
@@ -90,7 +110,7 @@ def compare(original: Seen, ours: Seen, path: str, *, refuses_methods: bool = Fa
     if original.is_refused:
         return Result.REFUSED if ours.is_refused or ours.status >= 400 else Result.OPENED
     # Caddy and nginx decode escaped slashes in paths that they change. Here, they stay as the client wrote them.
-    if _with_slashes(original) == _with_slashes(ours):
+    if _with_slashes(original) == _with_slashes(replace(ours, relied_on=ours.relied_on & original.relied_on)):
         return Result.SAME
     return Result.CLOSED if ours.is_refused else Result.CHANGED
 

@@ -101,7 +101,9 @@ class _Site:
         if limits:
             lines += self._rate_limits()
         if self.needs_login:
-            lines.append(f"location = /auth {{ internal; proxy_pass http://127.0.0.1:{self.around.login}/check; }}")
+            bare = 'proxy_pass_request_body off; proxy_set_header Content-Length "";'  # or the service awaits a body
+            service = f"proxy_pass http://127.0.0.1:{self.around.login}/check;"
+            lines.append(f"location = /auth {{ internal; {bare} {service} }}")
         text = "\n        ".join(lines)
         asked = requests(rng, tuple(self.paths))
         if "$invalid_referer" in text:

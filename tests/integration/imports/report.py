@@ -11,16 +11,17 @@ UNNOTED_MAX = 1 / 200
 
 
 def findings(verdict: Verdict, seed: int) -> Iterator[tuple[Result, str]]:
-    """Return the results that a site must not have, each with the site, its first requests that had this result, and
-    the notes of the import.
+    """Return the results that a site must not have, each with the site, three requests that had this result, and the
+    notes of the import. Requests with another status come first.
     """
     for result in dict.fromkeys(each.result for each in verdict.differences):
         if verdict.is_explained and result is not Result.OPENED:
             continue
         lines = [f"{result.value} (seed {seed}, {verdict.site.host})", "".join(verdict.site.parts)]
-        for each in [each for each in verdict.differences if each.result is result][:3]:
+        found = [each for each in verdict.differences if each.result is result]
+        for each in sorted(found, key=lambda each: each.original.status == each.ours.status)[:3]:
             fields = ", ".join(f"{name}: {value}" for name, value in each.asked.fields)
-            lines.append(f"  {each.asked.method} {each.asked.target} from {each.asked.source} ({fields})")
+            lines.append(f"  {each.asked.method} {each.asked.target[:80]} from {each.asked.source} ({fields})")
             lines.append(f"    was {each.original}\n    is  {each.ours}")
         yield result, "\n".join([*lines, *(f"  note: {note}" for note in verdict.notes)])
 

@@ -26,6 +26,7 @@ $path = strstr(__FILE__, '/html/') . ' ' . ($_SERVER['PATH_INFO'] ?? '') . ' ' .
 echo json_encode(['line' => "{$_SERVER['REQUEST_METHOD']} $path HTTP/1.1", 'fields' => $fields]);
 """
 """Answers with the request, as the backends do."""
+FAULT = "X-Fault"  # tells a backend what to do: answer with a status, `reset`, or wait for a time such as `2s`
 METHODS = ("GET", "GET", "GET", "GET", "HEAD", "POST", "DELETE")
 
 
@@ -38,6 +39,7 @@ class Asked:
     method: str = "GET"
     fields: tuple[tuple[str, str], ...] = ()
     body: str = ""  # of a POST
+    is_chunked: bool = False
 
     @property
     def slashed(self) -> "Asked":
@@ -52,6 +54,10 @@ class Asked:
             f"Host: {host}",
             *(f"{name}: {value}" for name, value in self.fields),
         ]
+        if self.is_chunked:
+            return "\r\n".join(
+                [*lines, "Transfer-Encoding: chunked", "", f"{len(self.body):x}", self.body, "0", "", ""]
+            )
         length = [f"Content-Length: {len(self.body)}"] if self.method == "POST" else []
         return "\r\n".join([*lines, *length, "", self.body])
 
@@ -118,3 +124,14 @@ def requests(rng: Random, paths: tuple[str, ...], count: int = 24) -> tuple[Aske
             fields.append(("User-Agent", "badbot/1.0"))
         made.append(Asked(target, rng.choice((NEAR, FAR)), rng.choice(METHODS), tuple(fields)))
     return tuple(made)
+
+
+def unusual_requests(site: Site) -> tuple[Asked, ...]:
+    """Return variants of a site's first requests: with bodies, with a strange query, and one that fails."""
+    first, second, third, fourth = (replace(each, method="GET") for each in site.requests[:4])
+    return (
+        replace(first, method="POST", body="item=7"),
+        replace(second, method="POST", body="item=7", is_chunked=True),
+        replace(third, target=third.target.partition("?")[0] + "?to=a%26b&to=c+d&empty"),
+        replace(fourth, method="DELETE", fields=(*fourth.fields, (FAULT, "503"))),
+    )

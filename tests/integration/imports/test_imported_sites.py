@@ -5,7 +5,7 @@ This is the short form of `python -m tests.integration.imports`.
 
 import pytest
 
-from tests.integration.imports.campaign import PRODUCTS, run
+from tests.integration.imports.campaign import PRODUCTS, run, run_empty
 from tests.integration.imports.report import findings, summary
 
 SEED = 1
@@ -18,3 +18,13 @@ def test_an_import_serves_what_the_original_serves(product: str) -> None:
     verdicts = run(product, SEED, SITES)
     right, figures = summary(verdicts)
     assert right, "\n\n".join([figures, *(text for verdict in verdicts for _, text in findings(verdict, SEED))])
+
+
+@pytest.mark.parametrize(
+    "waits", [pytest.param(False, marks=pytest.mark.ci), pytest.param(True, marks=pytest.mark.full)]
+)
+@pytest.mark.parametrize("product", PRODUCTS)
+def test_an_import_has_the_defaults_of_the_original(product: str, waits: bool) -> None:
+    [verdict] = run_empty(product, waits=waits)
+    assert verdict.served == len(verdict.site.requests)
+    assert not verdict.differences, "\n".join(text for _, text in findings(verdict, 0))

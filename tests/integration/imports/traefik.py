@@ -9,6 +9,7 @@ from tests.integration.imports.sites import KEY, NEAR, NETWORK, PATHS, USERS_FIL
 from tests.support.real_parts.programs import require_program
 
 FILE = "traefik.yml"
+READY = "ready.example"  # a host that answers as soon as Traefik has read its routers
 _TESTS = (
     f"ClientIP(`{NETWORK}`)",
     f"!ClientIP(`{NETWORK}`)",
@@ -51,8 +52,9 @@ def files(sites: Sequence[Site], around: Surroundings) -> dict[str, str]:
     )
     services += "    both: {weighted: {services: [{name: app0, weight: 3}, {name: app1, weight: 1}]}}\n"
     services += f"    tuned: {{loadBalancer: {{servers: [{{url: 'http://127.0.0.1:{around.ports[0]}'}}], {_TUNED}}}}}\n"
-    everywhere = Random(routers).choice((*_EVERYWHERE, *[""] * len(_EVERYWHERE)))
+    everywhere = Random(repr(sites[0].requests)).choice((*_EVERYWHERE, *[""] * len(_EVERYWHERE)))
     middlewares += f"    everywhere: {everywhere}\n" if everywhere else ""
+    routers += f"    ready: {{rule: 'Host(`{READY}`)', service: app0}}\n"
     text = f"http:\n  routers:\n{routers}  middlewares:\n{middlewares}  services:\n{services}{_TRANSPORTS}"
     settings = f"""
 entryPoints:

@@ -12,13 +12,13 @@ def test_a_sample_of_changed_parameters_changes_the_import(tmp_path: Path, produ
     assert [each for seed in range(3) for each in ignored(product, seed, tmp_path, most=6)] == []
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_sample_of_changed_parameters_changes_the_import")
 @pytest.mark.parametrize("product", ADAPTED)
 def test_each_changed_parameter_changes_the_import(tmp_path: Path, product: str) -> None:
     assert [each for seed in range(3) for each in ignored(product, seed, tmp_path)] == []
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_sample_of_changed_parameters_changes_the_import")
 @pytest.mark.parametrize("product", ADAPTED)
 @pytest.mark.parametrize("first", range(0, 60, 10))
 def test_each_changed_parameter_of_many_sites_changes_the_import(tmp_path: Path, product: str, first: int) -> None:

@@ -83,7 +83,7 @@ def test_invalid_settings_of_the_file_are_removed_with_their_references() -> Non
     _, tree, plan = checked(proxied("", {}, rate_limits=["bad", "good"]), rate_limits=limits, containers=containers)
     assert (list(tree["rate_limits"]), tree["routes"][0]["rate_limits"]) == (["good"], ["good"])
     assert tree["containers"] == {"entry_points": {"web": "web"}}
-    assert len(plan.remarks) == 2
+    assert sum("cannot be written" in remark for remark in plan.remarks) == 2
 
 
 def test_the_name_of_a_listener_has_no_variable(tmp_path: Path) -> None:

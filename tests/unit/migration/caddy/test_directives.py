@@ -42,7 +42,7 @@ def test_needless_directives_are_named_with_their_reason(whole) -> None:  # type
         ("{\nadmin :2019\n}\n:80 {\nrespond a\n}", "admin :2019: the admin address is written as `admin`"),
         ("{\ndynamic_dns\n}\n:80 {\nrespond a\n}", "dynamic_dns: the balancer has no plugins"),
         (":80 {\nreverse_proxy a:1 {\nunhealthy_status 404\n}\n}", "only the statuses from 500 count as failures"),
-        (":80 {\nrespond a\ntls {\nresolvers 1.1.1.1\n}\n}", "the program in `dns_program` decides about DNS records"),
+        (":80 {\nrespond a\ntls {\npropagation_timeout 9m\n}\n}", "waits up to 5 minutes for the name servers"),
         (":80 {\nreverse_proxy a:1\nheader -Server {\nmatch status 500\n}\n}", "cannot depend on the response"),
         (":80 {\nfile_server\ntry_files {path} /a.html?p={path}\n}", "scripts get the query of the client"),
         (":80 {\nfile_server {\nstatus 404\n}\n}", "files have the status 200"),

@@ -189,3 +189,24 @@ def test_an_added_query_is_reported_as_an_omission(site) -> None:  # type: ignor
     made: Result = site("rewrite * {path}?lang=en&{query}\nreverse_proxy a:1")
     assert made.routes[0]["pool"] == "a"
     assert "backends get the path and the query of the client" in made.omissions
+
+
+@pytest.mark.parametrize(
+    ("text", "listing"),
+    [
+        ("file_server browse", "on"),
+        ("file_server {\nbrowse\nhide *.log /srv/a/key.txt /srv/drafts/*\n}", {"hide": ["*.log", "key.txt", "drafts"]}),
+        ("root * .\nfile_server browse", {"hide": ["Caddyfile"]}),
+        ("try_files {path} /index.html\nfile_server browse", None),
+    ],
+)
+def test_listings_show_no_more_than_those_of_caddy(site, text: str, listing: object) -> None:  # type: ignore[no-untyped-def]
+    made: Result = site(text)
+    assert made.routes[-1]["files"].get("listing") == listing
+    assert "browse" not in made.omissions
+
+
+def test_the_template_of_a_listing_gets_a_note(site) -> None:  # type: ignore[no-untyped-def]
+    made: Result = site("file_server {\nbrowse page.html\n}")
+    assert made.routes[0]["files"]["listing"] == "on"
+    assert "listings have no template" in made.omissions

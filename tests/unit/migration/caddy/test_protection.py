@@ -309,3 +309,13 @@ def test_a_login_service_does_not_get_fields_that_were_removed_before(whole) -> 
     # Outside of `route`, Caddy asks the login service first.
     made = whole(f"http://a.example {{\nrequest_header -X-Key\n{login}reverse_proxy a:1\n}}\n")
     assert "headers" not in made.routes[0]["forward_auth"]
+
+
+def test_several_login_services_keep_their_order(whole) -> None:  # type: ignore[no-untyped-def]
+    first, second = (f"forward_auth {name}:1 {{\nuri /{name}\n}}\n" for name in ("bouncer", "login"))
+    between = "request_header -X-Key\n"
+    made: Result = whole(f"http://a.example {{\nroute {{\n{first}{between}{second}reverse_proxy a:1\n}}\n}}\n")
+    assert made.routes[0]["forward_auth"] == [
+        {"pool": "bouncer", "path": "/bouncer"},
+        {"pool": "login", "path": "/login", "headers": {"remove": ["X-Key"]}},
+    ]

@@ -143,7 +143,7 @@ def test_automatic_certificates_are_imported(whole) -> None:  # type: ignore[no-
     made = whole("*.b.com {\n  tls {\n    dns cloudflare {env.TOKEN}\n  }\n  respond b\n}\n")
     acme = made.listeners["https"]["tls"]["acme"]
     assert (acme["hosts"], acme["challenge"]) == (["*.b.com"], "dns")
-    assert acme["dns_program"] == "/usr/local/bin/cloudflare-record"
+    assert acme["dns_provider"] == {"name": "cloudflare", "settings": {"auth_token": {"env": "TOKEN"}}}
 
 
 @pytest.mark.parametrize("text", ["a.example\nreverse_proxy app:1\n", "a.com {\n  tls internal\n  respond a\n}\n"])

@@ -22,7 +22,6 @@ def site(lines: str, folder: Path, options: str = "", address: str = ":80") -> R
         (f"basic_auth {{;anna {_HASH} salt;}}", ""),
         ("request_header -Remote-*", ""),
         (f"route {{;basic_auth {{;anna {_HASH};}};basic_auth {{;bob {_HASH};}};}}", ""),
-        ("route {;forward_auth login:1 {;uri /user;};forward_auth login:1 {;uri /admin;};}", ""),
         ("request_body {;max_size some;}", ""),
         ("@key header X-Key {file./run/key};respond @key 403", ""),
         ("@a protocol http extra;respond @a 403", ""),
@@ -78,14 +77,14 @@ def test_secrets_are_not_copied_into_comments(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("lines", "settings"),
     [
-        ("lb_retries 2", {"retry": {"attempts": "3"}}),
+        ("lb_retries 2", {"retry": {"attempts": "3", "when": ["connect_failure", "reset", "timeout"]}}),
         ("max_fails 3;fail_duration 30s", {"outlier_detection": {"consecutive_failures": "3", "base_ejection": "30s"}}),
         ("request_buffers 4KiB", {"buffer_requests": "4KiB"}),
         ("unhealthy_request_count 5", {"backends": [{"address": "a:1", "max_connections": "5"}]}),
         ("transport http {;keepalive off;}", {"keepalive": {"max_idle": "off"}}),
         ("transport http {;keepalive 30s;}", {"keepalive": {"idle": "30s"}}),
         ("transport http {;tls_client_auth c k;}", {"tls": {"cert": "c", "key": "k"}, "host": "backend"}),
-        ("transport http {;read_timeout 0;}", {"timeouts": {"first_byte": "off", "body_idle": "off"}}),
+        ("transport http {;read_timeout 0;}", {}),  # as by default
         ("health_interval 1s", {}),
         (
             "health_uri /up;health_headers {;Host b;X-A 1;}",
@@ -115,7 +114,10 @@ def test_global_settings_are_written(tmp_path: Path) -> None:
     assert made.tree["dns"] == {"servers": ["10.0.0.2"]}
     listener = made.listeners["port-8443"]
     assert listener["timeouts"] == {"head": "5s", "keepalive_idle": "2m"}
-    assert (listener["limits"], listener["tls"]["min_version"]) == ({"head_bytes": "32KiB"}, "1.3")
+    assert (listener["limits"], listener["tls"]["min_version"]) == (
+        {"head_bytes": "32KiB", "uri_bytes": "32KiB"},
+        "1.3",
+    )
     assert not made.omissions
 
 

@@ -280,7 +280,7 @@ def test_the_header_fields_of_an_answer_are_imported(site) -> None:  # type: ign
     [
         ("url_sub -i select", {"values_regex": {"{target}": "(?i).*select.*"}}),  # the text can also be in the query
         ("url_beg /staff", {"path_prefix": "/staff*"}),
-        ("query -m beg debug", {"values_regex": {"{query}": r"\??debug.*"}}),
+        ("query -m beg debug", {"values_regex": {"{raw_query}": "debug.*"}}),
         ("hdr(X-Role) guest", {"headers_regex": {"X-Role": r"(?:.*,\s*)?guest(?:\s*,.*)?"}}),  # or in a list
         ("req.fhdr(X-Role) guest", {"headers": {"X-Role": "guest"}}),
     ],
@@ -311,3 +311,8 @@ def test_redirects_of_backends_use_https(site) -> None:  # type: ignore[no-untyp
     made: Result = site("http-response replace-header Location ^http://(.*)$ https://\\1")
     assert made.routes[-1]["rewrite_responses"] == "https"
     assert made.omissions == ""
+
+
+def test_two_login_services_are_asked_in_their_order(site) -> None:  # type: ignore[no-untyped-def]
+    made: Result = site(REQUEST, REFUSE, INTERCEPT, REFUSE)
+    assert [each["path"] for each in made.routes[0]["forward_auth"]] == ["/api/verify", "/api/authz/forward-auth"]

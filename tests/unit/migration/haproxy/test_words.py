@@ -84,7 +84,7 @@ def test_settings_of_a_backend_become_keys_of_its_pool(site: Sites, back: str, k
             "global; tune.http.maxhdr 200; tune.bufsize 131072",
             "",
             "limits",
-            {"header_count": "200", "head_bytes": "128KiB"},
+            {"header_count": "200", "head_bytes": "128KiB", "uri_bytes": "128KiB"},
         ),
         ("", "timeout client 50s", "timeouts", {"body_idle": "50s", "send": "50s"}),
         ("", "option dontlog-normal", "access_log", {"skip": {"status": "200-399"}}),

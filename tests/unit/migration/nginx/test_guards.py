@@ -214,6 +214,20 @@ def test_a_protected_index_file_stays_protected(server, index: str, match: dict[
     assert match in closed
 
 
+@pytest.mark.parametrize("guard", ["deny all;", "allow 10.0.0.0/8; deny all;"])
+@pytest.mark.parametrize(
+    ("rest", "is_noted"), [("try_files $uri $uri/ /index.html;", True), ("autoindex on;", True), ("", False)]
+)
+def test_a_note_names_folders_that_are_protected_without_an_index_file(  # type: ignore[no-untyped-def]
+    server, guard: str, rest: str, is_noted: bool
+) -> None:
+    """Without a fallback or a listing, nginx refuses such folders too."""
+    made: Result = server(f"root /srv; location / {{ {rest} }} location ~ ^/docs/.*[.]html$ {{ {guard} }}")
+    [folders] = [route for route in made.routes if route.get("match") == {"path_regex": "/docs/(?:.*/)?"}]
+    assert folders.keys() & {"respond", "allow"}
+    assert ("also protects folders that have no index.html" in made.omissions) == is_noted
+
+
 def test_a_protected_page_for_missing_files_stays_protected(server) -> None:  # type: ignore[no-untyped-def]
     made: Result = server(
         "root /srv; location / { try_files $uri /staff/index.html; } location /staff/ { deny all; }"
@@ -228,8 +242,8 @@ def test_a_protected_page_for_missing_files_stays_protected(server) -> None:  # 
     [
         ('$request_uri ~* "select"', {"values_regex": {"{target}": "(?i).*select.*"}}),  # also in the query
         ('$request_uri ~ "^/staff"', {"path_regex": "/staff.*"}),
-        ('$args ~ "^debug"', {"values_regex": {"{query}": r"\??debug.*"}}),
-        ('$query_string = "a=1"', {"values_regex": {"{query}": r"\??a=1"}}),
+        ('$args ~ "^debug"', {"values_regex": {"{raw_query}": "debug.*"}}),
+        ('$query_string = "a=1"', {"values": {"{raw_query}": "a=1"}}),
     ],
 )
 def test_a_condition_for_the_query_is_imported(server, condition: str, match: dict[str, object]) -> None:  # type: ignore[no-untyped-def]

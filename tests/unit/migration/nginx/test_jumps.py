@@ -367,7 +367,7 @@ def test_a_redirect_with_a_part_of_the_host_is_reported(server, pattern: str, gr
 
 def test_redirects_can_use_named_groups_and_add_a_query(server) -> None:  # type: ignore[no-untyped-def]
     made: Result = server("location ~ ^/a/(?<id>[0-9]+)/(?<rest>.*)$ { return 301 /b/$rest?id=$id&$args; }")
-    assert made.routes[0]["redirect"]["to"] == "/b/{2}?id={1}{map.more_query}"
+    assert made.routes[0]["redirect"]["to"] == "/b/{2}?id={1}&{raw_query}"
 
 
 def test_a_lookup_table_with_redirects_for_old_queries_is_imported(tmp_path: Path) -> None:
@@ -375,7 +375,7 @@ def test_a_lookup_table_with_redirects_for_old_queries_is_imported(tmp_path: Pat
     text = f"http {{ {table} server {{ if ($new) {{ return 301 $new; }} root /srv; }} }}"
     made = imported(text, tmp_path, "nginx.conf")
     assert made.routes[0]["redirect"] == {"to": "{map.new}", "status": "301"}
-    assert made.tree["maps"]["new"]["values"] == {"?p=12": "/a"}
+    assert made.tree["maps"]["new"]["values"] == {"p=12": "/a"}
 
 
 def test_a_changed_path_for_missing_files_below_an_alias_causes_a_note(server) -> None:  # type: ignore[no-untyped-def]
@@ -406,3 +406,26 @@ def test_header_fields_of_start_pages_cause_a_note(server) -> None:  # type: ign
         ' location = /index.html { add_header Cache-Control "no-cache"; }'
     )
     assert "the start pages of folders get the fields of /index.html" in made.omissions
+
+
+@pytest.mark.parametrize(
+    ("text", "listing"),
+    [
+        ("autoindex on; location / { }", {"format": "html"}),
+        ("location / { autoindex on; autoindex_format json; autoindex_exact_size off; }", {"format": "json"}),
+        ("autoindex on; location / { try_files $uri $uri/ =404; }", {"format": "html"}),
+        ("autoindex on; location / { try_files $uri =404; }", None),
+        ("autoindex on; location / { autoindex off; autoindex_format json; }", None),
+    ],
+)
+def test_folders_are_listed_where_nginx_lists_them(server, text: str, listing: object) -> None:  # type: ignore[no-untyped-def]
+    made: Result = server(f"root /srv; {text}")
+    [files] = [route["files"] for route in made.routes]
+    assert (files.get("listing") if isinstance(files, dict) else None) == listing
+    assert "autoindex" not in made.omissions
+
+
+def test_a_listing_in_xml_becomes_json_with_a_note(server) -> None:  # type: ignore[no-untyped-def]
+    made: Result = server("root /srv; location / { autoindex on; autoindex_format xml; }")
+    assert made.routes[0]["files"]["listing"] == {"format": "json"}
+    assert "folders are listed in JSON" in made.omissions

@@ -129,7 +129,7 @@ def test_the_value_zero_counts_as_false_in_a_condition(whole, condition: str, ma
 
 
 def test_an_unsupported_table_for_redirects_refuses_no_requests(whole) -> None:  # type: ignore[no-untyped-def]
-    table = "map $host $new { hostnames; .a.example /a; }"
+    table = "map $host $new { volatile; .a.example /a; }"
     made: Result = whole(f"{table}\nserver {{ if ($new) {{ return 301 $new; }} return 204; }}")
     assert made.routes == [{"name": "everything", "respond": {"status": "204"}}]
     assert "$new has no counterpart" in made.omissions
@@ -585,7 +585,7 @@ def test_php_scripts_keep_the_login_of_their_location(server) -> None:  # type: 
 
 
 @pytest.mark.parametrize(
-    "table", ['$hostname $suffix { "" ""; }', '$host $suffix { hostnames; .a.example ", immutable"; }']
+    "table", ['$hostname $suffix { "" ""; }', '$host $suffix { volatile; .a.example ", immutable"; }']
 )
 def test_a_table_without_a_counterpart_is_reported(whole, table: str) -> None:  # type: ignore[no-untyped-def]
     field = 'add_header Cache-Control "public$suffix" always;'
@@ -819,7 +819,7 @@ def test_a_named_location_stays_protected(server) -> None:  # type: ignore[no-un
         "location @jwt { auth_jwt a; proxy_pass http://a:1; }"
         "location / { try_files $uri @app; } location /jwt { try_files $uri @jwt; }"
     )
-    assert all("pool" not in route for route in made.routes)
+    assert [route["enabled"] for route in made.routes if "pool" in route] == ["false"]
 
 
 def _refusals(made: Result) -> list[object]:

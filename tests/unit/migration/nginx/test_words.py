@@ -209,7 +209,7 @@ def test_a_site_whose_rules_would_test_its_proxy_stays_closed(server: Import) ->
         ("", "proxy_next_upstream error http_500;", {"retry": {"when": ["connect_failure", "reset", "500"]}}),
         ("", "proxy_next_upstream off;", {"retry": "off"}),
         ("", "proxy_next_upstream_tries 2;", {"retry": {"attempts": "2"}}),
-        ("", "proxy_request_buffering on;", {"buffer_requests": "1GiB"}),
+        ("", "proxy_request_buffering on;", {}),
     ],
 )
 def test_settings_for_backends_are_written_into_the_pool(

@@ -169,7 +169,7 @@ def test_a_router_with_an_unknown_option_answers_403(tmp_path: Path, option: str
     text = f"http:\n  services: {{new: {{weighted: {{newOption: 1, services: [{{name: s}}]}}}}, {SERVICE[11:]}\n"
     text += f"  routers: {{a: {{rule: Host(`a.example`), {'' if 'service' in option else 'service: s, '}{option}}}}}\n"
     made = imported(text + f"tls: {{{KEYS}}}\n", tmp_path, "dynamic.yml")
-    assert [route["respond"] for route in made.routes] == [{"status": "403"}]
+    assert [route["respond"] for route in made.routes if "enabled" not in route] == [{"status": "403"}]
     assert "is unknown, and may keep clients out" in made.omissions
 
 
@@ -187,7 +187,7 @@ def test_options_that_are_switched_off_refuse_no_requests(tmp_path: Path, middle
     text = f"http:\n  {SERVICE}\n  middlewares: {{m: {{{middleware}}}}}\n"
     text += "  routers: {a: {rule: Host(`a.example`), service: s, middlewares: [m]}}\n"
     made = imported(text, tmp_path, "dynamic.yml")
-    assert (made.route("a").get("respond") == {"status": "403"}) is is_closed
+    assert (made.routes[0].get("respond") == {"status": "403"}) is is_closed
 
 
 def test_a_redirect_behind_a_proxy_applies_only_to_requests_by_http(tmp_path: Path) -> None:
@@ -218,7 +218,7 @@ def test_a_router_for_all_hosts_with_unknown_tls_options_answers_403(tmp_path: P
     all: {rule: PathPrefix(`/`), service: s, tls: {options: gone}}
 """
     made = made_from(tmp_path, routers)
-    assert made.route("all")["respond"] == {"status": "403"}
+    assert made.route("all-closed")["respond"] == {"status": "403"}
     assert made.route("a")["pool"] == "s"
 
 
@@ -237,6 +237,7 @@ providers: {file: {filename: sites.yml}}
 """
     made = imported(own, tmp_path, "traefik.yml")
     routes = {name: [made.route(each) for each in served(made, name)] for name in ("inner", "web")}
+    assert routes["inner"].pop(1)["enabled"] == "false"
     assert [("respond" in route, "basic_auth" in route) for route in routes["inner"]] == [(True, False), (False, False)]
     assert [("respond" in route, "basic_auth" in route) for route in routes["web"]] == [(False, True), (False, False)]
 
@@ -277,3 +278,17 @@ http:
     made = imported(own, tmp_path, "traefik.yml")
     assert "its rate limit also counts requests that the login refuses" in made.omissions
     assert "The prefix /app stays in longer names such as /appx" in made.remarks
+
+
+def test_a_router_asks_the_login_service_of_its_entry_point_first(tmp_path: Path) -> None:
+    (tmp_path / "sites.yml").write_text("""
+http:
+  routers: {a: {rule: Host(`a.example`), service: s, middlewares: [login]}}
+  services: {s: {loadBalancer: {servers: [{url: "http://a:1"}]}}}
+  middlewares:
+    bouncer: {forwardAuth: {address: "http://bouncer:1/first"}}
+    login: {forwardAuth: {address: "http://login:1/second"}}
+""")
+    points = 'entryPoints: {web: {address: ":80", http: {middlewares: [bouncer@file]}}}'
+    made = imported(f"{points}\nproviders: {{file: {{filename: sites.yml}}}}\n", tmp_path, "traefik.yml")
+    assert [each["path"] for each in made.route("a")["forward_auth"]] == ["/first", "/second"]

@@ -134,7 +134,7 @@ providers: {docker: {}, file: {filename: sites.yml}}
     assert made.order[0].startswith("websecure")
     assert "redirect" in made.routes[0]
     assert made.tree["containers"]["entry_points"] == {"websecure": "websecure"}
-    assert made.route("admin")["respond"] == {"status": "403"}
+    assert made.route("admin-closed")["respond"] == {"status": "403"}
     assert "the listener websecure has `basic_auth`, which `basic_auth` of this router would change" in made.omissions
 
 
@@ -157,7 +157,9 @@ providers: {file: {filename: sites.yml}}
     assert made.pools["login-login"]["backends"] == ["login:91"]
     (tmp_path / "sites.yml").write_text(sites.format("{basicAuth: {users: [nobody]}}"))
     made = imported(own, tmp_path, "traefik.yml")
-    assert made.routes == [{"name": "web", "respond": {"status": "403"}}]
+    assert [route for route in made.routes if "enabled" not in route] == [
+        {"name": "web-closed", "respond": {"status": "403"}}
+    ]
 
 
 def test_settings_of_all_routers_are_added_to_those_of_their_entry_point(tmp_path: Path) -> None:
@@ -218,8 +220,8 @@ http:
   middlewares: {guard: {plugin: {guard: {level: 3}}}}
 """
     )
-    assert made.order == ["admin", "shop"]
-    assert made.route("admin")["respond"] == {"status": "403"}
+    assert made.order == ["admin-closed", "shop"]
+    assert made.route("admin-closed")["respond"] == {"status": "403"}
     assert "dynamic.yml:5 admin: plugins have no counterpart, so this part answers with 403" in made.omissions
 
 
@@ -312,18 +314,21 @@ http:
     assert translate([container], Surroundings.of(config), Checker()).problems == ()
 
 
-def test_a_mirroring_service_becomes_a_pool_without_mirrors(site) -> None:  # type: ignore[no-untyped-def]
+def test_a_mirroring_service_becomes_a_route_with_mirrors(site) -> None:  # type: ignore[no-untyped-def]
     made: Result = site(
         """
 http:
   routers: {a: {rule: Host(`a.example`), service: both}}
   services:
     s: {loadBalancer: {servers: [{url: "http://a:1"}]}}
-    both: {mirroring: {service: s, mirrors: [{name: s, percent: 10}]}}
+    t: {loadBalancer: {servers: [{url: "http://b:1"}]}}
+    both: {mirroring: {service: s, mirrorBody: false, mirrors: [{name: t, percent: 10}, {name: s}]}}
 """
     )
-    assert made.pools == {"both": {"backends": ["a:1"]}}
-    assert made.omissions == "dynamic.yml:6 both.mirroring: requests are not copied"
+    assert {name: pool["backends"] for name, pool in made.pools.items()} == {"both": ["a:1"], "t": ["b:1"]}
+    assert made.route("a")["mirror"] == [{"pool": "t", "share": "10%", "unsafe_methods": "true", "body": "false"}]
+    assert "also gets POST" in made.text
+    assert not made.omissions
 
 
 def test_a_size_limit_for_bodies_is_imported(site) -> None:  # type: ignore[no-untyped-def]

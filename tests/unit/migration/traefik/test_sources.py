@@ -152,7 +152,7 @@ def test_files_in_toml_are_imported(tmp_path: Path) -> None:
 """)
     made = Result(import_file(str(tmp_path / "traefik.toml"), "", {}))
     assert made.route("open")["pool"] == "shop"
-    assert made.route("shop")["respond"] == {"status": "403"}
+    assert made.route("shop-closed")["respond"] == {"status": "403"}
     assert made.omissions.startswith("sites.toml:2 shop: plugins have no counterpart")
     assert "http3: clients use HTTP/2 instead of HTTP/3" in made.omissions
 
@@ -168,7 +168,7 @@ providers: {docker: {exposedByDefault: false}}
 """
     acme = imported(own, tmp_path, "traefik.yml").listeners["websecure"]["tls"]["acme"]
     assert (acme["hosts"], acme["challenge"]) == (["home.example", "*.home.example"], "dns")
-    assert acme["dns_program"] == "/usr/local/bin/cloudflare-record"
+    assert acme["dns_provider"] == {"name": "cloudflare", "settings": {"auth_token": {"env": "CF_DNS_API_TOKEN"}}}
 
 
 @pytest.mark.parametrize(

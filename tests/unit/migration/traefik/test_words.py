@@ -94,7 +94,7 @@ def test_a_variable_in_a_template_can_have_a_default(tmp_path: Path, template: s
 
 def test_other_templates_are_named_with_their_line_and_a_remedy(tmp_path: Path) -> None:
     with pytest.raises(MigrationError, match=r"routes.yml:8: \{\{ if .*debugLogGeneratedTemplate"):
-        with_middleware(tmp_path, '\n\n{{ if env "A" }}\n      compress: {}\n{{ end }}')
+        with_middleware(tmp_path, "\n\n{{ if .Values }}\n      compress: {}\n{{ end }}")
 
 
 def test_preflight_requests_are_answered_even_without_origins(tmp_path: Path) -> None:
@@ -130,7 +130,7 @@ entryPoints:
     assert made.tree["log"] == {"level": "warning", "access": {"format": "combined"}}
     assert made.tree["shutdown_grace"] == "42s"
     assert made.listeners["web"]["timeouts"] == {"body_idle": "10m"}
-    assert made.pools["app"]["timeouts"] == {"connect": "5s", "first_byte": "off"}
+    assert made.whole["pools"]["app"]["timeouts"] == {"connect": "5s", "first_byte": "off", "body_idle": "off"}
     assert made.pools["app"]["keepalive"] == {"max_idle": "7"}
     assert not made.omissions
 
