@@ -76,14 +76,10 @@ def _cpu(order: Order) -> Samples:
         site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
         for name in order.some(_CPU_WORKLOADS):
             workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
-            for row in _valid_rows(workload, order.rounds * (2 if name in HEADLINES else 1), site):
-                if row.mode != "buffers":
-                    samples.add(name, row.proxy, *row.costs)
-                if workload.peers_also and (row.mode == "buffers" or row.proxy == OURS):
-                    samples.add(f"{name} buffers", row.proxy, *row.costs)
+            add_rows(samples, workload, _valid_rows(workload, order.rounds * (2 if name in HEADLINES else 1), site))
         for name in order.some(IDLE_WORKLOADS):
-            for row in _valid_rows(WORKLOADS[name], min(order.rounds, 2), site):  # memory hardly varies
-                samples.add(name, row.proxy, *row.costs)
+            rounds = min(order.rounds, 2)  # memory hardly varies
+            add_rows(samples, WORKLOADS[name], _valid_rows(WORKLOADS[name], rounds, site))
         for proxy, waits in measure_waits(NAMES, order.rounds, site).items():
             samples.add("burst", proxy, *waits)
     servers = {name: site.command(name) for name in (OURS, "nginx")}
@@ -93,6 +89,17 @@ def _cpu(order: Order) -> Samples:
         for server, values in by_server.items():
             samples.add(name, server, *values)
     return samples
+
+
+def add_rows(samples: Samples, workload: Workload, rows: Sequence[Row]) -> None:
+    """Store a workload, and each further mode as "NAME MODE". A proxy without that mode has its usual costs there."""
+    further = workload.peers_also + workload.ours_also
+    usual = {row.proxy: row for row in rows if row.mode not in further}
+    for proxy, row in usual.items():
+        samples.add(workload.name, proxy, *row.costs)
+    for mode in further:
+        for proxy, row in (usual | {row.proxy: row for row in rows if row.mode == mode}).items():
+            samples.add(f"{workload.name} {mode}", proxy, *row.costs)
 
 
 def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
@@ -319,7 +326,7 @@ class Part:
 
 
 PARTS = {
-    "cpu": Part(_cpu, PEERS, 6, 150, 67),
+    "cpu": Part(_cpu, PEERS, 6, 165, 68),
     "udp": Part(_udp, ("nginx",), 10, 10, 9),
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),

@@ -32,6 +32,7 @@ CPU = {
         "http2_tls": "GET, 64 B, HTTP/2 and TLS",
         "http2_single": "GET, 64 B, HTTP/2, one stream",
         "grpc": "Unary call of gRPC, 64 B",
+        "grpc shared": "Unary call of gRPC, 64 B, `share: true`",
         "get10k": "GET, 10 KiB",
         "get1m": "GET, 1 MiB",
         "get1m buffers": "GET, 1 MiB, peers tuned",
@@ -48,6 +49,7 @@ IDLE = {
     "tls_idle": Measure("Connection of HTTP/1.1 with TLS", "B"),
     "http2_idle": Measure("Connection of HTTP/2", "B"),
     "grpc_idle": Measure("Stream of gRPC", "B"),
+    "grpc_idle shared": Measure("Stream of gRPC, `share: true`", "B"),
 }
 BURST = {"burst": Measure(f"The last of {NEW_CLIENTS} new clients, beside {BUSY_CLIENTS} busy ones", "ms")}
 UDP = {

@@ -17,8 +17,8 @@ from loadtest.harness.templates import fill
 OURS = "balancer"
 EARLIER = "earlier"  # another version of it
 # An access log to a file. For the peers only: tuned for large bodies, and for bursts of new clients. Ours only: without
-# and with all that watches backends.
-VARIANTS = ("log", "buffers", "bursts", "bare", "guarded")
+# and with all that watches backends, and with connections of HTTP/2 to backends that all clients share.
+VARIANTS = ("log", "buffers", "bursts", "bare", "guarded", "shared")
 _READY_SECONDS = 60.0  # starts are slow on a busy machine
 _NGINX_BUFFERS = (
     "proxy_buffer_size 64k; proxy_buffers 4 256k; proxy_busy_buffers_size 512k; proxy_max_temp_file_size 0;"
@@ -119,6 +119,7 @@ def _balancer(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
         "RUNTIME": folder / "runtime",
         "ACCESS": access,
         "GUARDS": _GUARDS.get(variant, ""),
+        "SHARE": "http2: {share: true}" if variant == "shared" else "",
         "WORKERS": site.workers,
         "STRATEGY": site.strategy,
     }

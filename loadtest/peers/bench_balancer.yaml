@@ -34,7 +34,8 @@ pools:
   calls:
     protocol: http2
     backends: ["127.0.0.1:@GRPC1@", "127.0.0.1:@GRPC2@", "127.0.0.1:@GRPC3@"]
-    keepalive: {idle: 600s, max_requests: 1000000000}
+    keepalive: {idle: 600s, max_idle: 1024, max_requests: 1000000000}
+    @SHARE@                              # empty but for the mode `shared`
   origin:
     strategy: @STRATEGY@                 # round_robin, as the others
     backends: ["127.0.0.1:@PORT1@", "127.0.0.1:@PORT2@", "127.0.0.1:@PORT3@"]

@@ -41,7 +41,7 @@ def _measure(names: Sequence[str], commands: Mapping[str, tuple[str, ...]], roun
             elif name == "burst":
                 yield name, measure_waits(tuple(commands), rounds, site)
             else:
-                workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:])
+                workload = replace(WORKLOADS[name], modes=WORKLOADS[name].modes[-1:], ours_also=())
                 plan = Plan(tuple(commands), rounds, _LONGER_SECONDS if name in _LONGER else _SECONDS)
                 yield name, {row.proxy: row.costs for row in valid_rows(workload, plan, site, click.echo)}
 

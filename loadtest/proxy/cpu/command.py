@@ -39,7 +39,7 @@ def _chosen(known: tuple[str, ...], text: str | None) -> tuple[str, ...]:
 
 def _for_gates(workload: Workload, plan: Plan) -> tuple[Workload, Plan]:
     """Leave out what no gate of the workload compares."""
-    return replace(workload, peers_also=()), replace(plan, proxies=needed(workload.name))
+    return replace(workload, peers_also=(), ours_also=()), replace(plan, proxies=needed(workload.name))
 
 
 def _measure_all(

@@ -103,7 +103,7 @@ def measure_waits(proxies: Sequence[str], rounds: int, site: Site) -> dict[str, 
 def modes(workload: Workload, proxy: str) -> tuple[str, ...]:
     """The modes in which `proxy` takes part."""
     if proxy not in PEERS:
-        return workload.modes
+        return workload.modes + workload.ours_also
     return () if workload.ours_only else workload.modes + workload.peers_also
 
 
@@ -116,7 +116,7 @@ def _measure_idle(rows: Sequence[Row], plan: Plan, site: Site, progress: Progres
     for number in range(plan.rounds):
         for row in in_turn(rows, number):
             progress(f"idle: round {number + 1} of {plan.rounds}, {row.label}")
-            with running_proxy(row.proxy, site) as proxy:
+            with running_proxy(row.proxy, site, _variant(row)) as proxy:
                 if name == "grpc_idle":
                     row.idle.append(run_idle_streams(proxy, site.origin))
                 else:

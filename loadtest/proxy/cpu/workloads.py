@@ -19,6 +19,7 @@ class Workload:
     request: Request | None
     modes: tuple[str, ...] = ("",)
     peers_also: tuple[str, ...] = ()  # further modes of nginx and HAProxy
+    ours_also: tuple[str, ...] = ()  # further modes of the balancer
     ours_only: bool = False
 
 
@@ -61,11 +62,16 @@ _ALL = (
         "GET of 1 MiB over HTTP/2, one stream on each connection",
         Request("/1m", streams=1, per_second=400),
     ),
-    Workload("grpc", "Unary call of gRPC with 64 B each way and a deadline, 10 streams", Request(CALL, streams=10)),
+    Workload(
+        "grpc",
+        "Unary call of gRPC with 64 B each way and a deadline, 10 streams",
+        Request(CALL, streams=10),
+        ours_also=("shared",),
+    ),
     Workload("idle", "1,000 idle keep-alive clients after one request each", None),
     Workload("tls_idle", "1,000 idle keep-alive clients over TLS 1.3 after one request each", None),
     Workload("http2_idle", "1,000 idle clients of HTTP/2, 7 s after one request each", None),
-    Workload("grpc_idle", "1,000 idle streams of gRPC on 10 connections", None),
+    Workload("grpc_idle", "1,000 idle streams of gRPC on 10 connections", None, ours_also=("shared",)),
 )
 WORKLOADS: dict[str, Workload] = {workload.name: workload for workload in _ALL}
 IDLE_WORKLOADS = tuple(workload.name for workload in _ALL if workload.request is None)

@@ -40,6 +40,7 @@ def test_a_command_that_is_not_a_program_is_refused(command: str) -> None:
     assert CliRunner().invoke(show, ["--balancer", command]).exit_code == 2
 
 
+@pytest.mark.ci
 def test_the_python_of_a_running_balancer_is_described() -> None:
     argv = [sys.executable, "-c", "input('ready\\n')"]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:

@@ -51,6 +51,7 @@ class Server:
         self._listener.close()
 
 
+@pytest.mark.ci
 @pytest.mark.real_part("gcc")
 def test_a_slow_answer_delays_no_later_request_and_is_timed_from_its_planned_start(client: Path) -> None:
     server = Server(ANSWER, due=20)
@@ -63,6 +64,7 @@ def test_a_slow_answer_delays_no_later_request_and_is_timed_from_its_planned_sta
         assert took >= (19 - number) * STEP / 1000
 
 
+@pytest.mark.ci
 @pytest.mark.real_part("gcc")
 @pytest.mark.parametrize("answer", [ANSWER.replace(b"200", b"503"), ANSWER + b"d"])
 def test_a_wrong_answer_ends_the_run(client: Path, answer: bytes) -> None:

@@ -33,6 +33,7 @@ def play(program: Path, planned: Plan) -> list[tuple[Arrival, Ending]]:
     return played
 
 
+@pytest.mark.ci
 def test_a_backend_with_one_slot_serves_one_request_after_the_other(program: Path) -> None:
     played = play(program, plan("slots: 1, time: 10ms"))
     assert {(ending.status, ending.attempts, ending.backend) for _, ending in played} == {(200, 1, 0)}
@@ -40,6 +41,7 @@ def test_a_backend_with_one_slot_serves_one_request_after_the_other(program: Pat
     assert [number for number, end in enumerate(ends, start=1) if end < number * 0.01 - EXACT] == []
 
 
+@pytest.mark.ci
 def test_each_request_takes_at_least_its_planned_work(program: Path) -> None:
     planned = plan("time: {median: 5ms, p99: 20ms}", "routes: [{name: report, share: 30%, cost: 5}]")
     time = planned.load.backends[0].phases[0].time
@@ -48,32 +50,38 @@ def test_each_request_takes_at_least_its_planned_work(program: Path) -> None:
     assert all(ending.took >= 0.999 * time.at(arrival.score) * arrival.route.cost for arrival, ending in played)
 
 
+@pytest.mark.ci
 def test_a_paused_backend_makes_no_progress_on_its_requests(program: Path) -> None:
     played = play(program, plan("time: 100ms, changes: [{from: 100ms, for: 200ms, state: paused}]"))
     assert all(ending.status == 200 for _, ending in played)
     assert all(arrival.at + ending.took >= 0.3 + min(arrival.at, 0.1) - EXACT for arrival, ending in played)
 
 
+@pytest.mark.ci
 def test_a_client_leaves_at_its_deadline(program: Path) -> None:
     played = play(program, plan("time: 1h", "deadline: 50ms"))
     assert all(ending.status == CLIENT_LEFT and ending.took >= 0.05 for _, ending in played)
 
 
+@pytest.mark.ci
 def test_a_failing_backend_answers_without_doing_the_work(program: Path) -> None:
     played = play(program, plan("time: 1h, changes: [{from: 0s, for: 1h, fails: 100%}]"))
     assert {ending.status for _, ending in played} == {500}
 
 
+@pytest.mark.ci
 def test_a_backend_that_goes_down_breaks_its_connections(program: Path) -> None:
     played = play(program, plan("time: 1h, slots: 2, changes: [{from: 100ms, for: 1h, state: down}]"))
     assert {ending.status for _, ending in played} == {CONNECTION_BROKE}
 
 
+@pytest.mark.ci
 def test_a_backend_serves_again_after_it_was_down(program: Path) -> None:
     played = play(program, plan("time: 1ms, slots: 1, changes: [{from: 0s, for: 100ms, state: down}]"))
     assert played[-1][1].status == 200
 
 
+@pytest.mark.ci
 def test_several_proxies_get_the_requests_in_turn_even_if_one_is_faster(program: Path) -> None:
     text = b"duration: 200ms\nrate: 200\nbackends: [{name: fast, time: 1ms}, {name: slow, time: 30ms}]"
     planned = Plan(parse_load(text, "load.yaml"), seed=1, warm_up=0.0)
