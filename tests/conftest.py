@@ -1,6 +1,6 @@
 """What every test may use: real programs (`require_program`) and the root of the checkout (`project`).
 
-Also how tests run: coroutines on uvloop, files spread over several processes, and the engine of their clusters.
+Also how tests run: their tiers, coroutines on uvloop, files spread over processes, and the engine of their clusters.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from xdist.workermanage import WorkerController
 
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
+from tests.support.running import tiers
 
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
@@ -51,7 +52,7 @@ os.environ["BALANCER_ADMIN"] = "unix:/the/tests/must/name/a/daemon"
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-_WAITING = ("tests/integration/", "tests/conformance/")
+_WAITING = tiers.WITH_PROCESSES
 """Folders whose tests wait for real processes and timeouts most of the time."""
 _LONG = ("tests/simulation/", "tests/property/", "tests/fuzz/", "tests/architecture/")
 """Folders with few tests that compute for seconds each."""
@@ -90,6 +91,15 @@ def virtual(tmp_path: Path) -> Iterator[object]:
 
     with virtual_daemon(tmp_path) as daemon:
         yield daemon
+
+
+@pytest.fixture
+def frozen_clock() -> Iterator[None]:
+    """`monotonic` of `balancer.clock` stands still, also in unit tests. For code without an event loop."""
+    from tests.support.virtual.clock import replaced_everywhere
+
+    with replaced_everywhere("monotonic", time.monotonic, lambda: 1000.0, ("balancer.", "tests.unit.")):
+        yield
 
 
 @pytest.fixture(scope="session")
@@ -145,7 +155,12 @@ def _names_tests(config: pytest.Config) -> bool:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Statements about all inputs belong to the full tier, too. Tests of Raft alone are skipped with other engines."""
+    """Assign tiers before `-m` selects. Tests of Raft alone are skipped with other engines.
+
+    Statements about all inputs belong to the full tier, too.
+    """
+    for item in items:
+        tiers.assign(item)
     if config.option.engine != DEFAULT:
         for item in items:
             for marker in item.iter_markers("raft_only"):
@@ -185,6 +200,19 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
     finally:
         gc.enable()
         gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """A default test starts no program."""
+    with tiers.programs_refused() if tiers.must_stay_in_process(item) else nullcontext():
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_runtest_setup")
+def pytest_runtest_setup_in_process(item: pytest.Item) -> Iterator[None]:
+    """Nor do its fixtures. The teardown is free, because it also ends the fixtures of earlier tests."""
+    return (yield from pytest_runtest_call(item))
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -28,6 +28,7 @@ def run(project: Path, folder: Path, failing: str, *arguments: str) -> tuple[int
     return done.returncode, table, [call.strip() for call in calls.read_text().splitlines()]
 
 
+@pytest.mark.ci
 def test_all_steps_run_and_the_docs_name_them(project: Path, tmp_path: Path) -> None:
     code, table, _ = run(project, tmp_path, "nothing")
     assert (code, set(table.values())) == (0, {"passed"})
@@ -37,6 +38,7 @@ def test_all_steps_run_and_the_docs_name_them(project: Path, tmp_path: Path) -> 
     assert [step for step in steps if f"`{step}`" not in page] == []
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("failing", "steps", "skipped"),
     [
@@ -55,11 +57,13 @@ def test_a_step_ends_at_its_first_failure_and_later_steps_run(
     assert calls[-1] == "pytest -m ci"
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("failing", "code"), [("nothing", 0), ("mypy", 7)])
 def test_one_step_runs_after_the_installation(project: Path, tmp_path: Path, failing: str, code: int) -> None:
     got, _, calls = run(project, tmp_path, failing, "mypy")
     assert (got, calls[-2:]) == (code, ["pip install -q -e .[dev]", "mypy"])
 
 
+@pytest.mark.ci
 def test_an_unknown_step_runs_nothing(project: Path, tmp_path: Path) -> None:
     assert run(project, tmp_path, "nothing", "test") == (2, {}, [])

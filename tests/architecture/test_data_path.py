@@ -21,7 +21,6 @@ ALLOWED_CHANGES = {
     ("fastcgi", "self.connections.bytes_out"): COUNTED,
     ("http1", "self.connections.bytes_out"): COUNTED,
     ("http2", "self._pool.bytes_in"): COUNTED,
-    ("http2", "self._pool.bytes_out"): COUNTED,
     ("tcp", "self.connections.bytes_out"): COUNTED,
     ("upstream", "self.connections.bytes_in"): COUNTED,
     ("judging", "counters.first_byte"): COUNTED,

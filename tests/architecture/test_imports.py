@@ -14,6 +14,7 @@ def lint_imports(folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], cwd=folder, capture_output=True, text=True, timeout=100)
 
 
+@pytest.mark.ci
 def test_imports_follow_the_contracts(project: Path) -> None:
     result = lint_imports(project)
     assert result.returncode == 0, result.stdout + result.stderr
@@ -46,16 +47,19 @@ UNUSED_AT_FIRST = ("click", "prometheus_client", "balancer.cluster.peers", "bala
 FOR_SOME_USERS = (
     "acme",
     "bcrypt",
+    "boto3",
     "brotli",
     "crossplane",
     "google.protobuf",
     "josepy",
+    "lexicon",
     "passlib",
     "requests",
     "zstandard",
 )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [

@@ -109,6 +109,7 @@ def test_the_compose_example_names_a_file_to_build_from(project: Path) -> None:
     assert (folder / build["context"] / build["dockerfile"]).is_file()
 
 
+@pytest.mark.ci
 def test_the_health_check_of_the_image_uses_no_proxy(project: Path) -> None:
     command = json.loads(re.search(r'CMD (\["python".*)', (project / "Containerfile").read_text())[1])
     with Origin() as admin, Origin() as proxy:

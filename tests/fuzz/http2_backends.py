@@ -60,6 +60,7 @@ class Watched:
     def __init__(self, window: int, connection_window: int, head_bytes: int) -> None:
         self.session = ClientSession(window, connection_window, head_bytes)
         self.streams: dict[int, Stream] = {}
+        self._window = window
         self._most_content = max(window, WINDOW) + FRAME_BYTES
         self._most_head = head_bytes + 50  # the status line and the framing are added
         self._has_begun = False
@@ -89,7 +90,7 @@ class Watched:
 
     def consume(self, number: int) -> None:
         stream = self.streams.get(number)
-        self.session.consume(number, 100 if stream is None else len(stream.content) - stream.consumed)
+        self.session.refill(number, self._window)
         if stream is not None:
             stream.consumed = len(stream.content)
 

@@ -12,6 +12,7 @@ SEED = 20261227
 FULL = [pytest.mark.full, pytest.mark.timeout(0)]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("kind", "count"),
     [

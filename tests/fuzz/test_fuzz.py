@@ -105,7 +105,7 @@ def test_a_short_run_of_random_inputs_causes_no_fault(kind: Kind, count: int) ->
     assert tally.valid_share >= VALID_SHARE
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize(("kind", "count"), [("requests", 2_000_000), ("responses", 500_000)])
 def test_a_long_run_of_random_inputs_causes_no_fault(kind: Kind, count: int) -> None:

@@ -72,7 +72,7 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
     check_variety(run(SEED, 4_000), 4_000)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
 @pytest.mark.timeout(0)
 def test_a_long_run_of_random_inputs_causes_no_fault() -> None:
     check_variety(run(SEED + 1, 500_000, jobs=2), 500_000)

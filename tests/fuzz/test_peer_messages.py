@@ -18,7 +18,7 @@ def test_a_short_run_of_wrong_messages_causes_no_fault() -> None:
     CAMPAIGN.run(SEED + 1, 2_000)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_short_run_of_wrong_messages_causes_no_fault")
 @pytest.mark.timeout(0)
 def test_a_long_run_of_wrong_messages_causes_no_fault() -> None:
     CAMPAIGN.run(SEED + 2, 200_000, jobs=2)

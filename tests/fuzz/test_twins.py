@@ -13,6 +13,7 @@ COMPILED = os.environ.get("BALANCER_COMPILED", "")
 SEED = 20261221
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(not COMPILED, reason="BALANCER_COMPILED names no folder with a compiled package")
 @pytest.mark.parametrize("count", [2_000, pytest.param(2_000_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
 def test_the_compiled_and_the_interpreted_form_give_the_same_answers(count: int) -> None:

@@ -173,7 +173,7 @@ def test_members_with_different_speeds_reach_the_same_state() -> None:
     assert failing(check, range(SEEDS)) == []
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_members_with_different_speeds_reach_the_same_state")
 @pytest.mark.timeout(0)
 def test_members_with_different_speeds_agree_in_thousands_of_histories() -> None:
     for seed in range(SEEDS, FULL_SEEDS):

@@ -458,7 +458,7 @@ def test_a_request_fails_only_if_no_backend_is_left_to_try() -> None:
     assert kinds <= {kind for kind, count in seen.items() if count > 5}, "each situation is common"
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_request_fails_only_if_no_backend_is_left_to_try")
 def test_a_request_fails_only_if_no_backend_is_left_to_try_in_a_long_run() -> None:
     for seed in range(WORLDS, WORLDS + FULL_WORLDS):
         live(seed)

@@ -206,7 +206,7 @@ def test_the_fast_and_the_general_parser_agree_on_many_heads() -> None:
     campaign(20261121, QUICK)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_fast_and_the_general_parser_agree_on_many_heads")
 @pytest.mark.timeout(1800)
 def test_the_fast_and_the_general_parser_agree_on_very_many_heads() -> None:
     campaign(7, FULL)

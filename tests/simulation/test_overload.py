@@ -50,7 +50,7 @@ def test_a_small_site_serves_most_of_what_it_can(name, least):
     assert in_time(workload.run(workers=2), START + 20, START + 30) > least
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_an_overloaded_pool_serves_nearly_what_it_can")
 def test_the_limit_does_not_drift_in_ten_minutes():
     result, end = LONG.run(), START + LONG.lasts
     assert in_time(result, end - 60, end) >= in_time(result, START, START + 60) > 30

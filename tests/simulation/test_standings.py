@@ -57,7 +57,7 @@ def test_the_rules_of_standings_hold_under_random_events(first: int) -> None:
         happened_in(seed)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_rules_of_standings_hold_under_random_events")
 @pytest.mark.parametrize("first", chunks(SCHEDULES, SCHEDULES + FULL_SCHEDULES))
 def test_the_rules_of_standings_hold_under_many_more_random_events(first: int) -> None:
     for seed in range(first, first + CHUNK):

@@ -13,6 +13,7 @@ from balancer import python_process
 PACKAGE = Path(balancer.__file__).parent
 
 
+@pytest.mark.ci
 def test_a_child_imports_nothing_from_the_current_folder_even_as_it_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -27,6 +28,7 @@ def test_a_child_imports_nothing_from_the_current_folder_even_as_it_starts(
     assert done.stdout.startswith("balancer, version ")
 
 
+@pytest.mark.ci
 def test_a_child_process_uses_the_same_package_as_its_parent(tmp_path: Path) -> None:
     """A package that PYTHONPATH finds first is not used: a worker of another version would not understand the
     supervisor.
@@ -76,6 +78,7 @@ def test_a_process_that_may_not_raise_its_priority_keeps_its_priority(monkeypatc
     assert asked == [(os.PRIO_PROCESS, 0, python_process.URGENT)]
 
 
+@pytest.mark.ci
 def test_raising_the_priority_of_an_ended_process_is_not_an_error() -> None:
     ended = subprocess.Popen([sys.executable, "-c", ""])
     ended.wait(timeout=60)

@@ -65,6 +65,7 @@ def clone(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.ci
 def test_a_later_commit_has_a_higher_version(clone: Path) -> None:
     first = version_in(clone)
     digits = run("git", "rev-parse", "HEAD", folder=clone)[:10]
@@ -79,6 +80,7 @@ def test_the_version_begins_with_the_latest_release() -> None:
     assert released[0] == RELEASE
 
 
+@pytest.mark.ci
 def test_a_shallow_clone_and_an_archive_have_the_same_version(clone: Path, tmp_path: Path) -> None:
     (clone / "balancer" / "new.py").write_text("x = 1\n")
     commit(clone, 1_000_000_001)
@@ -89,6 +91,7 @@ def test_a_shallow_clone_and_an_archive_have_the_same_version(clone: Path, tmp_p
     assert version_in(tmp_path / "shallow") == version_in(tmp_path / "archive") == version_in(clone)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["__init__.py", "added.py"])
 def test_the_version_shows_uncommitted_changes(clone: Path, name: str) -> None:
     before = version_in(clone)
@@ -98,6 +101,7 @@ def test_the_version_shows_uncommitted_changes(clone: Path, name: str) -> None:
     assert version_in(clone) > before
 
 
+@pytest.mark.ci
 def test_a_copy_without_git_ignores_a_clone_in_a_parent_folder(clone: Path) -> None:
     shutil.copytree(clone / "balancer", clone / "vendored" / "balancer")
     assert str(version_in(clone / "vendored")).endswith("+unknown")

@@ -131,7 +131,7 @@ async def test_each_strategy_distributes_requests_as_documented_in_a_few_scenari
     assert await measure(FEW, tmp_path, workers, 400) == []
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_each_strategy_distributes_requests_as_documented_in_a_few_scenarios")
 @pytest.mark.timeout(4 * 3600)  # two hours on two busy cores
 @pytest.mark.parametrize("workers", [1, 3])
 async def test_each_strategy_distributes_100_000_requests_as_documented_in_all_scenarios(

@@ -273,7 +273,7 @@ def test_a_session_at_a_drained_backend_ends_if_its_client_sends_nothing_more(sc
     assert "it gets no new clients, and existing sessions continue" in ended.stdout, ended.stderr
     assert "all sessions have ended" in ended.stdout, ended.stderr
     assert client.server() != "a"
-    assert scene.daemon.events("backend.sessions_ended")
+    assert eventually(lambda: scene.daemon.events("backend.sessions_ended", pool="short"))
 
 
 def test_a_drain_can_keep_sessions_only_in_pools_with_cookies(scene: Scene) -> None:
@@ -335,7 +335,6 @@ def test_a_session_moves_when_its_backend_fails_and_survives_a_restart(
         assert {other.server() for _ in range(6)} == {"b"}
 
 
-@pytest.mark.full
 def test_a_session_survives_an_upgrade(applications: dict[str, Application], tmp_path: Path) -> None:
     configuration = {
         "workers": 2,

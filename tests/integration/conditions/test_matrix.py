@@ -53,7 +53,7 @@ def test_clients_see_no_more_errors_than_behind_nginx(cell: Cell, outcomes: Mapp
     assert problem(outcomes[cell]) == ""
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_clients_see_no_more_errors_than_behind_nginx")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_no_strategy_gives_more_errors_than_nginx(condition: str, tmp_path: Path) -> None:

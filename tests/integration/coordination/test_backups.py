@@ -147,7 +147,7 @@ def test_clients_notice_that_a_cluster_was_restored_from_a_backup(tmp_path: Path
         run(lambda: scenario(own))
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_clients_notice_that_a_cluster_was_restored_from_a_backup")
 @pytest.mark.timeout(0)
 def test_100_backups_taken_under_load_can_be_restored_unless_they_are_damaged(tmp_path: Path) -> None:
     """Each backup has a state that really existed, with every change that was confirmed before the backup began."""

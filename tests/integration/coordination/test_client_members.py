@@ -212,7 +212,6 @@ def test_a_command_keeps_its_lock_when_its_only_configured_member_dies(cluster: 
     run(scenario)
 
 
-@pytest.mark.full
 def test_the_addresses_of_an_etcd_are_learned_as_well(tmp_path: Path) -> None:
     with Etcd(tmp_path, members=3) as etcd:
 

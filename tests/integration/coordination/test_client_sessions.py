@@ -123,7 +123,7 @@ def test_a_change_is_made_once_if_the_leader_dies_before_its_answer(cluster: Own
     run(scenario)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_change_is_made_once_if_the_leader_dies_before_its_answer")
 @pytest.mark.timeout(300)
 def test_a_change_is_applied_once_no_matter_when_the_leader_dies(cluster: Own) -> None:
     async def scenario() -> None:

@@ -26,7 +26,6 @@ from tests.support.daemons.upgrades import upgrade
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
-EVERYWHERE_WITHIN = 5.0
 """The most seconds from the end of a command until all balancers use its change. An idle machine needs a millisecond.
 """
 
@@ -129,7 +128,7 @@ def everywhere(three: Three, *, weight: int = 1, drained: bool = False) -> bool:
         found = of_backend(daemon)
         return (found["weight"], found["drained"]) == (weight, drained)
 
-    return wait_until(lambda: all(holds(daemon) for daemon in three.daemons.values()), EVERYWHERE_WITHIN)
+    return wait_until(lambda: all(holds(daemon) for daemon in three.daemons.values()), PATIENCE)
 
 
 def follows_an_operator(three: Three, origins: Origins) -> None:
@@ -201,7 +200,6 @@ def test_a_drain_waits_for_the_requests_of_all_balancers(three: Three, origins: 
         origin.fallback = usual
 
 
-@pytest.mark.full
 def test_status_shows_which_changes_are_shared(three: Three) -> None:
     first, second, _ = three.daemons.values()
     done(first, "weight", "web", "a", "3", "--cluster")
@@ -220,7 +218,6 @@ def test_status_shows_which_changes_are_shared(three: Three) -> None:
     assert shown(second, "/api/v1/config")["differs"] == []
 
 
-@pytest.mark.full
 def test_a_local_command_is_refused_if_a_cluster_setting_would_override_it(three: Three) -> None:
     first, second, _ = three.daemons.values()
     done(first, "drain", "web", "a", "--cluster")
@@ -233,20 +230,18 @@ def test_a_local_command_is_refused_if_a_cluster_setting_would_override_it(three
         assert "--cluster" in refused.stderr
     done(second, "drain", "web", "a")
     assert "note: here it stays drained" in done(second, "undrain", "web", "a", "--cluster")
-    assert wait_until(lambda: not of_backend(first)["drained"], EVERYWHERE_WITHIN)
+    assert wait_until(lambda: not of_backend(first)["drained"], PATIENCE)
     assert of_backend(second)["drained_by"] == ["balancer"]
     done(second, "undrain", "web", "a")
     assert not of_backend(second)["drained"]
 
 
-@pytest.mark.full
 def test_a_change_of_an_unknown_backend_is_refused_with_the_known_names(three: Three) -> None:
     refused = command(three.daemons["n1"], "drain", "web", "nobody", "--cluster")
     assert refused.returncode == 1
     assert "there are: `a`, `b`" in refused.stderr
 
 
-@pytest.mark.full
 def test_changes_for_all_balancers_survive_reloads(three: Three) -> None:
     daemon = three.daemons["n1"]
     done(daemon, "drain", "web", "a", "--cluster")
@@ -368,7 +363,7 @@ def test_a_backend_that_all_balancers_drain_stays_drained_under_a_new_name(three
         assert "now a setting of this balancer: drained" in done(daemon, "reload")
         assert served(daemon) == {"b": 20}
         change(daemon, "x", state="active")
-        assert wait_until(lambda: "a" in served(daemon), EVERYWHERE_WITHIN)
+        assert wait_until(lambda: "a" in served(daemon), PATIENCE)
     finally:
         daemon.write(three.configuration("n1"))
         done(daemon, "reload")

@@ -231,7 +231,8 @@ def frozen(three: Three, *names: str) -> Iterator[None]:
         yield
     finally:
         for pid in pids:
-            resume(pid)
+            with suppress(ProcessLookupError):  # after a long block, the supervisor has replaced the silent member
+                resume(pid)
 
 
 # ---- programs that register and leave
@@ -255,7 +256,6 @@ def test_a_program_can_register_and_leave_without_a_failed_request(
         assert serve(daemons, "a", "c"), three.said()
 
 
-@pytest.mark.full
 def test_requests_in_flight_are_answered_when_a_lease_ends(three: Three, program: Start) -> None:
     daemons = [*three.daemons.values()]
     leaves = program(urls(three), "a")
@@ -309,7 +309,6 @@ def test_the_documented_examples_of_registrations_work(three: Three, language: s
 # ---- the admin API
 
 
-@pytest.mark.full
 def test_a_registered_backend_is_drained_weighted_and_shown_like_any_other(three: Three, program: Start) -> None:
     daemon = three.daemons["n1"]
     path = "/api/v1/pools/api/backends/a"
@@ -351,7 +350,6 @@ def test_an_invalid_registration_is_logged_and_affects_no_other_backend(three: T
     assert wait_until(lambda: set(backends(daemon)) == {"a", "c"}, PATIENCE)
 
 
-@pytest.mark.full
 def test_a_reload_keeps_registered_backends(three: Three, program: Start) -> None:
     daemon = three.daemons["n3"]
     program(urls(three), "a")

@@ -108,7 +108,6 @@ def test_the_member_of_a_released_version_is_protected(alone: Alone, tmp_path: P
         assert alone.has_the_key(), daemon.stderr
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("stop_first", [True, False])
 def test_an_upgrade_starts_a_restored_member(alone: Alone, tmp_path: Path, stop_first: bool) -> None:
     def snapshot(*words: str) -> None:

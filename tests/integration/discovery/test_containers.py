@@ -162,7 +162,7 @@ def test_real_containers_can_start_and_stop_without_a_failed_request(tmp_path: P
             assert answers(daemon) == {"two"}
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_real_containers_can_start_and_stop_without_a_failed_request")
 def test_scaling_under_load_fails_no_request(tmp_path: Path) -> None:
     """Containers come and go, the API restarts, and the balancer reloads and is upgraded under load."""
     labels = (RULE.replace("shop.example", "test.example"), SERVICE, f"{PORT}{podman.PORT}")

@@ -38,13 +38,13 @@ def test_a_whole_member_answers_as_etcd_does(tmp_path: Path) -> None:
     check(tmp_path, {"keys": 1, "watches": 1, "locks": 1, "elections": 1, "users": 1}, member=True)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_whole_member_answers_as_etcd_does")
 @pytest.mark.timeout(3600)
 def test_a_whole_member_answers_like_etcd_in_a_long_run(tmp_path: Path) -> None:
     check(tmp_path, {"keys": 100, "watches": 50, "locks": 50, "elections": 50, "users": 100}, member=True)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_random_requests_are_answered_as_by_etcd")
 @pytest.mark.timeout(3 * 3600)
 def test_thousands_of_random_sequences_are_answered_as_by_etcd(tmp_path: Path) -> None:
     check(tmp_path, {"keys": 1500, "watches": 700, "locks": 400, "elections": 400, "users": 500})

@@ -28,7 +28,7 @@ async def test_random_commands_print_the_same_as_with_etcd() -> None:
     await check(range(1, 3))
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_random_commands_print_the_same_as_with_etcd")
 @pytest.mark.timeout(3600)
 async def test_300_random_sequences_print_the_same_as_with_etcd() -> None:
     await check(range(300))

@@ -86,7 +86,7 @@ async def check(kind: str, folder: Path, *, seconds: float, hold: float) -> None
     print(f"{kills} kills;", *(f"{one.words[0]}: {one.turns} turns, {one.failures} failures;" for one in contests))
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_locks_and_elections_continue_after_the_leader_is_killed")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(("kind", "seconds"), [("ours", 600), ("etcd", 30)])
 async def test_locks_and_elections_have_one_holder_while_leaders_are_killed(

@@ -223,7 +223,6 @@ def test_rate_limits_keep_their_counts_after_the_death_of_a_worker_and_a_reload(
         scene.close()
 
 
-@pytest.mark.full
 def test_the_counts_of_rate_limits_restart_at_zero_after_an_upgrade(tmp_path: Path) -> None:
     scene = Scene(limited(same="5/h"), tmp_path)
     try:

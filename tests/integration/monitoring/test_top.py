@@ -2,7 +2,6 @@
 
 import os
 import pty
-import select
 import signal
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from tests.support.daemons.admin_address import served
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import get
 from tests.support.network.ports import free_ports
+from tests.support.network.readable import is_readable
 
 PATIENCE = 60.0
 LEAVES_SCREEN, SHOWS_CURSOR = "\x1b[?1049l", "\x1b[?25h"
@@ -54,7 +54,7 @@ class Terminal:
         written = bytearray()
 
         def arrived() -> bool:
-            while select.select([self.descriptor], [], [], 0)[0]:
+            while is_readable(self.descriptor, 0):
                 written.extend(os.read(self.descriptor, 65536))
             return all(text.encode() in written for text in texts)
 

@@ -187,6 +187,10 @@ def test_why_shows_the_waits_for_a_login_and_in_the_queue(scene: Scene, origin: 
 @pytest.mark.ci
 def test_a_flooding_client_is_logged(scene: Scene) -> None:
     """Pipelined requests without a backend reach the rate of a flood even on a busy machine."""
+
+    def logged() -> list[dict[str, Any]]:
+        return scene.daemon.events("listener.client_floods", client="127.0.0.2")
+
     with scene.connect("web", source="127.0.0.2") as loud:
 
         def flood() -> bool:
@@ -194,11 +198,11 @@ def test_a_flooding_client_is_logged(scene: Scene) -> None:
             loud.send(request("*", "Max-Forwards: 0", method="OPTIONS") * 100)
             for _ in range(100):
                 loud.response()
-            return bool(scene.daemon.events("listener.client_floods"))
+            return bool(logged())
 
         assert eventually(flood)
-    event = scene.daemon.events("listener.client_floods")[0]
-    assert (event["listener"], event["client"], event["level"]) == ("web", "127.0.0.2", "warning")
+    event = logged()[0]
+    assert (event["listener"], event["level"]) == ("web", "warning")
 
 
 @pytest.mark.ci

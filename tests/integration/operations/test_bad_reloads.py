@@ -454,7 +454,9 @@ def test_a_worker_that_dies_after_the_change_comes_back_with_the_new_generation(
         assert {failure.port for failure in clients.failures} <= doomed, "nobody else's"
 
 
-@pytest.mark.parametrize("daemons", [pytest.param(10, marks=FULL)])
+@pytest.mark.full(small="test_a_reload_changes_nothing_if_a_worker_dies_while_it_prepares")
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("daemons", [10])
 def test_all_workers_use_the_reported_generation_if_one_dies_in_a_reload(
     daemons: int, tmp_path: Path, origins: list[int]
 ) -> None:

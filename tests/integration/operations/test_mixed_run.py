@@ -721,7 +721,7 @@ def test_no_request_is_lost_when_faults_and_reloads_coincide(tmp_path: Path) -> 
     run_mixed(DEFAULT_SEED, 10.0, tmp_path)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_no_request_is_lost_when_faults_and_reloads_coincide")
 @pytest.mark.timeout(3600)
 def test_no_request_is_lost_in_ten_minutes_of_faults_and_reloads(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -153,7 +153,7 @@ def test_a_killed_worker_ends_only_its_own_exchanges(tmp_path: Path, origins: li
         assert [event["delay_ms"] for event in daemon.events("worker.restart_delayed")] == [100, 200, 400]
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_killed_worker_ends_only_its_own_exchanges")
 @pytest.mark.timeout(1800)
 def test_only_exchanges_of_killed_workers_fail_in_30_rounds(tmp_path: Path, origins: list[int]) -> None:
     with Daemon(configuration(ports=origins), tmp_path) as daemon:

@@ -101,7 +101,7 @@ def test_clients_of_every_kind_do_not_notice_an_upgrade(tmp_path: Path, origins:
         assert daemon.stop() == 0
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_installed_version_takes_over")
 @pytest.mark.timeout(1800)
 def test_ten_upgrades_under_load_fail_no_request(tmp_path: Path, origins: list[int], ws_origin: int) -> None:
     clients = Clients(sockets=20, downloads=10, keepalive=8)
@@ -401,7 +401,7 @@ def test_a_daemon_can_upgrade_as_the_first_process_of_a_container(tmp_path: Path
 PODMAN = ("podman", "--runtime", "runc", "--cgroup-manager", "cgroupfs")
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_daemon_can_upgrade_as_the_first_process_of_a_container")
 @pytest.mark.real_part("podman")
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can use this machine's files as an image")
 def test_a_daemon_can_upgrade_in_a_real_container(tmp_path: Path, origins: list[int]) -> None:

@@ -105,7 +105,7 @@ def test_a_backend_that_refuses_connections_is_ejected(scene: Scene, origins: li
     for _ in range(5):
         with scene.connect("ejecting") as client, greeted(client, origins[0]):
             pass
-    assert eventually(lambda: scene.daemon.events("backend.ejected"))
+    assert eventually(lambda: scene.daemon.events("backend.ejected", pool="ejecting"))
 
     def reached_at_once() -> bool:
         before = len(scene.log())

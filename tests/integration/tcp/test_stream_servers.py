@@ -55,7 +55,6 @@ def test_open_transactions_and_login_sessions_survive_a_reload(tmp_path: Path, d
         assert login.close() == 0
 
 
-@pytest.mark.full
 def test_an_open_login_session_survives_an_upgrade(tmp_path: Path) -> None:
     with SshServer(tmp_path) as server, Daemon(configuration(ssh=server.port), tmp_path) as daemon:
         login = server.session(daemon.address("ssh"))

@@ -48,7 +48,7 @@ def test_zookeeper_gives_the_recorded_answers(tmp_path: Path) -> None:
         assert scripted_transcript([server.address]) == RECORDED.read_text().splitlines()
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_member_gives_the_answers_that_were_recorded_from_zookeeper")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seeds", [SEEDS[first : first + 100] for first in SEEDS[::100]], ids=str)
 def test_three_members_answer_random_sequences_like_zookeeper(tmp_path: Path, seeds: range) -> None:

@@ -21,8 +21,6 @@ from tests.support.daemons.queries import resident
 from tests.support.network.certificates import authority, issued, tls_files
 from tests.support.network.ports import free_ports
 
-pytestmark = pytest.mark.ci
-
 
 def with_port(port, embedded=None, **settings):
     section = {"bind": f"127.0.0.1:{port}", "min_session_timeout": "1s", **settings}

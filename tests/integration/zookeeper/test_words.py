@@ -3,14 +3,10 @@
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.integration.zookeeper.three_members import ThreeMembers
 from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.daemon import wait_until
-
-pytestmark = pytest.mark.full
 
 SRVR = (
     r"Zookeeper version: 3\.8\.0-.*\n{}Latency min/avg/max: \d+/[\d.]+/\d+\nReceived: 3\nSent: [1-9]\d*\n"

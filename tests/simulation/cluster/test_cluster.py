@@ -55,12 +55,12 @@ def test_a_cluster_with_paxos_keeps_its_promises_in_a_few_histories() -> None:
     check_seeds(0, CHUNK, "paxos")
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_cluster_with_paxos_keeps_its_promises_in_a_few_histories")
 def test_a_cluster_with_paxos_keeps_its_promises_in_histories_with_rare_events() -> None:
     check_seeds(CHUNK, CHUNK + PAXOS_SEEDS, "paxos")
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_cluster_keeps_its_promises_in_every_history")
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("first", range(0, FULL_SEEDS, FULL_CHUNK))
 @pytest.mark.parametrize("engine", LAWS)

@@ -45,13 +45,13 @@ def test_the_steps_of_the_manual_work_in_a_few_histories(engine: EngineName) -> 
     assert not missing(USUAL[:3], engine, range(FEW))
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_steps_of_the_manual_work_in_a_few_histories")
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_steps_of_the_manual_work_in_more_histories(engine: EngineName) -> None:
     assert not missing(USUAL, engine, range(FEW, FEW + MORE))
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_steps_of_the_manual_work_in_a_few_histories")
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("first", range(0, FULL_SEEDS, FULL_CHUNK))
 @pytest.mark.parametrize("engine", ENGINES)

@@ -10,7 +10,7 @@ from typing import Any
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current
-from balancer.admin.status import CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
+from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config import model
 from balancer.daemon.saved_state.live_changes import LiveChanges
@@ -81,6 +81,9 @@ class Supervisor:
 
     def certificates(self) -> list[CertificateStatus]:
         return []
+
+    def removed_backends(self) -> dict[str, list[BackendStatus]]:
+        return {}
 
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
         return current(own, pools)

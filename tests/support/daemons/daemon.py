@@ -136,8 +136,11 @@ class Daemon:
         self._log_start = self._log_read = self._err.stat().st_size
         self._events = []
 
-    def events(self, name: str | None = None) -> list[dict[str, Any]]:
-        """The events logged so far, all or those of one name. Only for `log.format` json or auto."""
+    def events(self, name: str | None = None, **expected: object) -> list[dict[str, Any]]:
+        """The events logged so far, all or those of one name. Only for `log.format` json or auto.
+
+        A shared daemon also has the events of earlier tests. `expected` has values of fields that exclude them.
+        """
         self.wait_for_writers()
         with self._err.open("rb") as file:
             file.seek(self._log_read)
@@ -145,7 +148,8 @@ class Daemon:
         lines = new[: new.rfind(b"\n") + 1].splitlines(keepends=True)  # the last line may be half written
         self._log_read += sum(map(len, lines))
         self._events += [json.loads(line) for line in lines if line.startswith(b"{")]
-        return [event for event in self._events if name is None or event["event"] == name]
+        named = (event for event in self._events if name is None or event["event"] == name)
+        return [event for event in named if all(event.get(key) == value for key, value in expected.items())]
 
     def wait_for_writers(self) -> None:
         """Wait until the files have all lines that were logged before this call. Threads write them a moment later."""

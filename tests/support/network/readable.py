@@ -10,7 +10,7 @@ class HasDescriptor(Protocol):
     def fileno(self) -> int: ...
 
 
-def is_readable(file: HasDescriptor, seconds: float) -> bool:
+def is_readable(file: HasDescriptor | int, seconds: float) -> bool:
     """Wait for at most `seconds`, and return whether there is something to read, or the end of the file."""
     poll = select.poll()  # `select.select` accepts only descriptors below 1024
     poll.register(file, select.POLLIN)

@@ -28,6 +28,7 @@ from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
 from balancer.proxy.upstream.connections.http2_pool import Http2Connections
+from balancer.proxy.upstream.connections.http2_window import WindowBudget
 from balancer.proxy.upstream.connections.pool import BackendConnections
 from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
@@ -272,6 +273,7 @@ class Http2(Backend):
             registry=Registry(),
             wheel=self.wheel,
             age_limit=lambda _: math.inf,
+            windows=WindowBudget(),
         )
         return await self.connections.connect(DEADLINE, None)
 

@@ -1,13 +1,84 @@
-"""Which cases of a test run by default, and which ones only in CI."""
+"""Sorts tests into the tiers default, `ci` and `full` by their kind.
 
-from collections.abc import Iterable
+Invariant: a default test runs in one process, unless `SMOKE` names it.
+"""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from itertools import islice
+from pathlib import Path
+from threading import current_thread
+from traceback import walk_stack
 from typing import Any
 
 import pytest
+
+WITH_PROCESSES = ("tests/integration/", "tests/conformance/")
+"""The tests in these folders get the mark `ci`."""
+
+SMOKE = {
+    "HTTP/1.1": "http/test_exchanges.py::test_each_answer_belongs_to_its_request",
+    "HTTP/2": "http2/test_http2_settings.py::test_clients_can_use_http2_without_tls_if_the_listener_allows_it",
+    "TLS": "tls/test_tls.py::test_both_versions_of_tls_are_supported",
+    "WebSocket": "http/test_websockets.py::test_messages_arrive_unchanged_in_both_directions",
+    "gRPC": "grpc/test_calls.py::test_the_operator_sees_the_status",
+    "FastCGI": "sites/test_php.py::test_a_script_gets_the_parameters",
+    "TCP": "tcp/test_streams.py::test_a_tcp_server_can_send_first_and_the_connection_has_one_log_line",
+    "UDP": "udp/test_sessions.py::test_clients_are_balanced_and_keep_their_way",
+    "etcd's JSON": "coordination/test_member_process.py::test_a_value_written_at_one_member_can_be_read_at_all",
+    "etcd's gRPC": "coordination/test_grpc_clients.py::test_grpc_and_json_share_the_keys_and_the_port",
+    "ZooKeeper": "zookeeper/test_port.py::test_requests_in_a_row_keep_their_order",
+}
+"""The default tests with a real daemon, below tests/integration: one for each protocol and each API of the cluster."""
+
+_TOOLS = ("openssl", "git")  # they only prepare a test's input, and end at once
+_PROJECT = Path(__file__).resolve().parents[3]
+_OWN_CODE = tuple(f"{_PROJECT / folder}/" for folder in ("balancer", "loadtest", "tests"))
 
 
 def others_in_ci(cases: Iterable[Any], default: int = 1) -> list[Any]:
     """The first cases as they are, and all others with the marker `ci`. For `parametrize` and `params`."""
     rest = iter(cases)
     return [*islice(rest, default), *(pytest.param(case, marks=pytest.mark.ci) for case in rest)]
+
+
+def assign(item: pytest.Item) -> None:
+    """Give the mark `ci` to a test that needs it because of its folder."""
+    if item.nodeid.startswith(WITH_PROCESSES) and must_stay_in_process(item):
+        item.add_marker(pytest.mark.ci)
+
+
+def must_stay_in_process(item: pytest.Item) -> bool:
+    is_smoke = item.nodeid.partition("[")[0].removeprefix("tests/integration/") in SMOKE.values()
+    return not is_smoke and not any(mark.name in ("ci", "full") for mark in item.iter_markers())
+
+
+@contextmanager
+def programs_refused() -> Iterator[None]:
+    """Fail the test if it starts a program with `subprocess`.
+
+    Some starts do not count, because they depend on which tests ran before: those of other threads, of imports, and of
+    libraries, which ask the system something once.
+    """
+    start, thread = subprocess.Popen.__init__, current_thread()
+
+    def guarded(self: Any, args: Any, *more: Any, **options: Any) -> None:
+        program = Path(os.fsdecode(args if isinstance(args, str | bytes | os.PathLike) else args[0])).name
+        if program not in _TOOLS and current_thread() is thread and _is_own_start():
+            pytest.fail(f"a default test starts the program {program}: mark it with `pytest.mark.ci`")
+        start(self, args, *more, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(subprocess.Popen, "__init__", guarded)
+        yield
+
+
+def _is_own_start() -> bool:
+    """Whether the project's code calls `Popen`, directly or through `subprocess` or asyncio, and not in an import."""
+    frames = [frame for frame, _ in walk_stack(sys._getframe(2))]
+    packages = [frame.f_globals.get("__name__", "").partition(".")[0] for frame in frames]
+    caller = next(frame for frame, name in zip(frames, packages, strict=True) if name not in ("subprocess", "asyncio"))
+    return caller.f_code.co_filename.startswith(_OWN_CODE) and "importlib" not in packages

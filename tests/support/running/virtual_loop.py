@@ -1,4 +1,4 @@
-"""An event loop whose time passes only when nothing else is to be done: timers cost nothing and are exact."""
+"""Event loops whose time passes only when nothing else is to be done, so timers are exact on a busy machine too."""
 
 import asyncio
 import selectors
@@ -7,8 +7,10 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
+_TURN = 1e-4  # seconds that a turn of a busy `IdleTimeLoop` takes
 
-class _Selector(selectors.SelectSelector):
+
+class _Selector(selectors.PollSelector):
     """Does not wait: it lets the time pass that would have been waited."""
 
     def __init__(self) -> None:
@@ -37,3 +39,36 @@ def run_virtually(scenario: Coroutine[Any, Any, T]) -> T:
     """Run to its end, as asyncio.run does."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(scenario)
+
+
+class _WaitingSelector(selectors.DefaultSelector):
+    """Really waits, but counts the time only if nothing happened in it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.now = 1000.0  # the product reads a time of 0 as "never"
+
+    def select(self, timeout: float | None = None) -> "list[tuple[selectors.SelectorKey, int]]":
+        events = super().select(timeout)
+        self.now += _TURN if events or not timeout else timeout
+        return events
+
+
+class IdleTimeLoop(asyncio.SelectorEventLoop):
+    """For real sockets with both ends in this loop. A stall of the process takes no time, so it causes no timeout."""
+
+    def __init__(self) -> None:
+        self.selector = _WaitingSelector()
+        super().__init__(self.selector)
+
+    def time(self) -> float:
+        return self.selector.now
+
+
+def run_without_stalls(scenario: Coroutine[Any, Any, T]) -> T:
+    with asyncio.Runner(loop_factory=IdleTimeLoop) as runner:
+        return runner.run(scenario)
+
+
+def loop_time() -> float:
+    return asyncio.get_running_loop().time()

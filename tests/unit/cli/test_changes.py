@@ -147,9 +147,9 @@ def test_a_drain_at_all_balancers_waits_for_each_of_them(monkeypatch: pytest.Mon
     looks: list[dict[str, int | None]] = []
     backend = SimpleNamespace(name="a", in_flight=0, keeps_sessions=False, drained=True)
 
-    def pools(_: object) -> list[SimpleNamespace]:
+    def pools(_: object) -> SimpleNamespace:
         backend.in_flight_elsewhere = looks.pop(0)
-        return [SimpleNamespace(name="api", backends=[backend])]
+        return SimpleNamespace(pools=[SimpleNamespace(name="api", backends=[backend])], removed={})
 
     monkeypatch.setattr(drain, "_pools_of", pools)
     remaining = drain.RemainingWork(cast(RunningDaemon, None), [("api", "a")], everywhere=True)

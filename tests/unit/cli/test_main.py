@@ -83,6 +83,7 @@ def test_looking_up_an_unknown_command_returns_none() -> None:
     assert main.get_command(click.Context(main), "nothing") is None
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("code", "heavy"),
     [
@@ -97,6 +98,7 @@ def test_commands_import_the_proxy_and_the_validation_only_if_they_need_them(cod
     assert result.stdout.splitlines()[-1] == "[]"
 
 
+@pytest.mark.ci
 def test_python_can_run_the_package_as_the_same_program() -> None:
     result = subprocess.run(
         [sys.executable, "-m", "balancer", "--version"], capture_output=True, text=True, timeout=30, check=True
@@ -104,6 +106,7 @@ def test_python_can_run_the_package_as_the_same_program() -> None:
     assert result.stdout.split()[2] == __version__
 
 
+@pytest.mark.ci
 def test_the_man_page_has_every_command() -> None:
     script = Path(__file__).parents[3] / ".ci" / "debian" / "man-page"
     page = subprocess.run([sys.executable, script], capture_output=True, text=True, check=True).stdout

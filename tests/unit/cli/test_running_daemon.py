@@ -62,6 +62,7 @@ def test_the_error_lists_all_daemons_if_several_are_running(tmp_path: Path) -> N
         find_admin({"XDG_RUNTIME_DIR": str(tmp_path)}, os.geteuid(), ())
 
 
+@pytest.mark.ci
 def test_a_killed_daemon_is_not_listed(tmp_path: Path) -> None:
     gone = subprocess.Popen(["true"])
     gone.wait()

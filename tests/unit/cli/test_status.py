@@ -141,6 +141,9 @@ class View:
             CertificateStatus(host="b.com", next_order="2026-12-21T10:00:00.000Z", failures=2, error="no [b] record"),
         ]
 
+    def removed_backends(self) -> dict[str, list[BackendStatus]]:
+        return {}
+
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
         return current(own, pools)
 

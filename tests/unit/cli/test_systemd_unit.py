@@ -38,6 +38,7 @@ def verified(unit: Path) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
+@pytest.mark.ci
 @pytest.mark.real_part("systemd-analyze")
 @pytest.mark.parametrize("name", ["balancer.yaml", """50% "off" $HOME \\ it's.yaml"""])
 def test_systemd_accepts_the_unit_for_any_file_name(tmp_path: Path, name: str) -> None:
@@ -45,6 +46,7 @@ def test_systemd_accepts_the_unit_for_any_file_name(tmp_path: Path, name: str) -
     assert verified(tmp_path / "balancer.service") == (0, "")
 
 
+@pytest.mark.ci
 @pytest.mark.real_part("systemd-analyze")
 def test_the_check_with_systemd_finds_an_unknown_key(tmp_path: Path) -> None:
     (tmp_path / "balancer.service").write_text(printed(tmp_path).replace("OOMPolicy", "OomPolicy"))

@@ -14,8 +14,9 @@ from balancer.client.errors import (
     OutcomeUnknownError,
     RefusedError,
 )
-from balancer.clock import monotonic
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
+from tests.support.running.virtual_loop import loop_time
+from tests.unit.client.unhurried import run_unhurried
 
 GRANT, REVOKE, KEEP_ALIVE = "/v3/lease/grant", "/v3/lease/revoke", "/v3/lease/keepalive"
 TXN, RANGE, WATCH = "/v3/kv/txn", "/v3/kv/range", "/v3/watch"
@@ -45,7 +46,7 @@ def against(scenario: Callable[[FakeGateway, Coordination], Awaitable[None]], *,
                 assert not gateway.bodies(REVOKE)
         assert len(asyncio.all_tasks()) == 1
 
-    asyncio.run(run())
+    run_unhurried(run())
 
 
 @pytest.mark.parametrize(
@@ -191,7 +192,7 @@ def test_calls_of_a_closed_client_fail_at_once() -> None:
             watch = await client.watch("a").__aenter__()
             leaders = await client.election("e").observe().__aenter__()
             await client.close()
-            began = monotonic()
+            began = loop_time()
             for call in (
                 client.get("a"),
                 client.put("a", "1"),
@@ -202,9 +203,9 @@ def test_calls_of_a_closed_client_fail_at_once() -> None:
             ):
                 with pytest.raises(ClosedError, match="this client is closed"):
                     await call
-            assert monotonic() - began < TIMEOUT
+            assert loop_time() - began < TIMEOUT
 
-    asyncio.run(run())
+    run_unhurried(run())
 
 
 # ---- another client holds the lock, or the cluster does not answer
@@ -225,14 +226,14 @@ def test_a_silent_cluster_is_reported_as_not_reached_within_the_timeout(silent: 
             gateway.on(GRANT, ok(ID="1", TTL="10"))
             gateway.on(silent, SILENCE)
             gateway.on(REVOKE, SILENCE)
-            began = monotonic()
+            began = loop_time()
             async with Coordination([gateway.url]) as client:
                 with pytest.raises(NotReachedError, match="the cluster was not reached"):
                     async with client.lock("l", timeout=1):
                         raise AssertionError
-            assert monotonic() - began < TIMEOUT
+            assert loop_time() - began < TIMEOUT
 
-    asyncio.run(run())
+    run_unhurried(run())
 
 
 def test_a_repeated_lock_request_with_timeout_0_finds_its_own_key() -> None:

@@ -10,11 +10,11 @@ from balancer.client.calls import Calls
 from balancer.client.endpoints import Endpoints
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError, UnsupportedError
 from balancer.client.kv import PUT
-from balancer.clock import monotonic
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, TOO_MANY_REQUESTS, UNKNOWN_SESSION
 from balancer.cluster.store.requests import PutRequest
 from balancer.cluster.store.responses import PutResponse
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
+from tests.support.running.virtual_loop import loop_time, run_without_stalls
 
 SESSION = "/v3/balancer/session"
 REQUEST = PutRequest(b"a", b"1")
@@ -26,13 +26,13 @@ GONE = refused(503, 14, UNKNOWN_SESSION.message)
 def against(scenario: Callable[[FakeGateway, Calls], Awaitable[None]], *, exactly_once: bool = True) -> None:
     async def run() -> None:
         async with FakeGateway() as gateway:
-            endpoints = Endpoints([gateway.url], timeout=2.0, clock=monotonic, rng=random.Random(1))
+            endpoints = Endpoints([gateway.url], timeout=2.0, clock=loop_time, rng=random.Random(1))
             try:
                 await scenario(gateway, Calls(endpoints, exactly_once=exactly_once))
             finally:
                 endpoints.close()
 
-    asyncio.run(run())
+    run_without_stalls(run())
 
 
 async def put(calls: Calls) -> int:

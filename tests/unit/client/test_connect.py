@@ -15,6 +15,7 @@ from balancer.client.http import ExchangeError, Server
 from balancer.client.tls import Tls
 from tests.support.cluster.coordination_fake import SILENCE, FakeGateway, ok
 from tests.support.network.certificates import authority, issued
+from tests.unit.client.unhurried import run_unhurried
 
 PATH = "/v3/kv/range"
 NAMED = "http://etcd.test:2379"
@@ -48,7 +49,7 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
         async with asyncio.timeout(30):
             await scenario()
 
-    asyncio.run(running())
+    run_unhurried(running())
 
 
 def test_silent_addresses_leave_time_for_an_address_that_answers(resolve: Callable[..., None]) -> None:

@@ -1,6 +1,5 @@
 """A client with several servers: which server it asks next, and which requests it repeats."""
 
-import asyncio
 import random
 from collections.abc import Awaitable, Callable
 
@@ -9,9 +8,9 @@ import pytest
 from balancer.client.endpoints import LEARNED_MAX, Endpoints
 from balancer.client.errors import NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.http import ExchangeError
-from balancer.clock import monotonic
 from balancer.cluster.store.errors import Code
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
+from tests.support.running.virtual_loop import loop_time, run_without_stalls
 
 PATH = "/v3/kv/put"
 NOWHERE = "http://127.0.0.1:1"  # no program listens there
@@ -28,11 +27,11 @@ def with_two(scenario: Scenario, timeout: float = 5.0) -> None:
             finally:
                 endpoints.close()
 
-    asyncio.run(run())
+    run_without_stalls(run())
 
 
 def of(urls: list[str], timeout: float = 5.0) -> Endpoints:
-    return Endpoints(urls, timeout=timeout, clock=monotonic, rng=random.Random(1))
+    return Endpoints(urls, timeout=timeout, clock=loop_time, rng=random.Random(1))
 
 
 NO_LEADER = refused(503, 14, "etcdserver: no leader")
@@ -119,7 +118,7 @@ def test_a_change_that_was_not_sent_goes_to_the_next_member() -> None:
             assert await endpoints.ask(PATH, b"{}", repeatable=False, change=True) == b'{"x": "1"}'
             endpoints.close()
 
-    asyncio.run(run())
+    run_without_stalls(run())
 
 
 def test_a_refused_request_is_not_sent_to_another_member() -> None:
@@ -156,7 +155,7 @@ def test_an_unreachable_cluster_is_an_error_that_names_each_member_and_its_reaso
             async with endpoints.stream(PATH, b"{}"):
                 pass
 
-    asyncio.run(run())
+    run_without_stalls(run())
 
 
 def test_a_repeated_change_without_an_answer_ends_with_outcome_unknown() -> None:

@@ -16,6 +16,7 @@ from balancer.cluster.store.requests import WatchFilter
 from balancer.cluster.store.responses import Event, EventType
 from tests.support.cluster.coordination_fake import SILENCE, FakeGateway, ok, refused, stream
 from tests.support.etcd.etcd_memory_service import MemoryEtcd
+from tests.unit.client.unhurried import run_unhurried
 
 PATH, RANGE = "/v3/watch", "/v3/kv/range"
 
@@ -47,7 +48,7 @@ def against(scenario: Callable[[FakeGateway, Coordination], Awaitable[None]]) ->
             await scenario(gateway, client)
         assert len(asyncio.all_tasks()) == 1
 
-    asyncio.run(within(run()))
+    run_unhurried(within(run()))
 
 
 async def within(scenario: Awaitable[None]) -> None:
@@ -122,7 +123,7 @@ def test_the_changes_of_one_revision_may_need_several_answers(monkeypatch: pytes
                 gone = [await anext(watch) for _ in range(6)]
         assert [len(one.prev_kv.value) for one in gone if one.prev_kv] == [1_000_000] * 6
 
-    asyncio.run(within(scenario()))
+    run_unhurried(within(scenario()))
 
 
 def test_a_watch_without_a_start_revision_misses_nothing_if_it_breaks_early() -> None:
@@ -245,7 +246,7 @@ def test_a_watch_without_events_leaves_its_member_if_the_member_answers_no_reads
                     assert revisions([await anext(watch)]) == [6]
             assert starts(two) == [6]
 
-    asyncio.run(within(run()))
+    run_unhurried(within(run()))
 
 
 def test_a_watch_refuses_revisions_of_another_cluster() -> None:
@@ -297,7 +298,7 @@ def test_a_watch_waits_until_a_member_can_be_reached() -> None:
                     gateway.on(PATH, stream(created(9), events(8)))
                     assert (await waiting).kv.mod_revision == 8
 
-    asyncio.run(within(run()))
+    run_unhurried(within(run()))
 
 
 def test_a_watch_that_cannot_begin_raises_an_error_with_the_reason() -> None:
@@ -307,7 +308,7 @@ def test_a_watch_that_cannot_begin_raises_an_error_with_the_reason() -> None:
                 async with client.watch("a"):
                     pass
 
-    asyncio.run(run())
+    run_unhurried(run())
 
 
 def test_a_watch_that_no_member_starts_raises_an_error() -> None:
@@ -342,7 +343,7 @@ def test_a_watch_leaves_a_member_that_has_too_many_watches() -> None:
                     assert revisions([await anext(watch), await anext(watch)]) == [6, 7]
             assert len(starts(one)) == 1
 
-    asyncio.run(within(run()))
+    run_unhurried(within(run()))
 
 
 def test_changes_before_the_requested_revision_are_dropped() -> None:

@@ -41,6 +41,7 @@ def paused(script: str, errors: int) -> Iterator["subprocess.Popen[bytes]"]:
             process.kill()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", others_in_ci(KINDS))
 def test_all_kinds_of_output_wait_in_memory_and_arrive_in_order(kind: str) -> None:
     script = """
@@ -66,6 +67,7 @@ raise KeyError("last words")
     assert "no line end" in text
 
 
+@pytest.mark.ci
 def test_lines_beyond_the_limit_are_dropped_and_one_event_has_their_number() -> None:
     script = """
 for number in range(5000):
@@ -83,6 +85,7 @@ os.write(1, repr(standard_streams.take_losses()).encode())
         assert process.stdout.read().decode() == repr({"queue_full": lost})
 
 
+@pytest.mark.ci
 def test_a_long_event_is_shortened_to_one_write_of_a_pipe() -> None:
     script = """
 log.error(events.RELOAD_REFUSED, generation=7, problems=[f"{number} {'ü' * 300}" for number in range(20)])
@@ -104,6 +107,7 @@ pause()
     assert crash["exception"].endswith("the end")
 
 
+@pytest.mark.ci
 def test_after_a_full_disk_the_next_event_begins_on_a_new_line(tmp_path: Path) -> None:
     script = f"""
 import resource

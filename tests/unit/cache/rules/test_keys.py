@@ -152,6 +152,13 @@ def test_a_custom_key_contains_the_path_and_all_values_of_a_parameter() -> None:
     assert url_of(key(request(target="/a?a=1"), rules)) in forms_of(b"http://a.example/a?a=2")
 
 
+@pytest.mark.parametrize("text", ["{raw_query}", "{raw_query.a}"])
+def test_a_raw_query_in_the_key_separates_its_spellings(text: str) -> None:
+    rules = rules_of(f"{{key: '{text}'}}")
+    targets = ("/a?a=1", "/a?a=%31", "/a?a=1&a=2", "/a?%61=1", "/a")
+    assert len({key(request(target=target), rules) for target in targets}) == len(targets)
+
+
 def test_a_cookie_in_the_key_separates_clients() -> None:
     rules = rules_of("{key: '{target}{cookie.id}'}")
     keys = [key(request(f"Cookie: {text}"), rules) for text in ("id=a", "id=b", "id=a; id=b", f"id={'a' * 999}")]

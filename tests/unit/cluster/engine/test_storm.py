@@ -22,7 +22,7 @@ def test_the_laws_of_paxos_hold_under_random_faults(first: int) -> None:
     weather(first, "paxos", *DEEDS_OF_PAXOS)
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_the_invariants_hold_under_random_faults")
 @pytest.mark.parametrize("first", range(SEEDS, FULL_SEEDS, CHUNK))
 @pytest.mark.parametrize("engine", ["raft", "paxos"])
 def test_the_invariants_hold_under_many_more_random_faults(engine: str, first: int) -> None:

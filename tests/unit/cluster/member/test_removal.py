@@ -14,6 +14,7 @@ from balancer.cluster.member.bootstrap_rules import Origin, encode_members
 from balancer.cluster.member.removal import proves_removal, until_removed
 from balancer.cluster.peers.connection import End, Ending, PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Member
+from tests.support.running.virtual_loop import run_without_stalls
 
 CLUSTER = 5
 MEMBERS = tuple(Member(id, f"n{id}", f"10.0.0.{id}:7001", bytes([id]) * 16) for id in (1, 2, 3))
@@ -77,7 +78,7 @@ def removed(
             return False
         return True
 
-    return asyncio.run(bounded()), asked
+    return run_without_stalls(bounded()), asked
 
 
 def test_one_member_that_knows_of_the_removal_is_enough(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -127,6 +127,7 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     opened[0].close()
 
 
+@pytest.mark.ci
 def test_the_lock_ends_with_the_process(tmp_path: Path) -> None:
     code = (
         "import os, sys; from balancer.cluster.storage.disk import OsDisk\n"

@@ -66,7 +66,7 @@ def test_a_crash_in_hundreds_of_histories_loses_no_synced_data() -> None:
     assert sum(crash_before_operations(seed, 0.04) for seed in range(100, 300)) > 200 * 4
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_crash_in_hundreds_of_histories_loses_no_synced_data")
 @pytest.mark.timeout(0)
 def test_a_crash_in_thousands_of_histories_loses_no_synced_data() -> None:
     assert sum(crash_before_operations(seed, 1.0) for seed in range(1000, 4000)) > 3000 * 50
@@ -81,7 +81,7 @@ def test_a_crash_in_hundreds_of_histories_loses_no_synced_slots() -> None:
     assert sum(crash_before_operations(seed, 0.04, SlotWorkload) for seed in range(100, 300)) > 200 * 4
 
 
-@pytest.mark.full
+@pytest.mark.full(small="test_a_crash_in_hundreds_of_histories_loses_no_synced_slots")
 @pytest.mark.timeout(0)
 def test_a_crash_in_thousands_of_histories_loses_no_synced_slots() -> None:
     assert sum(crash_before_operations(seed, 1.0, SlotWorkload) for seed in range(1000, 4000)) > 3000 * 50

@@ -188,6 +188,7 @@ print(machine.state.hash().hex(), [kv.key for kv in machine.state.space.log.at(m
 """
 
 
+@pytest.mark.ci
 def test_the_hash_does_not_depend_on_the_order_in_which_python_hashes() -> None:
     answers = {
         subprocess.run(

@@ -13,6 +13,7 @@ import pytest
 from balancer.admin.changes import LiveWeight, OutOfReachError, RefusedChangeError, ReloadResult, UnknownBackendError
 from balancer.config import model
 from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.reloading.reload import Reloader
@@ -98,6 +99,7 @@ class Balancer:
             self.live,
             self.states,
             cast("Reloader", self),
+            RemovedBackends(lambda _: 0),
             upgrade=self.upgrade,
             end_tunnels=lambda _: None,
             reopen_logs=lambda: None,

@@ -41,6 +41,7 @@ def test_renewed_certificates_are_used_once_they_fit_together(tmp_path: Path) ->
     assert tls.context() is not first
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_files_of_root_are_read_by_a_daemon_that_became_another_user(tmp_path: Path) -> None:
     secret = tmp_path / "secret"

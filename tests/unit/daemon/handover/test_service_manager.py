@@ -119,6 +119,7 @@ def test_descriptors_are_stored_in_messages_that_linux_can_carry(systemd: System
     assert systemd.received() == (["FDSTOREREMOVE=1", "FDNAME=web"], [])
 
 
+@pytest.mark.ci
 def test_a_service_can_wait_until_systemd_has_processed_its_messages(systemd: Systemd) -> None:
     service = ServiceManager.from_environ(systemd.environ())
     assert not service.wait_processed(0)
@@ -148,6 +149,7 @@ print(json.dumps([[name, os.get_inheritable(number), socket.socket(fileno=number
 """
 
 
+@pytest.mark.ci
 @pytest.mark.real_part("systemd-socket-activate")
 def test_descriptors_from_a_real_systemd_have_their_names_and_ports() -> None:
     ports = free_ports(2)
@@ -183,6 +185,7 @@ def test_descriptors_for_another_process_are_ignored(environ: dict[str, str]) ->
     assert environ == {}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("environ", "says"),
     [
@@ -201,6 +204,7 @@ def test_invalid_variables_are_refused_with_the_reason(environ: dict[str, str], 
         raise InheritedError(done.stdout)
 
 
+@pytest.mark.ci
 def test_descriptors_whose_names_do_not_match_are_refused() -> None:
     script = (
         "import os; from balancer.daemon.handover.service_manager import InheritedError, inherited\n"

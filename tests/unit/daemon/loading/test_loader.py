@@ -44,6 +44,7 @@ def loader_pids() -> list[int]:
     ]
 
 
+@pytest.mark.ci
 def test_one_process_reads_several_configurations_and_then_ends(tmp_path: Path) -> None:
     path = write(tmp_path, GOOD)
 
@@ -79,6 +80,7 @@ def test_an_idle_loader_process_ends_by_itself(tmp_path: Path) -> None:
     run(work)
 
 
+@pytest.mark.ci
 def test_every_problem_of_the_file_is_reported_with_its_place(tmp_path: Path) -> None:
     path = write(tmp_path, GOOD.replace("bind", "bond") + "workers: many\n")
 
@@ -96,6 +98,7 @@ def test_every_problem_of_the_file_is_reported_with_its_place(tmp_path: Path) ->
     run(work)
 
 
+@pytest.mark.ci
 def test_the_errors_of_a_refused_file_come_before_its_warnings(tmp_path: Path) -> None:
     warnings = "".join(f"  unused{number}: {{backends: ['127.0.0.1:1']}}\n" for number in range(9))
     text = GOOD.replace("pools: {}\n", f"pools:\n{warnings}") + "workers: 999\n"
@@ -133,6 +136,7 @@ def other_command(loader: Loader, script: str) -> Loader:
     return loader
 
 
+@pytest.mark.ci
 def test_the_death_of_the_loader_refuses_the_configuration_with_the_reason(tmp_path: Path) -> None:
     async def work() -> None:
         loader = other_command(Loader(""), "import os; input(); os.kill(os.getpid(), 9)")
@@ -145,6 +149,7 @@ def test_the_death_of_the_loader_refuses_the_configuration_with_the_reason(tmp_p
     run(work)
 
 
+@pytest.mark.ci
 def test_a_slow_loader_is_not_killed_while_it_works() -> None:
     """On a busy machine, a process gets only a small share of a core. This one works for twice the deadline."""
     script = "import time\nfor _ in range(40):\n    sum(range(100_000))\n    time.sleep(0.05)\nraise SystemExit('done')"
@@ -153,6 +158,7 @@ def test_a_slow_loader_is_not_killed_while_it_works() -> None:
     assert answer.problems[0].endswith(": done")
 
 
+@pytest.mark.ci
 def test_a_loader_in_an_endless_loop_is_killed() -> None:
     answer = run(lambda: other_command(Loader("", deadline=0.2), "while True: pass").load())
     assert answer == BadConfig(("the configuration could not be read within 0.2 s",))
@@ -171,6 +177,7 @@ def test_a_silent_loader_is_killed_and_the_configuration_refused(tmp_path: Path)
     run(work)
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
 def test_a_loader_of_root_imports_nothing_from_the_current_folder(tmp_path: Path) -> None:
     """The current folder may belong to the daemon's user, who could then run code as root. An empty entry in PYTHONPATH

@@ -42,6 +42,7 @@ def test_root_as_the_configured_user_causes_no_warning(monkeypatch: pytest.Monke
     assert logged == []
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can change its user")
 def test_the_error_names_the_folder_that_blocks_access_to_the_installation() -> None:
     """Usually, this is not the folder of the installation, but a folder to which a link in the installation leads."""

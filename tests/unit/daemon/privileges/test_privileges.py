@@ -27,6 +27,7 @@ def in_a_process(script: str) -> str:
     ).stdout.strip()
 
 
+@pytest.mark.ci
 def test_the_soft_limit_of_descriptors_is_raised_to_the_hard_limit() -> None:
     script = (
         "resource.setrlimit(resource.RLIMIT_NOFILE, (300, 2256))\n"
@@ -61,6 +62,7 @@ def test_an_unknown_account_is_named(user: str, group: str | None, why: str) -> 
         find_account(user, group)
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_root_rights_end_with_the_as_starter_block_even_after_an_error() -> None:
     account = find_account("nobody", None)
@@ -83,6 +85,7 @@ def test_root_rights_end_with_the_as_starter_block_even_after_an_error() -> None
     ]
 
 
+@pytest.mark.ci
 @AS_ROOT
 @pytest.mark.skipif(os.uname().machine not in ("x86_64", "aarch64"), reason="all threads change their user here")
 def test_the_as_starter_block_involves_no_other_thread() -> None:
@@ -97,11 +100,13 @@ def test_the_as_starter_block_involves_no_other_thread() -> None:
     assert in_a_process(script) == "0 True"
 
 
+@pytest.mark.ci
 def test_the_as_starter_block_changes_nothing_if_the_process_never_changed_its_user() -> None:
     script = "before = os.getresuid()\nwith as_starter(): print(os.getresuid() == before)"
     assert in_a_process(script) == "True"
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_child_processes_cannot_get_root_rights_back() -> None:
     setpriv = shutil.which("setpriv")
@@ -120,6 +125,7 @@ def test_child_processes_cannot_get_root_rights_back() -> None:
     assert {int(status[key], 16) for key in ("CapPrm", "CapEff", "CapAmb")} == {0}
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_only_root_can_change_the_user() -> None:
     script = (
@@ -129,6 +135,7 @@ def test_only_root_can_change_the_user() -> None:
     assert in_a_process(script) == "cannot become user root: Operation not permitted"
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_new_folder_belongs_to_the_account_and_an_existing_folder_is_unchanged(tmp_path: Path) -> None:
     account = find_account("nobody", None)
@@ -140,6 +147,7 @@ def test_a_new_folder_belongs_to_the_account_and_an_existing_folder_is_unchanged
     assert (other.stat().st_uid, other.stat().st_mode & 0o777) == (0, 0o755)
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_folder_is_safe_if_the_user_cannot_change_it_or_its_parents(tmp_path: Path) -> None:
     account = find_account("nobody", None)

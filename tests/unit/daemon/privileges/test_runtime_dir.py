@@ -175,6 +175,7 @@ def taken(path: Path, then: str = "") -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_in_a_root_owned_folder_only_the_files_of_the_daemon_get_a_new_owner(base: Path) -> None:
     folder = base / "run"
@@ -189,12 +190,14 @@ def test_in_a_root_owned_folder_only_the_files_of_the_daemon_get_a_new_owner(bas
     assert owners == {**ours, "precious": 0}
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_temporary_folder_inside_a_root_owned_folder_is_also_deleted(base: Path) -> None:
     assert taken(base / "run", then="runtime.temporary = True; runtime.close()") == ""
     assert not (base / "run").exists()
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_no_file_changes_its_owner_if_the_user_can_replace_a_parent_folder(base: Path) -> None:
     """The user could have replaced this folder by a link to a folder of root."""
@@ -208,6 +211,7 @@ def test_no_file_changes_its_owner_if_the_user_can_replace_a_parent_folder(base:
     assert taken(base / "his" / "new" / "run") == "", "he makes it himself"
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_the_folder_of_an_earlier_user_is_reused_if_only_root_could_create_it(base: Path) -> None:
     folder = base / "run"
@@ -276,6 +280,7 @@ def test_a_successor_of_another_user_is_refused(tmp_path: Path, monkeypatch: pyt
         RuntimeDir.inherit(first.path, os.dup(first.lock))
 
 
+@pytest.mark.ci
 def test_a_new_daemon_waits_for_the_lock_if_the_recorded_holder_is_dead(tmp_path: Path) -> None:
     dead = subprocess.Popen(["true"])
     dead.wait()

@@ -50,6 +50,7 @@ def test_a_missing_or_writable_log_file_is_not_changed(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["fifo"]
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_log_file_of_root_gets_the_user_as_owner_and_keeps_its_group(folder: Path) -> None:
     path = folder / "access.log"
@@ -59,6 +60,7 @@ def test_a_log_file_of_root_gets_the_user_as_owner_and_keeps_its_group(folder: P
     assert (path.stat().st_uid != 0, path.stat().st_gid) == (True, 4)
 
 
+@pytest.mark.ci
 @AS_ROOT
 @pytest.mark.parametrize("how", ["symlink", "link", "another's"])
 def test_a_file_keeps_its_owner_if_the_user_could_have_put_it_there(folder: Path, how: str) -> None:
@@ -77,6 +79,7 @@ def test_a_file_keeps_its_owner_if_the_user_could_have_put_it_there(folder: Path
     assert path.stat().st_uid == before
 
 
+@pytest.mark.ci
 @AS_ROOT
 @pytest.mark.parametrize(("content", "owner"), [("", NOBODY), ("lines of another program", 12345)])
 def test_after_a_rotation_only_an_empty_file_of_another_user_is_taken_over(
@@ -95,6 +98,7 @@ def test_after_a_rotation_only_an_empty_file_of_another_user_is_taken_over(
     assert (path.stat().st_uid, path.read_text()) == (owner, content)
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_read_only_log_file_is_refused(folder: Path) -> None:
     path = folder / "access.log"
@@ -102,6 +106,7 @@ def test_a_read_only_log_file_is_refused(folder: Path) -> None:
     assert "may not write to" in made_ready(path)
 
 
+@pytest.mark.ci
 @AS_ROOT
 @pytest.mark.parametrize("where", ["his", "his/roots", "his/link", "shared"])
 def test_no_file_changes_its_owner_if_the_user_can_replace_a_parent_folder(where: str, folder: Path) -> None:
@@ -119,6 +124,7 @@ def test_no_file_changes_its_owner_if_the_user_can_replace_a_parent_folder(where
     assert not path.exists()
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_symbolic_link_owned_by_root_is_followed_to_the_folder_of_the_log(folder: Path) -> None:
     (folder / "disk" / "log").mkdir(parents=True)

@@ -1,7 +1,6 @@
 """The listening sockets of a configuration: one for each slot. Either all are bound, or none."""
 
 import os
-import select
 import socket
 import threading
 from collections.abc import Iterable
@@ -16,6 +15,7 @@ from balancer.daemon.handover.takeover import inherited_sockets
 from balancer.daemon.workers.listening_sockets import InheritedAddress, ListeningSocket, ListeningSockets, Rebinding
 from balancer.transport.sockets.listening import BindError, queued
 from tests.support.network.ports import free_ports
+from tests.support.network.readable import is_readable
 
 LOOPBACK = Bind(host="127.0.0.1", port=0)
 
@@ -328,4 +328,4 @@ def copied(address: InheritedAddress) -> InheritedAddress:
 
 def is_queued(sock: socket.socket) -> bool:
     """Whether a connection waits to be accepted."""
-    return bool(select.select([sock], [], [], 0.5)[0])
+    return is_readable(sock, 0.5)

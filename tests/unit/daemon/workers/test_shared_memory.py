@@ -49,6 +49,7 @@ def test_the_areas_have_room_for_backends_that_a_reload_adds() -> None:
     large.close()
 
 
+@pytest.mark.ci
 def test_values_survive_the_death_of_a_process_that_shares_them() -> None:
     memory = SharedMemory.create(rows=2, backends=1)
     memory.row(Area.IN_FLIGHT, 0)[7] = 41

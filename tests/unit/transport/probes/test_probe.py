@@ -26,7 +26,7 @@ from tests.support.network.certificates import authority, issued
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
-LONG = 20.0  # a timeout that no test reaches
+LONG = 120.0  # a timeout that no test reaches
 SHORT = 0.05
 
 

@@ -586,9 +586,11 @@ def test_a_scheduled_call_may_stop_the_scheduler() -> None:
 def test_neither_kind_of_timer_fires_early_on_a_real_event_loop(
     new_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
+    before = time.monotonic()
+
     async def scene() -> None:
         loop = asyncio.get_running_loop()
-        assert abs(loop.time() - time.monotonic()) < 1.0, "deadlines made with time.monotonic would be wrong"
+        assert before - 0.1 < loop.time() < time.monotonic() + 0.1, "deadlines made with time.monotonic would be wrong"
         wheel, deadlines = TimerWheel(), Deadlines()
         wheel.start(loop)
         deadlines.start(loop)

@@ -22,6 +22,7 @@ def refuse(number: int):
     return pidfd_open
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("lack", ["nothing", "name", errno.ENOSYS, errno.EPERM])
 def test_the_end_of_a_child_is_noticed_and_its_exit_code_is_kept(monkeypatch: pytest.MonkeyPatch, lack) -> None:
     if lack == "name":

@@ -22,6 +22,7 @@ from balancer.transport.sockets.listening import (
     remove_unix,
     url,
 )
+from tests.support.network.ports import free_ports
 
 LOOPBACK = Bind(host="127.0.0.1", port=0)
 DEADLINE = 10.0
@@ -99,8 +100,8 @@ def test_a_port_is_free_again_right_after_its_connections_were_served(opened: li
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 def test_an_ipv6_address_and_an_ipv4_address_can_use_the_same_port(opened: list[socket.socket]) -> None:
-    opened += bind_sockets(Bind(host="::", port=0), 2)
-    port = opened[0].getsockname()[1]
+    [port] = free_ports(1)  # a port that the kernel chooses for IPv6 may be in use for IPv4
+    opened += bind_sockets(Bind(host="::", port=port), 2)
     opened += bind_sockets(Bind(host="0.0.0.0", port=port), 2)
     assert url(bound(Bind(host="::1", port=0), opened[0])) == f"http://[::1]:{port}"
 

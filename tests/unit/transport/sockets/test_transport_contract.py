@@ -29,6 +29,7 @@ from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET
 from balancer.transport.sockets.transports import allow_half_close
+from tests.support.network.readable import is_readable
 from tests.support.network.tls_records import HANDSHAKE
 from tests.support.network.transport_link import PATIENCE, Case, Link, User, linked, unopened
 from tests.support.network.wire_peer import (
@@ -771,7 +772,7 @@ async def test_a_connect_can_be_cancelled_in_any_turn(case: Case) -> None:
                 await asyncio.sleep(0)
                 if hasattr(link, "peer"):
                     link.peer.pump()
-                elif select.select([link.listener], [], [], 0)[0]:
+                elif is_readable(link.listener, 0):
                     link.meet(link.listener.accept()[0])
             if not opening.cancel():
                 return
