@@ -59,6 +59,7 @@ nav:
       - reference/problems.md
       - reference/limits.md
       - reference/conformance.md
+      - reference/import-defaults.md
   - benchmarks.md
   - Internals:
       - internals/architecture.md
