@@ -15,7 +15,7 @@ from tests.support.daemons.scripted import PATIENCE, Message, Origin, Talk
 from tests.support.origins.login_services import SESSION, authelia, authentik, oauth2_proxy
 from tests.support.real_parts.beside_nginx import beside_nginx
 
-pytestmark = [pytest.mark.full, pytest.mark.real_part("nginx")]
+pytestmark = [pytest.mark.ci, pytest.mark.real_part("nginx")]
 
 SITES = """
 server {{
@@ -100,7 +100,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
         def sites(port: int) -> str:
             return SITES.format(port=port, app=app.port, service=service.port)
 
-        with beside_nginx(tmp_path_factory.mktemp("logins"), sites) as pair:
+        # Clients also use authentik's location, so the import notes that it passes their bodies on.
+        with beside_nginx(tmp_path_factory.mktemp("logins"), sites, complete=False) as pair:
             yield pair
 
 
