@@ -58,9 +58,6 @@ EXCEPTIONS = {
         "simulation/test_published_two_choices.py": 1,
     },
     # The remaining ones are debts. They belong to `ci`.
-    "fails, because the import reports an omission for its sites": {
-        "integration/imports/test_imported_logins.py": 1,
-    },
     "depends on real time, so it can fail on a busy machine": {
         "integration/balancing/test_adaptive_concurrency.py": 4,
         "integration/cache/test_cache_left_fetches.py": 1,
