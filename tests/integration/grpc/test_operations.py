@@ -127,15 +127,13 @@ def test_each_backend_gets_its_share_of_the_calls(service: Service, calls: int) 
     assert [service.count(name) for name in NAMES] == pytest.approx([made / len(NAMES)] * len(NAMES), rel=0.02)
 
 
-@pytest.mark.parametrize(
-    ("library", "calls"),
-    [("grpcio", SMALL), pytest.param("grpc-js", FULL, marks=[*LONG, pytest.mark.real_part("node", "npm")])],
-)
+@pytest.mark.real_part("node", "npm")
+@pytest.mark.parametrize("calls", SIZES)
 def test_no_call_fails_in_a_reload_an_upgrade_a_drain_and_a_rolling_restart(
-    service: Service, library: str, calls: int, tmp_path: Path
+    service: Service, calls: int, tmp_path: Path
 ) -> None:
-    if library == "grpc-js":
-        service.program = grpc_js(tmp_path / "npm")
+    # A server of grpcio cannot show this. At a graceful stop, it fails the calls that it has read but not begun.
+    service.program = grpc_js(tmp_path / "npm")
     service.begin(calls)
     daemon, step = service.daemon, calls // 10
     service.let_pass(step)
@@ -166,10 +164,8 @@ def test_no_call_fails_in_a_reload_an_upgrade_a_drain_and_a_rolling_restart(
         service.let_pass(step // 10, name)
 
     made, failed = service.finish()
-    # When grpcio stops, it answers CANCELLED to the calls that it has read but not begun, also without a proxy.
-    answers = service.logged_failures(made) if library == "grpcio" else []
-    assert [(line["reason"], line["grpc_status"]) for line in answers] == [("ok", 1)] * len(failed), failed
-    assert sorted(map(int, [*service.served(*NAMES), *failed])) == list(range(made))
+    assert not failed, service.logged_failures(made)
+    assert sorted(map(int, service.served(*NAMES))) == list(range(made))
 
 
 @pytest.mark.parametrize("calls", SIZES)
