@@ -13,6 +13,7 @@ from click.testing import CliRunner
 from balancer.cli.main import main
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from tests.support.daemons.scripted import eventually
+from tests.support.network.ports import free_ports
 
 ci = pytest.mark.ci
 
@@ -257,8 +258,8 @@ def test_a_burst_of_answers_waits_for_a_busy_worker(open_site):
 
 @ci
 def test_tcp_shares_the_port_and_no_other_program_can(open_site):
-    site = open_site()
-    bind = "{}:{}".format(*site.address)
+    bind = f"127.0.0.1:{free_ports(1)[0]}"  # a port that the kernel picks for UDP can be in use for TCP
+    site = open_site(listener={"bind": bind})
     site.reload(lambda file: file["listeners"].update(tcp={"bind": bind, "tcp": "app"}))
     socket.create_connection(site.address).close()
     site.client().way()

@@ -52,7 +52,8 @@ class UdpSite:
 
     def reload(self, change: Callable[[Settings], object]) -> None:
         self.edit(change)
-        assert reloads.by_request(self.daemon).ok
+        result = reloads.by_request(self.daemon)
+        assert result.ok, result
 
     def assert_at_rest(self) -> None:
         assert eventually(lambda: self.sessions() == 0)

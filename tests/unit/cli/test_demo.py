@@ -9,6 +9,7 @@ import pytest
 
 from balancer.cli import demo
 from balancer.config.load import load
+from tests.support.network.ports import free_ports
 
 
 @pytest.mark.parametrize("folder", ["plain", "with space", 'with "quotes" # and: more'])
@@ -34,8 +35,7 @@ def test_a_demo_started_by_root_configures_root_as_its_user(
 
 
 def test_a_requested_port_is_used_if_it_is_free() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
+    [port] = free_ports(1)
     assert demo._choose_port(port, 1, "--port") == port
 
 
