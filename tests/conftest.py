@@ -18,7 +18,8 @@ from pathlib import Path
 import pytest
 import structlog
 import uvloop
-from hypothesis import is_hypothesis_test, settings
+from hypothesis import HealthCheck, is_hypothesis_test, settings
+from hypothesis.internal.conjecture import providers
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling, Scheduling
 from xdist.workermanage import WorkerController
@@ -135,16 +136,26 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Schedul
 def pytest_configure(config: pytest.Config) -> None:
     """Choose the engine, the tests and the number of examples for each statement.
 
-    No example has a deadline: machines differ. `pytest FILE` also runs the ci tests of the file: its reader wants
-    to know whether the file passes.
+    `pytest FILE` also runs the ci tests of the file: its reader wants to know whether the file passes.
     """
     os.environ[VARIABLE] = config.option.engine
     if _names_tests(config) and config.option.markexpr == _DEFAULT:
         config.option.markexpr = "not full"
     elif config.option.markexpr == "ci":
         config.option.markexpr = "ci and not full"  # a file of the ci tier can have tests in full size
-    examples = 1_000 if config.option.markexpr == "full" else 25
-    settings.register_profile("tier", parent=settings(), max_examples=examples, deadline=None)
+    _choose_examples(explores=config.option.markexpr == "full")
+
+
+def _choose_examples(*, explores: bool) -> None:
+    """Only the full tier draws new examples. No example has a time limit, because machines differ."""
+    untimed = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    if explores:
+        settings.register_profile("tier", untimed, max_examples=1_000, derandomize=False)
+    else:
+        settings.register_profile("tier", untimed, max_examples=25, derandomize=True, database=None)
+        # Hypothesis also draws the literals of all loaded modules, so examples would depend on earlier tests.
+        # It has no setting for this.
+        providers._get_local_constants = lambda: providers._local_constants
     settings.load_profile("tier")
 
 
@@ -200,6 +211,7 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
     finally:
         gc.enable()
         gc.freeze()
+        gc.set_threshold(20_000, 5)  # the default searches large syntax trees and simulations too often
 
 
 @pytest.hookimpl(wrapper=True)

@@ -109,6 +109,7 @@ class _Memory:
     """Checks that no memory stays in use when a world ends. Objects that existed earlier do not count."""
 
     def __init__(self) -> None:
+        self._was_frozen = gc.get_freeze_count() > 0
         gc.collect()
         gc.freeze()
         self._batches = 0
@@ -127,8 +128,9 @@ class _Memory:
         check(grown < BLOCKS_MAX, f"{grown} blocks of memory more than {self._batches - WARM} batches ago")
 
     def end(self) -> None:
-        """Let the garbage collector search the earlier objects again."""
-        gc.unfreeze()
+        """Let the garbage collector search the earlier objects again, unless pytest has frozen its own."""
+        if not self._was_frozen:
+            gc.unfreeze()
 
 
 def run(seed: int, count: int, jobs: int = 1) -> Tally:
