@@ -205,6 +205,9 @@ class Limiter:
         board = self._board = self._board or LimitBoard(tables, self._slot)
         before = self.limit
         is_news = alarm is not None and (self.places is None or (self._client and alarm.client == EVERYONE))
+        if alarm is not None and is_news and (found := board.leader(now)) is not None:
+            # Another worker may have begun the limit since the last look.
+            is_news = found[1].client != EVERYONE and alarm.client == EVERYONE
         # A pool whose usual request takes as long as a long poll may have nothing else.
         if alarm is not None and is_news and usual < LONG_POLL and not board.is_paused(alarm.client, now):
             self._controller = Controller(usual, alarm, board.counts(), now)
