@@ -102,7 +102,7 @@ def replaced_everywhere(
 
     def swap(old: object, new: object) -> None:
         for module_name, module in list(sys.modules.items()):
-            if module_name.startswith(packages) and getattr(module, name, None) is old:
+            if module_name.startswith(packages) and vars(module).get(name) is old:
                 setattr(module, name, new)
 
     swap(real, fake)

@@ -273,24 +273,29 @@ class VirtualDaemon:
 
     def metric(self, family: str, **labels: str) -> float:
         """Return the sum of the samples that have `labels`."""
+        return sum(value for _, value in self.samples(family, **labels))
+
+    def samples(self, family: str, **labels: str) -> list[tuple[dict[str, str], float]]:
+        """Return all labels and the value of each sample that has `labels`."""
         samples = (line.rpartition(" ") for line in self.run(self._admin("GET", "/metrics", b"")).splitlines())
-        return sum(
-            float(value)
+        return [
+            (dict(re.findall(r'(\w+)="([^"]*)"', name)), float(value))
             for name, _, value in samples
             if name.partition("{")[0] == family and all(f'{key}="{text}"' in name for key, text in labels.items())
-        )
+        ]
 
-    def admin(self, path: str, method: str = "GET", body: object = None) -> Any:
-        """Call the admin API, for example `/api/v1/status`, and return its JSON."""
-        return json.loads(self.run(self._admin(method, path, b"" if body is None else json.dumps(body).encode())))
+    def admin(self, path: str, method: str = "GET", body: object = None, *, error: int = 0) -> Any:
+        """Call the admin API, for example `/api/v1/status`, and return its JSON. `error` is an expected status."""
+        data = b"" if body is None else json.dumps(body).encode()
+        return json.loads(self.run(self._admin(method, path, data, error)))
 
-    async def _admin(self, method: str, path: str, body: bytes) -> str:
+    async def _admin(self, method: str, path: str, body: bytes, error: int = 0) -> str:
         headers = {"host": "localhost", "content-type": "application/json"}
         response = await self.components.admin_api(Request(method, path, "1.1", headers, body))
         content = response.body
         if not isinstance(content, bytes):
             content = b"".join(content if isinstance(content, tuple) else [piece async for piece in content])
-        assert response.status < 400, f"{response.status}: {content!r}"
+        assert response.status == error if error else response.status < 400, f"{response.status}: {content!r}"
         return content.decode()
 
     def assert_at_rest(self) -> None:

@@ -30,7 +30,7 @@ from balancer.daemon.loading.loader_messages import Answer
 from balancer.daemon.names import look_up
 from balancer.daemon.names.known_name import Answer as NameAnswer
 from balancer.daemon.processes.process_setup import Settling
-from balancer.daemon.workers import worker_main, worker_process, worker_slots
+from balancer.daemon.workers import queue_memory, worker_main, worker_process, worker_slots
 from balancer.daemon.workers.listening_sockets import ListeningSockets, SocketPlan
 from balancer.daemon.workers.messages import Message, Start
 from balancer.daemon.workers.worker_process import WorkerProcess
@@ -130,16 +130,17 @@ class Processes:
         with self._endings as stack:
             for name, (real, fake) in fakes.items():
                 stack.enter_context(replaced_everywhere(name, real, fake))
-            self._replace(stack.enter_context(pytest.MonkeyPatch.context()))
+            self._replace(stack.enter_context(pytest.MonkeyPatch.context()), seed)
             stack.callback(structlog.reset_defaults)
             stack.callback(RECENT.take)
             RECENT.take()
             yield
 
-    def _replace(self, patch: pytest.MonkeyPatch) -> None:
+    def _replace(self, patch: pytest.MonkeyPatch, seed: int) -> None:
         loop = self._loop
         patch.setitem(HealthSchedule.__init__.__kwdefaults__ or {}, "now", loop.time)
         patch.setattr(worker_slots, "spawn", self._spawn)
+        patch.setattr(queue_memory, "os", SimpleNamespace(**{**vars(os), "urandom": Random(seed).randbytes}))
         patch.setattr(components, "Loader", _LocalLoader)
         patch.setattr(access_logs, "AccessLog", partial(_MemoryLog, self.access_lines))
         patch.setattr(logging, "basicConfig", lambda **_: None)
