@@ -59,8 +59,6 @@ EXCEPTIONS = {
     },
     # The remaining ones are debts. They belong to `ci`.
     "depends on real time, so it can fail on a busy machine": {
-        "integration/balancing/test_adaptive_concurrency.py": 4,
-        "integration/cache/test_cache_left_fetches.py": 1,
         "integration/coordination/test_duties.py": 5,
         "integration/http2/test_http2_life.py": 1,
         "integration/zookeeper/test_locks.py": 2,

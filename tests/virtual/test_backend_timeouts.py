@@ -221,6 +221,8 @@ def test_a_silent_tunnel_ends(virtual: VirtualDaemon, backend: Backend) -> None:
     assert (client.rest()[0], virtual.now - began) == (b"", on_time(10))
     assert served.rest()[0] == b"still here"
     virtual.logged(reason="tunnel_idle", status=101, phase="tunnel")
+    latency = [virtual.metric(f"balancer_backend_duration_seconds_{part}") for part in ("count", "sum")]
+    assert latency == [1, on_time(0)], "the duration of a tunnel is no latency of the backend"
 
 
 # Expect: 100-continue.

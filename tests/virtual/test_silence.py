@@ -63,6 +63,15 @@ def test_the_pauses_between_trials_double(virtual: VirtualDaemon) -> None:
     assert hangs(virtual) == [8, 9]
 
 
+def test_a_backend_that_lost_requests_for_a_moment_returns_with_its_next_trial(virtual: VirtualDaemon) -> None:
+    bad = start(virtual, 1, 1)[0]
+    bad.reply = SILENT
+    assert (shares(virtual, 20, 1.2)[0], silent(virtual)) == (7, [bad.address]), "it loses the first trial too"
+    bad.reply = QUICK
+    virtual.traffic(20, 1)
+    assert shares(virtual, 20, 1) == [10, 10]
+
+
 def test_the_backend_stays_silent_when_its_clients_have_left(virtual: VirtualDaemon) -> None:
     start(virtual, 1, 1, 1)[0].reply = SILENT
     for call in virtual.traffic(30, 1):

@@ -72,8 +72,7 @@ def test_several_workers_together_respect_the_limits_of_backends(tmp_path: Path)
             {"address": f"127.0.0.1:{port}", "max_connections": limit}
             for port, limit in zip(servers.ports, limits, strict=True)
         ]
-        # On a busy machine, requests may wait for longer than the default of 5 s.
-        pools = {"origins": {"strategy": "round_robin", "queue_timeout": "1m", "backends": backends}}
+        pools = {"origins": {"strategy": "round_robin", "queue_timeout": "1h", "backends": backends}}
         with Daemon(configuration(workers=4, pools=pools), tmp_path) as daemon:
             with SteadyLoad(daemon.address("web"), clients=48, pause=0.0) as load:
                 load.go_on(3000)

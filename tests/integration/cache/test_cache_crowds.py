@@ -34,10 +34,7 @@ def file_for(origin: Origin, workers: int, **pool: Any) -> dict[str, Any]:
     return {
         "workers": workers,
         "listeners": {"web": {"bind": "127.0.0.1:0", "http2": True, "timeouts": {"head": "5m"}}},
-        "routes": [
-            {"name": "impatient", "match": {"path_prefix": "/impatient"}, "pool": "app", "cache": {"wait": "300ms"}},
-            {"name": "usual", "pool": "app", "cache": {"wait": "1m"}},
-        ],
+        "routes": [{"name": "usual", "pool": "app", "cache": {"wait": "1m"}}],
         "pools": {"app": {"backends": [f"127.0.0.1:{origin.port}"], "keepalive": {"idle": "200ms"}, **pool}},
         "cache": {"size": "64MiB", "max_response": "1MiB"},
     }
@@ -154,41 +151,6 @@ def test_waiting_clients_notice_if_a_large_response_breaks_off(scene: Scene, ori
     scene.logged(target=page.path, cache="collapsed", reason="cache_body_lost")
 
 
-@pytest.mark.parametrize("breaks", [False, True])
-def test_a_client_continues_a_stalled_or_broken_download_with_its_own_request(
-    scene: Scene, origin: Origin, breaks: bool
-) -> None:
-    whole = last_response(LARGE, FRESH)
-
-    def has_followed() -> bool:
-        """On a busy machine, the short `wait` may end before the client begins to follow."""
-        held = Held()
-        page = Page(origin, held, lambda talk, _: not talk.send(whole), prefix="" if breaks else "/impatient")
-        with scene.connect("web") as first, scene.connect("web") as second:
-            first.send(request(page.path))
-            held.asked()
-            held.send(whole[:-500_000])
-            first.head()
-            status = cache_status(second.send(request(page.path)).head())
-            if breaks:
-                held.end()
-            assert second.exactly(len(LARGE)) == LARGE
-            held.end()
-        return status == "fwd=miss; collapsed"
-
-    assert eventually(has_followed)
-
-
-def test_no_client_waits_for_hanging_requests_of_other_clients(scene: Scene, origin: Origin) -> None:
-    hanging = [Held() for _ in range(8)]
-    page = Page(origin, *hanging, prefix="/impatient")
-    with crowd(scene, page, hanging[0], len(hanging)) as clients:
-        assert eventually(lambda: len(page.requests) == len(hanging))
-        for held in hanging:
-            held.end(last_response(b"own", FRESH))
-        assert {client.response().body for client in clients} == {b"own"}
-
-
 @pytest.mark.parametrize("megabytes", [3, 40])  # above the limit for a response; above half the store
 def test_no_client_loses_a_response_that_turns_out_too_large(scene: Scene, origin: Origin, megabytes: int) -> None:
     held, body = Held(), Random(2).randbytes(megabytes * 2**20)
@@ -211,17 +173,6 @@ def test_a_waiting_request_fetches_the_page_if_the_first_request_fails(
         held.end(failure)
         assert {client.response().body for client in others} == {b"second"}
     assert len(page.requests) == 2
-
-
-def test_a_waiting_request_fetches_the_page_if_the_first_request_is_slow(scene: Scene, origin: Origin) -> None:
-    held = Held()
-    page = Page(origin, held, ok(b"second", FRESH), prefix="/impatient")
-    with crowd(scene, page, held) as (first, *others):
-        assert {client.response().body for client in others} == {b"second"}
-        assert eventually(lambda: cache_status(scene.ask("web", page.path)) == "hit")
-        held.end(last_response(b"first", FRESH))
-        assert first.response().body == b"first"
-    assert scene.ask("web", page.path).body == b"second"
 
 
 def test_requests_for_a_private_page_do_not_wait_for_each_other(scene: Scene, origin: Origin) -> None:

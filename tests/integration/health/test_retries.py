@@ -96,8 +96,6 @@ def scene(
         },
         "only": {**pool(bad.port, retry={"attempts": 3}), "backends": [f"127.0.0.1:{bad.port}"]},
         "words": pool(bad.port, retry={"when": ["connect_failure"]}),
-        "late": pool(bad.port, timeouts={"first_byte": "300ms"}),
-        "limited": pool(bad.port, timeouts={"attempt": "300ms"}),
         "off": pool(bad.port, retry="off"),
         "poor": {
             **pool(bad.port, retry={"when": every, "budget": "1%", "budget_min": "off"}, outlier_detection="off"),
@@ -126,10 +124,6 @@ def scene(
 def reset(talk: Talk, _: Message) -> bool:
     talk.reset()
     return False
-
-
-def silent(talk: Talk, _: Message) -> bool:
-    return bool(talk.more()) and False  # read on, and never answer
 
 
 def busy(talk: Talk, _: Message) -> bool:
@@ -268,16 +262,6 @@ def test_failures_that_are_not_listed_are_not_retried(scene: Scene, bad: Origin,
     assert scene.ask("plain", "/off/reset").status == 502
     assert not good.seen("/words/reset")
     assert not good.seen("/off/reset")
-
-
-@pytest.mark.parametrize(("pool", "reason"), [("late", "first_byte_timeout"), ("limited", "attempt_timeout")])
-def test_if_a_backend_does_not_answer_in_time_another_one_gets_the_request(
-    scene: Scene, bad: Origin, pool: str, reason: str
-) -> None:
-    path = f"/{pool}/silent"
-    bad.on(path, silent)
-    assert scene.ask("plain", path).status == 200
-    assert scene.metric("balancer_retries_total", pool=pool, reason=reason) == 1
 
 
 def put(scene: Scene, path: str, body: bytes, form: str) -> int:

@@ -17,7 +17,7 @@ import pytest
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.asyncio.server import ServerConnection, serve
 
-from tests.support.daemons.scripted import Message, Origin, Scene, Talk, eventually, ok, request
+from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
 from tests.support.network.certificates import issued
 
 SWITCH = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
@@ -50,14 +50,12 @@ def scene(origin: Origin, secure: Origin, tmp_path_factory: pytest.TempPathFacto
                 "brief": {"bind": "127.0.0.1:0", "timeouts": {"send": "700ms"}},
             },
             "routes": [
-                {"name": "idle", "match": {"path_prefix": "/idle"}, "pool": "idle"},
                 {"name": "other", "match": {"path_prefix": "/other"}, "pool": "other"},
                 {"name": "secure", "match": {"path_prefix": "/secure"}, "pool": "secure"},
                 {"name": "all", "pool": "web"},
             ],
             "pools": {
                 "web": {"backends": [f"127.0.0.1:{origin.port}"], "keepalive": {"idle": "300ms"}},
-                "idle": {"backends": [f"127.0.0.1:{origin.port}"], "tunnel_idle": "700ms"},
                 "other": {"backends": [f"127.0.0.1:{origin.port}"]},
                 "secure": {"backends": [f"127.0.0.1:{secure.port}"], "tls": {"verify": False}},
             },
@@ -85,49 +83,36 @@ class Ends:
             talk.send(SWITCH)
             self.backend = talk
             self._there.set()
-            self._over.wait(30)
+            self._over.wait()
 
         origin.on(path, script)
         self.client = scene.connect(listener, small=small).send(request(path, *UPGRADE))
         head = self.client.head()
         assert head.status == 101
         assert head.field("upgrade") == "websocket"
-        assert self._there.wait(8)
+        assert self._there.wait(PATIENCE)
+
+    def close_backend(self) -> None:
+        self._over.set()
 
     def __enter__(self) -> "Ends":
         return self
 
     def __exit__(self, *_: object) -> None:
         self.client.close()
-        self._over.set()
+        self.close_backend()
 
 
 def test_an_operator_ends_the_tunnels_of_one_backend(scene: Scene, origin: Origin) -> None:
     with Ends(scene, origin, "/ended") as ended, Ends(scene, origin, "/other/kept") as kept:
         path = f"/api/v1/pools/web/backends/{quote(f'127.0.0.1:{origin.port}', safe='')}"
-        with closing(HTTPConnection(*scene.daemon.admin_address, timeout=8)) as connection:
+        with closing(HTTPConnection(*scene.daemon.admin_address, timeout=PATIENCE)) as connection:
             connection.request("PATCH", path, '{"tunnels": "end"}', {"Content-Type": "application/json"})
             assert connection.getresponse().status == 200
         assert ended.client.rest() == (b"", "fin")
         assert ended.backend.rest() == (b"", "fin")
         kept.client.send("ping")
         assert kept.backend.exactly(4) == b"ping"
-
-
-def test_the_duration_of_a_tunnel_does_not_count_as_latency_of_the_backend(scene: Scene, origin: Origin) -> None:
-    def seconds() -> float:
-        return scene.metric("balancer_backend_duration_seconds_sum", pool="idle")
-
-    def count() -> float:
-        return scene.metric("balancer_backend_duration_seconds_count", pool="idle")
-
-    before, counted = seconds(), count()
-    began = time.monotonic()
-    with Ends(scene, origin, "/idle/latency") as ends:
-        agreed = time.monotonic() - began
-        assert ends.client.rest()[0] == b""  # `tunnel_idle` ends it after 700 ms
-    assert eventually(lambda: count() == counted + 1)
-    assert seconds() - before < agreed + 0.35
 
 
 def in_flight(scene: Scene) -> float:
@@ -237,7 +222,7 @@ def test_all_bytes_arrive_before_the_close_of_either_side(scene: Scene, origin: 
         thread = threading.Thread(target=lambda: heard.append(hearer.rest()))
         thread.start()
         speaker.send(data).finish()
-        thread.join(10)
+        thread.join(PATIENCE)
         assert heard
         assert len(heard[0][0]) == len(data)
         assert hashlib.sha256(heard[0][0]).digest() == hashlib.sha256(data).digest()
@@ -256,7 +241,7 @@ def test_a_side_that_has_finished_sending_still_gets_the_data_of_the_other_side(
         thread = threading.Thread(target=lambda: last.send(data).finish())
         thread.start()
         assert first.rest() == (data, "fin")
-        thread.join(8)
+        thread.join(PATIENCE)
         assert eventually(lambda: in_flight(scene) == 0), "both have ended, though neither has closed"
 
 
@@ -267,8 +252,9 @@ def test_a_client_that_has_finished_sending_still_gets_data_of_a_backend_with_tl
         assert ends.backend.exactly(7) == b"the end"
         for _ in range(3):
             ends.backend.send("answer")
-            time.sleep(0.05)
-        assert ends.client.rest() == (b"answer" * 3, "fin")
+            assert ends.client.exactly(6) == b"answer"
+        ends.close_backend()
+        assert ends.client.rest() == (b"", "fin")
 
 
 @pytest.mark.parametrize("closer", ["client", "backend"])
@@ -305,7 +291,7 @@ def test_a_tunnel_uses_limited_memory_if_one_side_does_not_read(scene: Scene, or
         digest = hashlib.sha256()
         for _ in range(LARGE // len(block)):
             digest.update(hearer.exactly(len(block)))
-        thread.join(10)
+        thread.join(PATIENCE)
         assert digest.digest() == hashlib.sha256(block * (LARGE // len(block))).digest()
 
 
@@ -319,7 +305,7 @@ def test_both_sides_can_send_before_they_read(scene: Scene, origin: Origin) -> N
         assert ends.client.exactly(len(data)) == data
         assert ends.backend.exactly(len(data)) == data
         for thread in threads:
-            thread.join(8)
+            thread.join(PATIENCE)
 
 
 def test_a_tunnel_ends_in_time_if_its_client_stops_reading(scene: Scene, origin: Origin) -> None:
@@ -328,7 +314,7 @@ def test_a_tunnel_ends_in_time_if_its_client_stops_reading(scene: Scene, origin:
         thread.start()
         line = scene.logged(target="/stalled")
         assert line["reason"] == "client_stalled"
-        thread.join(8)
+        thread.join(PATIENCE)
     assert eventually(lambda: in_flight(scene) == 0)
 
 
@@ -348,7 +334,7 @@ def test_a_slow_backend_gets_all_data_of_a_client_that_has_already_disconnected(
         got = b""
         while len(got) < len(data) - (5 << 20):
             got += ends.backend.exactly(1 << 20)
-        thread.join(8)
+        thread.join(PATIENCE)
         time.sleep(0.3)  # the client's end is seen, its last bytes lie with us
         assert got + ends.backend.rest()[0] == data
 

@@ -40,12 +40,9 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     pools = {
         "web": pool(),
         "thrice": pool(max_requests=3),
-        "aged": pool(max_age="300ms"),
         "two": pool(max_idle=2),
         "none": pool(max_idle="off"),
         "brief": pool(idle="300ms"),
-        "hinted": pool(),
-        "learns": pool(),
         **{name: pool() for name in FRESH_POOLS},
     }
     scene = Scene(
@@ -208,18 +205,6 @@ def test_a_connection_is_replaced_after_max_requests(scene: Scene, origin: Origi
     assert [numbers.count(number) for number in dict.fromkeys(numbers)] == [3, 3, 1]
 
 
-def test_a_connection_is_replaced_after_max_age(scene: Scene, origin: Origin) -> None:
-    start = time.monotonic()
-    with scene.connect("plain") as client:
-
-        def has_the_third_connection() -> bool:
-            client.send(request("/aged/x")).response()
-            return len(set(connection_of(origin, "/aged/x"))) == 3
-
-        assert eventually(has_the_third_connection, 20)  # sooner than `max_requests` could end two connections
-    assert time.monotonic() - start > 2 * 0.25, "each connection has reached its age, which varies by a tenth"
-
-
 @pytest.mark.parametrize(("pool", "kept"), [("two", 2), ("none", 0)])
 def test_at_most_max_idle_connections_are_kept(scene: Scene, origin: Origin, pool: str, kept: int) -> None:
     barrier = threading.Barrier(4)
@@ -242,32 +227,6 @@ def test_an_idle_connection_is_closed_after_the_idle_timeout(scene: Scene, origi
     assert scene.ask("plain", "/brief/x").status == 200
     drained(scene, "brief")
     assert time.monotonic() - start > 0.2
-
-
-def test_an_idle_connection_is_closed_before_the_timeout_that_the_backend_announces(
-    scene: Scene, origin: Origin
-) -> None:
-    answer = b"HTTP/1.1 200 OK\r\nKeep-Alive: timeout=1, max=100\r\nContent-Length: 0\r\n\r\n"
-    origin.on("/hinted", lambda talk, _: bool(talk.send(answer)))
-    with scene.connect("plain") as client:
-        for _ in range(5):
-            assert client.send(request("/hinted")).response().status == 200
-    assert len(set(connection_of(origin, "/hinted"))) < 5
-    drained(scene, "hinted")
-
-
-def test_a_post_request_avoids_a_connection_that_the_backend_may_close_soon(scene: Scene, origin: Origin) -> None:
-    origin.on("/learns/closes", lambda talk, _: bool(talk.send(ok())) and threading.Event().wait(0.2))
-    with scene.connect("plain") as client:
-        start = time.monotonic()
-        assert client.send(request("/learns/closes")).response().status == 200
-        drained(scene, "learns")
-        longer = max(0.4, time.monotonic() - start)  # than the backend has left its connection idle
-        for method, pause in (("GET", longer), ("GET", longer), ("POST", 0.0)):
-            assert client.send(request("/learns/x", method=method)).response().status == 200
-            time.sleep(pause)  # the idle time is the subject
-    first, get, post = connection_of(origin, "/learns/x")
-    assert first == get != post
 
 
 # Dead connections.

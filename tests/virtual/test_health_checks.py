@@ -1,0 +1,92 @@
+"""Which backends get requests while health checks fail, and what happens to the requests that they have."""
+
+import pytest
+
+from tests.support.virtual.backends import HOLD, RESET, SILENT, Reply
+from tests.support.virtual.clock import on_time
+from tests.support.virtual.daemon import VirtualDaemon
+from tests.support.virtual.site import Site
+
+INTERVAL, FAST_INTERVAL, TIMEOUT, JITTER = 5, 1, 2, 0.1
+NOTICED = (INTERVAL + 2 * FAST_INTERVAL) * (1 + JITTER)  # three checks have got an answer by then
+SICK = Reply(503)
+
+
+def checked(virtual: VirtualDaemon, size: int, *, backup: bool = False) -> Site:
+    site = Site(virtual, size, "health_check: /healthz", backup=backup, workers=2)
+    virtual.until(lambda: len(virtual.events("backend.became_healthy")) == size, 1)
+    return site
+
+
+def test_a_backend_gets_nothing_after_three_failed_checks_until_it_passes_two(virtual: VirtualDaemon) -> None:
+    site = checked(virtual, 2)
+    site.backends[0].check_reply = SICK
+    virtual.until(lambda: virtual.events("backend.became_unhealthy"), NOTICED)
+    [event] = virtual.events("backend.became_unhealthy", pool="app", backend="a")
+    assert event["evidence"] == "status 503, expected 200-399"
+    assert virtual.metric("balancer_health_checks_total", backend="a") == 1 + 3
+    assert (site.up(), site.answers(4)) == ("b", {"b": 4})
+    site.repair(site.backends[0])
+    seconds = virtual.until(lambda: virtual.events("backend.became_healthy")[2:], NOTICED)
+    assert seconds == pytest.approx(INTERVAL + FAST_INTERVAL, rel=JITTER)
+    assert (site.up(), site.answers(4)) == ("ab", {"a": 2, "b": 2})
+
+
+def test_clients_get_503_at_once_if_a_pool_has_no_healthy_backend(virtual: VirtualDaemon) -> None:
+    site = checked(virtual, 1)
+    [backend] = site.backends
+    backend.check_reply = SICK
+    virtual.advance(NOTICED)
+    call = virtual.begin()
+    assert (call.status, call.wait().field("retry-after"), backend.requests) == (503, "1", [])
+    virtual.logged(reason="pool_down", attempts=0)
+    site.repair(backend)
+    virtual.advance(NOTICED)
+    assert site.ask() == "a"
+
+
+def test_a_backup_serves_only_while_no_other_backend_is_healthy(virtual: VirtualDaemon) -> None:
+    site = checked(virtual, 2, backup=True)
+    for reply, serving in ((Reply(), "a"), (SICK, "b"), (Reply(), "a")):
+        site.backends[0].check_reply = reply
+        virtual.advance(NOTICED)
+        assert site.answers(4) == {serving: 4}
+
+
+def test_below_the_panic_threshold_a_failed_request_succeeds_at_another_backend(virtual: VirtualDaemon) -> None:
+    site = checked(virtual, 3)
+    for backend in site.backends[1:]:
+        backend.check_reply, backend.reply = SICK, RESET
+    virtual.advance(NOTICED)
+    assert virtual.metric("balancer_panic", pool="app") == 1
+    assert site.answers(30) == {"a": 30}
+    assert site.backends[1].requests, "it has its turns all the same"
+
+
+@pytest.mark.parametrize(("check", "method"), [(SICK, "GET"), (SICK, "DELETE"), (SILENT, "DELETE"), (SILENT, "POST")])
+def test_a_backend_that_begins_to_fail_its_checks_finishes_its_request(
+    virtual: VirtualDaemon, check: Reply, method: str
+) -> None:
+    """Checks that get 503 show that the backend still works. And a change must never run at two backends at once."""
+    site = checked(virtual, 2)
+    site.answer_with(HOLD)
+    call = virtual.begin(method=method)
+    other, busy = sorted(site.backends, key=lambda each: len(each.held))
+    busy.check_reply = check
+    virtual.advance(NOTICED + 3 * TIMEOUT + 1)
+    assert site.up() == site.name(other)
+    busy.take().answer()
+    assert (call.status, other.requests) == (200, [])
+
+
+def test_a_waiting_get_moves_when_the_checks_get_no_answer_but_not_at_a_drain(virtual: VirtualDaemon) -> None:
+    site = checked(virtual, 2, backup=True)
+    site.backends[0].reply = SILENT
+    call = virtual.begin()
+    site.change("a", state="drain")
+    virtual.advance(1)
+    assert (site.ask(), call.done) == ("b", False)
+    site.backends[0].check_reply = SILENT
+    virtual.until(lambda: virtual.events("backend.became_unhealthy"), NOTICED + 3 * TIMEOUT)
+    assert (virtual.until(lambda: call.done), call.wait().body) == (on_time(0), b"b")
+    assert virtual.metric("balancer_retries_total", reason="backend_unhealthy") == 1
