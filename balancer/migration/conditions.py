@@ -109,10 +109,9 @@ def _pattern(method: str, patterns: list[str]) -> str:
     if method == "reg":
         made = [whole(each) for each in patterns]
         return made[0] if len(made) == 1 else "|".join(f"(?:{each})" for each in made)
-    texts = [escaped(each) for each in patterns]
+    delimiters = {"dir": "/?", "dom": "/?.:"}.get(method, "")  # HAProxy ignores them at the ends of a pattern
+    texts = [escaped(each.strip(delimiters)) for each in patterns]
     joined = texts[0] if len(texts) == 1 else f"(?:{'|'.join(texts)})"
-    if method == "dir":
-        return f"(?:.*/)?{joined}(?:/.*)?"
-    if method == "dom":
-        return f"(?:.*\\.)?{joined}(?:\\..*)?"
+    if delimiters:
+        return f"(?:.*[{delimiters}])?{joined}(?:[{delimiters}].*)?"
     return {"beg": f"{joined}.*", "end": f".*{joined}", "sub": f".*{joined}.*"}.get(method, joined)

@@ -12,8 +12,21 @@ from balancer.migration.plan import Plan, Rule
 LONGEST_PAUSE: Final = "24h"
 """The timeouts of a listener cannot be switched off. This is their largest value."""
 STRICTER: Final = (
-    "Some defaults stay stricter: a request's head must arrive within 10 s, unknown methods get 501 (`extra_methods`), "
-    "and ambiguous requests get 400. docs/reference/import-defaults.md lists all defaults."
+    "Some defaults stay stricter: 10 s for a request's head, 3.5 s to connect to a backend, and failing backends are "
+    "ejected. Ambiguous requests, TRACE and unknown methods (`extra_methods`) are refused. Only `trusted_proxies` can "
+    "send fields such as X-Forwarded-For. docs/reference/import-defaults.md lists all defaults."
+)
+OTHER_DEFAULTS: Final = {
+    "nginx": "Other defaults differ from nginx: responses are not buffered, and keep the backend's Server field. "
+    "Backends get WebSocket upgrades, fields with `_`, and the port in the client's Host, over reused connections. "
+    "They are ejected after 5 failures, not 1. Quiet WebSockets stay for an hour. Logs are JSON on stdout. "
+    "Paths without a location or `root` get 404, and no file of nginx's folder `html`.",
+    "HAProxy": "Other defaults differ from HAProxy: clients can use HTTP/2 with TLS, and a request ends if its client "
+    "leaves. Idle clients stay for 75 s, and quiet WebSockets for an hour. Conditions ignore the port and case of a "
+    "host. Checks use HTTP/1.1 with Host. A failed connection is retried at another server. Logs are JSON on stdout.",
+}
+_COMPRESSION: Final = (
+    "`compress` also offers zstd and br, at fixed levels. By default it takes all usual types of text, from 1 KiB."
 )
 _BODY_IDLE: Final = {"Caddy": LONGEST_PAUSE, "Traefik": "60s"}
 _URI_BYTES: Final = "64KiB"  # the default of `head_bytes`, which includes the target
@@ -23,6 +36,12 @@ def write_defaults(plan: Plan, routes: list[Rule]) -> None:
     """Complete the listeners and the pools of `routes`. Values from the original stay."""
     if plan.listeners:
         plan.remark(STRICTER)
+    if plan.listeners and plan.product in OTHER_DEFAULTS:
+        plan.remark(OTHER_DEFAULTS[plan.product])
+        if any("compress" in each.settings for group in (plan.listeners, routes) for each in group):
+            plan.remark(_COMPRESSION)
+    if plan.product == "nginx" and any("files" in rule.action for rule in routes):
+        plan.remark("A folder without an index counts as a missing file. One with an index is redirected to its slash.")
     if plan.product not in _BODY_IDLE:
         return
     for settings in [

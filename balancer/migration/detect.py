@@ -20,6 +20,7 @@ _TRAEFIK: Final = re.compile(
     r"[ \t]*:[ \t\r]*(?:[#{].*)?$"
     r"|^\s*\[+(?i:entrypoints|http|tls|providers|certificatesresolvers)\b"  # TOML
     r"|^\s*image:[ \t]*(?:\S*[/{:-]|[\"'])?traefik(?![\w/-])"  # a Compose file
+    r"|^\s*-\s*[\"']?--(?i:entrypoints)\.|^[ \t]+traefik:[ \t\r]*\n(?:.*\n){0,4}[ \t]+build:"  # one with its own image
 )
 _YAML_SECTION: Final = re.compile(r"(?m)^(?i:http|tcp|udp|tls|entrypoints|providers|services):[ \t\r]*(?:#.*)?$")
 _LONG_TEXT: Final = re.compile(r'(?m)^[ \t]*#.*|(?<=\s)(?:"[^"]*"|`[^`]*`|<<(\w+)\n(?s:.*?)\1)')

@@ -11,6 +11,10 @@ from msgspec import Struct
 from balancer.migration.plan import Loss, Place, Plan
 
 
+class Difference(str):
+    """Advice in `missing` that the user gets once, as a remark, however many lines cause it."""
+
+
 class Directives(Struct, frozen=True):
     """The directives of a product, or of one section of its files.
 
@@ -49,6 +53,8 @@ class Directives(Struct, frozen=True):
         """
         if name in self.needless:
             plan.skip(name, self.needless[name])
+        elif isinstance(self.missing.get(name), Difference):
+            plan.remark(str(self.missing[name]))
         elif name in self.missing:
             plan.omit(place, self.missing[name], loss)
 

@@ -1,7 +1,7 @@
 """Arranges the listeners and rules of a plan in the way that our configuration needs.
 
 - All listeners share one list of routes.
-- A redirect to https becomes a setting of its listener.
+- A redirect to https with status 308 becomes a setting of its listener.
 - A setting that all routes of a listener share becomes a setting of the listener.
 """
 
@@ -224,7 +224,8 @@ def _note_restored_prefixes(plan: Plan, routes: list[Rule]) -> None:
 def _redirect_whole_listener(listener: Listener, plan: Plan) -> None:
     """Replace redirects to https by the setting `redirect_to_https` of the listener.
 
-    This is only possible if no later rule could match the same requests. Otherwise, the redirects become routes.
+    This is only possible if they have its status and one port, and no later rule could match the same requests.
+    Otherwise, the redirects become routes.
     """
     redirects = [rule for rule in listener.rules if rule.to_https]
     rest = [rule for rule in listener.rules if not rule.to_https]
@@ -234,9 +235,9 @@ def _redirect_whole_listener(listener: Listener, plan: Plan) -> None:
         for redirect in redirects
         for other in rest
     )
-    permanent = all(rule.action.get("redirect", {}).get("status", 308) in (301, 308) for rule in redirects)
+    kinds = {(rule.action.get("redirect", {}).get("status", 308), rule.settings.get("port", 443)) for rule in redirects}
     speaks_https = any(each.secure for each in plan.listeners)
-    if redirects and is_last and permanent and speaks_https and not listener.secure:
+    if kinds == {(308, port)} and is_last and speaks_https and not listener.secure:
         changes = [fields for rule in redirects for fields in (rule.headers.response, rule.headers.response_add)]
         if lost := dict.fromkeys(name for fields in changes for name, value in fields.items() if value):
             plan.remark(f"The redirects of `redirect_to_https` do not have these fields: {', '.join(lost)}.")

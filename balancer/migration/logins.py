@@ -23,14 +23,13 @@ _SENT: Final = {
     "x-real-ip": ("{client}",),
 }
 """The header fields that a login service always gets from the balancer, with their values."""
-_CLOSED: Final = "This part needs a login that the balancer cannot check yet.\n"
 
 
 class UnsupportedLoginError(Exception):
     """A part of a login has no exact counterpart. The message tells the user the reason."""
 
 
-def closed(plan: Plan, place: Place, reason: object, body: str = _CLOSED) -> dict[str, Any]:
+def closed(plan: Plan, place: Place, reason: object, body: str = "") -> dict[str, Any]:
     """Return an action that answers with 403, and note the reason."""
     plan.omit(place, f"{reason}, so this part answers with 403 and stays closed", Loss.CLOSED)
     return {"respond": {"status": 403, **present(body=body)}}

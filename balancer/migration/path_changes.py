@@ -125,10 +125,28 @@ def note_lost_slash(prefix: str, new: str, place: Place, plan: Plan) -> None:
     plan.omit(place, f"for {prefix} itself, backends get {new} instead of {new}/")
 
 
+def note_inexact_prefix(pattern: str, to: str, prefix: str, plan: Plan) -> None:
+    """Note the paths for which replacing `pattern` by `to` differs from `strip_prefix: PREFIX`."""
+    pattern = re.sub(r"\(\?<(?=\w)", "(?P<", pattern)
+    if not prefix.endswith("/") and re.match(pattern, f"{prefix}x"):
+        note_longer_names(prefix, plan)
+    if not prefix.endswith("/") and re.search(r"\w/(?:[$\\]|$)", to):
+        plan.remark(f"The new path for {prefix} itself has no slash at its end, unlike in {plan.product}.")
+    if prefix != "/" and not pattern.startswith("^"):
+        plan.remark("A pattern without `^` also matches inside a path. Here only its beginning is replaced.")
+
+
+def note_longer_names(prefix: str, plan: Plan) -> None:
+    """One remark stands for all prefixes, with the first one as its example."""
+    start = f"{plan.product} also replaces a prefix in longer names"
+    if not any(each.startswith(start) for each in plan.remarks):
+        plan.remark(f"{start} such as {prefix}x, and can double a slash. Here only whole segments are replaced.")
+
+
 def _behind(new: str, pattern: str, any_case: bool) -> str:
     """Return a pattern for the rest of a path after the prefix `new`, or "" if `pattern` matches no such path."""
     if pattern.startswith(".*"):
-        core = pattern[2:]  # `.*` may match a part of `new`
+        core = pattern[2:].removeprefix("?")  # `.*` may match a part of `new`
         if core.endswith(".*") and re.search(core, f"{new}/", re.IGNORECASE):
             return "/.*"
         rests = [core.removeprefix(new[at:]) for at in range(1, len(new)) if core.startswith(new[at:])]

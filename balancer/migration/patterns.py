@@ -9,12 +9,15 @@ from balancer.config.schema.path_pattern import PatternError, compile_path_patte
 from balancer.migration.plan import Match
 
 _WITHOUT: Final = re.compile(r"\(\?!((?:[^()\\]|\\.|\((?:[^()\\]|\\.)*\))*)\)")
-_ESCAPED: Final = re.compile(r"\[(?:\\.|[^\]\\])*\]|\(\?P<\w+>|\\[!-~]|\\?([^!-~]|[\"<>])")
+_ESCAPED: Final = re.compile(r"\[(?:\\.|[^\]\\])*\]|\(\?P?<\w+>|\\[!-~]|\\?([^!-~]|[\"<>])")
 """Finds and captures a character that clients escape in paths.
 
 The pattern skips character classes such as `[a-z]`: it matches them without a capture, so they stay unchanged.
 """
 _NAMED: Final = re.compile(r"\(\?<(?=[A-Za-z_])")
+
+_ANY_REST: Final = re.compile(r"(?:\(\?:|\(\?P<\w+>|\\/|\[/\]|\.[*+]|[()/?*+$|])*")
+"""The part of a pattern behind a prefix, if it only accepts slashes and any text, such as `(/|$)(.*)`."""
 
 
 class UnsupportedPatternError(ValueError):
@@ -43,6 +46,11 @@ def whole(pattern: str, *, ignore_case: bool = False) -> str:
     except PatternError as error:
         raise UnsupportedPatternError(str(error)) from None
     return made
+
+
+def leftmost(pattern: str) -> str:
+    """Return a pattern whose groups keep their texts in `whole`, where a greedy start would take the last match."""
+    return pattern if pattern.startswith(("^", ".*", "(?")) or has_alternatives(pattern) else f"^.*?{pattern}"
 
 
 def with_escapes(pattern: str) -> str:
@@ -124,19 +132,22 @@ def replaced_prefix(pattern: str, to: str, *, partly: bool = False) -> tuple[str
     """Return the prefix that a replacement removes, and the prefix that it adds.
 
     The result is None if the replacement changes another part of paths. With `partly`, the text around the match stays
-    in the path. The function tries the replacement on a sample path, so it does not depend on the syntax of the
-    pattern.
+    in the path. The function tries the replacement on sample paths. These stand for all paths only if the pattern
+    tests nothing but the prefix.
     """
-    literal = re.match(r"\^?\(?((?:(?:[\w/-]|\\?\.)(?![*+?{]))*)", pattern)
-    prefix = literal[1].replace("\\", "").rstrip("/") if literal is not None else ""
-    rest = "some/page.html"
-    try:
-        found = re.search(pattern, f"{prefix}/{rest}")
-        made = "" if found is None else found.expand(to.replace("\\/", "/"))
-    except (re.error, IndexError):
+    literal = re.match(r"\^?\(?((?:(?:[\w/-]|\\[/-]|\\?\.)(?![*+?{]))*)", pattern)
+    if literal is None or not _ANY_REST.fullmatch(pattern, literal.end()) or re.search("[?%]", to):
         return None
-    if found is not None and partly:
-        made = found.string[: found.start()] + made + found.string[found.end() :]
-    if not made.endswith(rest):
-        return None
-    return removed_prefix(pattern, prefix), made.removesuffix(rest).rstrip("/")
+    prefix, inserted = literal[1].replace("\\", "").rstrip("/"), set()
+    for rest in ("/some/other/page.html", "/folder/", "/x"):
+        try:
+            found = re.search(pattern, prefix + rest)
+            made = "" if found is None else found.expand(to.replace("\\/", "/"))
+        except (re.error, IndexError):
+            return None
+        if found is not None and partly:
+            made = found.string[: found.start()] + made + found.string[found.end() :]
+        if not f"/{made}".endswith(rest):
+            return None
+        inserted.add(made.removesuffix(rest[1:]).rstrip("/"))
+    return (removed_prefix(pattern, prefix), inserted.pop()) if len(inserted) == 1 else None

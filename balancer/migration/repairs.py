@@ -1,16 +1,19 @@
 """Removes the parts of a result that `balancer check` would refuse, and notes each of them.
 
 Invariant: a repair opens nothing. It removes the smallest value that can go alone. If the value decides who gets what,
-its route answers with 403 instead.
+its requests get 403. The route stays behind that refusal, or in a comment if it cannot work without the value.
 """
 
 from collections.abc import Sequence
+from copy import deepcopy
 from typing import Any, Final
 
 from balancer.config.reading.yaml_nodes import path_text
 from balancer.errors import Problem
+from balancer.migration.names import unique
 from balancer.migration.plan import ACCESS, Loss, Part, Place, Plan
 from balancer.migration.variables import written
+from balancer.migration.yaml_text import flow
 
 Sections = dict[str, dict[str, Part]]
 """The parts of the file, by section and by name."""
@@ -19,6 +22,7 @@ Steps = tuple[Any, ...]
 
 _VITAL: Final = (*ACCESS, "match", "bind", "backends", "pool", "redirect", "respond", "files", "tls", "tcp", "udp")
 """If one of these keys is invalid, the whole part is removed. Removing only the key would change the part's meaning."""
+_HIDDEN: Final = "needs a closed route"  # a temporary key in the settings of a route
 _OF_BACKEND: Final = ("name", "max_connections", "check_port")  # a backend works without these keys
 
 
@@ -40,7 +44,24 @@ def repair(sections: Sections, problems: Sequence[Problem], plan: Plan) -> bool:
             _remove(plan.settings, removed)
             gone.add(removed)
             plan.remark(f"`{path_text(removed)}` cannot be written, so it is missing: {problem.message}")
+    _add_closed_routes(sections)
     return bool(gone)
+
+
+def _add_closed_routes(sections: Sections) -> None:
+    """Disable the routes that have lost a protection, and put a route before each that answers with 403."""
+    routes: dict[str, Part] = {}
+    for name, route in sections["routes"].items():
+        if route.settings.pop(_HIDDEN, False):
+            closed = unique(f"{name}-closed", [*routes, *sections["routes"]])
+            match = {key: deepcopy(value) for key, value in route.settings.items() if key == "match"}
+            routes[closed] = Part({**match, "respond": {"status": 403}}, route.place, site=route.site)
+            route.settings["enabled"] = False
+            for names in [listener.settings.get("routes", []) for listener in sections["listeners"].values()]:
+                if name in names:
+                    names.insert(names.index(name), closed)
+        routes[name] = route
+    sections["routes"] = routes
 
 
 def _steps(value: Any, path: str) -> Steps:
@@ -102,7 +123,11 @@ def _repair_part(sections: Sections, steps: Steps, problem: Problem, plan: Plan)
         part.settings = {**{each: value for each, value in settings.items() if each not in ACCESS}, "deny": ["all"]}
         for route in sections["routes"].values():  # a route's own networks would override the listener's `deny`
             if {"allow", "deny"} & route.settings.keys():
-                _close(route)
+                route.settings[_HIDDEN] = True
+    elif section == "routes" and key in ACCESS:
+        removed = (key,)
+        part.settings = {each: value for each, value in settings.items() if each not in (key, "satisfy")}
+        part.settings[_HIDDEN] = True
     elif section == "routes" and (key != "match" or protects):
         refused = inner if key == "match" else ""
         _close(part, refused)  # without this route, a more general route would get its requests
@@ -127,4 +152,6 @@ def _close(route: Part, refused: str = "") -> None:
     match = {name: value for name, value in route.settings.get("match", {}).items() if name != refused}
     others = {key: value for key, value in route.settings.items() if key != "match"}
     effect = others if refused == "not" else {"respond": {"status": 403}}
+    if lost := {key: others[key] for key in ACCESS if key in others and key not in effect}:
+        route.notes.append(f"When you write this route again, keep its protection: {flow(lost)}")
     route.settings = {**({"match": match} if match else {}), **effect}

@@ -29,6 +29,7 @@ _TEMPLATE: Final = re.compile(r"\{\{.*?\}\}|\{%.*?%\}|<%.*?%>", re.DOTALL)
 
 def refuse_template(text: str, name: str) -> None:
     """Raise MigrationError if `text` is a template that another program must fill. `name` is the name of the file."""
+    text = re.sub(r"(?m)^[ \t]*#.*", "", text)
     found = _TEMPLATE.search(text)
     if found is not None:
         line = text.count("\n", 0, found.start()) + 1
@@ -111,8 +112,12 @@ class SourceFiles:
         """Yield the patterns with which to search for included files.
 
         The user may have copied the configuration from another machine. So `/etc/nginx/conf.d/*.conf` may also mean
-        `conf.d/*.conf` beside the main file.
+        `conf.d/*.conf` beside the main file. Such a folder wins over that of this machine's own installation.
         """
+        for usual in _USUAL_FOLDERS:
+            rest = pattern.removeprefix(f"{usual}/")
+            if rest != pattern and "/" in rest and not _is_below(os.path.realpath(self.folder), usual):
+                yield os.path.join(self.folder, rest)
         yield os.path.join(self.folder, pattern)
         parts = pattern.strip("/").split("/")
         if os.path.isabs(pattern):

@@ -28,7 +28,8 @@ _ROUNDS_MAX: Final = 30
 _NETWORKS: Final = ("trusted_proxies", "proxy_protocol")  # keys of a listener
 _COMMENT_WIDTH: Final = 118
 _LINKS: Final = (
-    "Here a link that leads out of the folder must belong to root, or to the owner of its target (`links: owner`)."
+    "Here a link that leads out of the folder must belong to root, or to the owner of its target (`links: owner`). "
+    "Hidden files, except in .well-known, and the source of PHP scripts are never sent."
 )
 
 

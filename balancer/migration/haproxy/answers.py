@@ -14,13 +14,15 @@ _STATUSES: Final = {"return": 200, "tarpit": 500}
 _CLOSES: Final = "`reject` and `silent-drop` end a connection without an answer. Here clients get 403."
 
 
-def redirect(rule: Statement, match: Match, plan: Plan, with_variables: Callable[[str], str]) -> Rule:
+def redirect(rule: Statement, match: Match, plan: Plan, with_variables: Callable[[str], str], port: int) -> Rule:
+    """`port` is that of the listener. Unless it is a usual one, the Host field has it, and the redirect keeps it."""
     options = Options(rule.words)
     status = options.parsed("code", number) or 302
     kind = next((name for name, _ in reversed(options.pairs) if name in ("location", "prefix", "scheme")), "")
     target = with_variables(options.take(kind))
     made, unknown = converted(target, plan)
-    made = f"{made}://{{host}}" if kind == "scheme" else re.sub(r"(?i)\{header\.host\}", "{host}", made)
+    host = "{host}" if port in (0, 80, 443) else "{header.Host}"
+    made = f"{made}://{host}" if kind == "scheme" else re.sub(r"(?i)\{header\.host\}", host, made)
     if unknown or "/" not in made:
         reason = f"{(unknown or [target])[0]} has no counterpart; this part answers with 503 instead"
         use(*rule.words)
@@ -28,7 +30,11 @@ def redirect(rule: Statement, match: Match, plan: Plan, with_variables: Callable
         return Rule(match, {"respond": {"status": 503}}, place=rule.line.place)
     if kind != "location":
         rest = "{path}" if options.flag("drop-query") else "{target}"
-        made = f"{made.rstrip('/')}{rest}{'/' if options.flag('append-slash') else ''}"
+        made = made.rstrip("/") + rest
+        if options.flag("append-slash"):  # HAProxy appends no second one
+            name = f"slash_after_{rest.strip('{}')}"
+            plan.maps[name] = {"of": rest, "values_regex": {".*[^/]": "/"}}
+            made += f"{{map.{name}}}"
     to_https = made == "https://{host}{target}"
     action = {**({} if to_https else {"to": made}), "status": status}
     return Rule(match, {"redirect": action}, place=rule.line.place, to_https=to_https)

@@ -27,22 +27,30 @@ def health_check(section: Section, server: Options, plan: Plan) -> dict[str, Any
         connect = Options(line.args[1:])
         connect.take("default")
         made |= present(port=connect.parsed("port", number))
-    for word, key in (("inter", "interval"), ("fastinter", "fast_interval")):
-        if time := server.parsed(word, milliseconds):
-            made[key] = duration(time, least=0.01)
-    for word, key, usual in (("rise", "healthy_after", 2), ("fall", "unhealthy_after", 3)):
-        if (count := server.parsed(word, number)) not in (None, usual):
-            made[key] = min(max(count or 0, 1), 100)
-    if (milliseconds(server.get("inter")) or 2) < 2:
-        made["timeout"] = made["interval"]
-    timeout = section.timeout("check")
-    if timeout not in (0, 2) and "type" not in made:  # HAProxy uses this timeout only while it waits for an answer
-        made["timeout"] = duration(timeout, most=600)
+    made |= _times(section, server, waits_for_answer="type" not in made)
     if server.get("on-marked-down") == "shutdown-sessions":
         server.take("on-marked-down")
         name = made.get("path", "").strip("/")
         made["role"] = name if name in _ROLES else "active"
+    ours = {"healthy_after": 1 if "role" in made else 2, "unhealthy_after": 3}
+    for word, key, usual in (("rise", "healthy_after", 2), ("fall", "unhealthy_after", 3)):
+        if (count := server.parsed(word, number) or usual) != ours[key]:
+            made[key] = min(count, 100)
     return made
+
+
+def _times(section: Section, server: Options, *, waits_for_answer: bool) -> dict[str, str]:
+    """Return the times that differ from our defaults. In HAProxy, `inter` is the default of the other two."""
+    interval = server.parsed("inter", milliseconds) or 2
+    fast = server.parsed("fastinter", milliseconds) or interval
+    timeout = interval
+    if answer := section.timeout("check"):
+        timeout = answer if waits_for_answer else min(section.timeout("connect") or interval, interval)
+    return present(
+        interval=duration(interval, least=0.01),
+        fast_interval=fast != min(interval, 1) and duration(fast, least=0.01),
+        timeout=timeout != 2 and duration(timeout, most=600),
+    )
 
 
 def _request(option: Line, steps: list[Line], plan: Plan) -> dict[str, Any]:
@@ -64,6 +72,8 @@ def _request(option: Line, steps: list[Line], plan: Plan) -> dict[str, Any]:
             fields |= {name: value for _, name, value in sent.fields}
         elif line.args[:1] == ["expect"]:
             expected |= _expected(line, expected, plan)
+    if "expect_text" in expected:  # an `expect` replaces the default, which tests the status
+        expected.setdefault("expect_status", "200-599")
     headers = {name.strip(): value.strip() for name, value in fields.items() if name.lower() != "connection"}
     host = next((headers.pop(name) for name in list(headers) if name.lower() == "host"), "")
     if absolute := re.match(r"https?://([^/]+)(.*)", path):
@@ -87,7 +97,7 @@ def _expected(line: Line, earlier: dict[str, Any], plan: Plan) -> dict[str, Any]
         made = {"expect_status": ranges if has_gap else f"{digits[0]}00-{digits[-1]}99"}
     elif text:
         made = {"expect_text": text}
-    if made and not made.keys() & earlier.keys():
+    if made and all(earlier.get(key, value) == value for key, value in made.items()):
         use(line.args[0])
         words.take("status", "rstatus", "string")
         return made

@@ -38,8 +38,7 @@ _METHODS: Final = (*_TEXT_SUFFIXES, "", "found", "bool", "len", "cnt", "ip", "in
 _SIZE: Final = re.compile(r"(?i)req\.body_(?:size|len)|(?:req\.)?f?hdr(?:_val)?\(content-length\)")
 _PREDEFINED: Final[dict[str, Condition]] = {
     "LOCALHOST": Match(client=["127.0.0.0/8", "::1"]),
-    "HTTP_URL_SLASH": Match(path=["/"]),
-    **dict.fromkeys(("always_true", "TRUE", "HTTP", "HTTP_1.1", "WAIT_END"), True),
+    **dict.fromkeys(("always_true", "TRUE", "HTTP", "HTTP_1.1", "HTTP_URL_SLASH", "WAIT_END"), True),
     **dict.fromkeys(("always_false", "FALSE", "HTTP_1.0", "METH_TRACE", "METH_CONNECT"), False),
     **{f"METH_{name}": Match(methods=[name]) for name in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH")},
 }
@@ -56,6 +55,8 @@ _LISTS: Final = ("connection", "upgrade", "accept-encoding", "x-forwarded-for", 
 _CLIENTS: Final = "write `rate_limits`, which can count all requests or connections of a client, and not its errors"
 _SERVERS: Final = "write `fallback` of the route, or `queue_max` of the pool"
 _STATUS: Final = "all responses get the field, also errors, unless it is Cache-Control; write `error_pages` for errors"
+UNCHANGED: Final = "unchanged in "
+"""Before the name of a variable, this is the key for the part of the request that was unchanged when it was set."""
 _COMPARISONS: Final = {"eq": op.eq, "ge": op.ge, "gt": op.gt, "le": op.le, "lt": op.lt}
 
 
@@ -201,7 +202,7 @@ class Acls:
             raise UnsupportedConditionError(f"`-m {method}` has no counterpart")
         return method, ignore_case, patterns
 
-    def _one(self, words: list[str]) -> Condition:
+    def _one(self, words: list[str], unchanged: str = "") -> Condition:
         criterion, (method, ignore_case, patterns) = words[0], self._flags(words[1:])
         if "-f" in words and not patterns:  # the pattern file is empty, so no request matches
             return False
@@ -217,7 +218,8 @@ class Acls:
         if not (patterns or method) and (suffix in _TEXT_SUFFIXES or name == "src"):
             return False  # HAProxy warns that such a criterion never matches
         if name == "var" and self._variables.get(argument):
-            return self._one([self._variables[argument] + converters, *words[1:]])
+            unchanged = self._variables.get(UNCHANGED + argument, "")
+            return self._one([self._variables[argument] + converters, *words[1:]], unchanged)
         if name == "res.hdr" and argument.lower() == self._refusal.changed_field and "cnt" in (suffix, method):
             self._refusal.tests_field = True
             return _includes(patterns, 0)
@@ -237,8 +239,16 @@ class Acls:
         if subject[0] in ("host", "path"):  # many files repeat this flag between patterns, where it matches nothing
             patterns = [each for each in patterns if each != "-i"]
         parts = {"host": "header host", "headers": f"header {subject[1].lower()}", "cookies": "header cookie"}
-        if _ALIASES.get(name, name) != "ssl_fc_sni":  # no rule changes the server name of TLS
-            self._check_unchanged(parts.get(subject[0], "path" if "path" in " ".join(subject) else subject[0]))
+        part = parts.get(subject[0], "path" if re.search("path|target", " ".join(subject)) else subject[0])
+        if _ALIASES.get(name, name) == "ssl_fc_sni":  # no rule changes the server name of TLS
+            if name == "ssl_fc_sni" and not self._others.listener.secure:
+                return False
+            if not self._others.is_stream:
+                self._others.plan.remark("Conditions on the server name of TLS (SNI) test the Host field here.")
+        elif part != unchanged and name != "capture.req.uri":
+            self._check_unchanged(part)
+        if subject[0] == "host":
+            subject = self._host(method, patterns)
         if method == "cnt" and subject[0] == "host":
             return _includes(patterns, 1)  # always 1: the balancer refuses requests with no host or several
         if method == "cnt" and patterns in (["0"], ["eq", "0"]):
@@ -251,6 +261,16 @@ class Acls:
             kind, patterns = "reg", [f"^(?:.*,\\s*)?{escaped(each)}(?:\\s*,.*)?$" for each in patterns]
         return compared(subject, kind, patterns, ignore_case=ignore_case)
 
+    def _host(self, method: str, patterns: list[str]) -> tuple[str, str]:
+        """Return the subject for a test of the host. It is the whole field if a port tells sites apart."""
+        ports = [found for each in patterns if (found := re.fullmatch(r"(.*):(\d+)\$?", each))]
+        usual = ("80", "443") if method in ("", "str", "end", "dom") else ()
+        if any(found[1] not in patterns and not (found[1] and found[2] in usual) for found in ports):
+            return "values", "{header.Host}"
+        if method in ("end", "dom") and all("." in each and each[0].isalnum() for each in patterns):
+            self._others.plan.remark("A host tested by `end` or `dom` matches only this name and its subdomains.")
+        return "host", ""
+
     def _check_unchanged(self, part: str) -> None:
         if part in self._variables:
             raise UnsupportedConditionError(f"an earlier rule changes the {part}")
@@ -258,6 +278,7 @@ class Acls:
     def _fixed(self, name: str, argument: str, patterns: list[str]) -> Condition | None:
         """Return the condition for a criterion, or None if the criterion is a comparison of texts."""
         if name in _PREDEFINED and not patterns:
+            self._refusal.load += ["all requests count as HTTP/1.1"] * name.startswith("HTTP_1")
             return _PREDEFINED[name]
         secure = self._others.listener.secure
         known = {"ssl_fc": secure, "ssl_fc_has_sni": secure, "ssl_c_verify": 0, "dst_port": self._others.port}

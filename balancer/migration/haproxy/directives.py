@@ -9,7 +9,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from balancer.migration.directives import Directives, names, with_one_reason
+from balancer.migration.directives import Difference, Directives, names, with_one_reason
 from balancer.migration.haproxy.sections import Line
 from balancer.migration.plan import Plan
 
@@ -18,6 +18,10 @@ _AUTOMATIC: Final = "the balancer does this by itself"
 _BUFFERS: Final = "buffers, timers and threads have no such settings"
 _CHECKS: Final = "write `health_check` of the pool; a check sends one request, or only opens a connection"
 _CIPHERS: Final = "only modern ciphers with forward secrecy are used, unless a pool has `tls.ciphers`"
+_OWN_CIPHERS: Final = Difference(f"The settings for ciphers, curves and signatures are left out: {_CIPHERS}.")
+_OLD_TLS: Final = "versions before TLS 1.2 are never used"
+_VERSIONS: Final = "TLS 1.2 and 1.3 are both in use"
+_TICKETS: Final = "clients always get session tickets, whose keys stay in memory and change daily"
 _ERROR_PAGES: Final = "write `error_pages` of the listener"
 _HTTP3: Final = "the balancer does not speak HTTP/3, and clients use the TCP port"
 _LIMITS: Final = "write `limits` of the listener, or a limit with `connections` into `rate_limits`"
@@ -62,7 +66,7 @@ GLOBAL: Final = Directives(
     needless={
         **_LOCAL_LOG,
         **with_one_reason(
-            "cpu-affinity cpu-map cpu-policy cpu-set daemon fd-hard-limit gid grace group hard-stop-after "
+            "cpu-affinity cpu-map cpu-policy cpu-set daemon fd-hard-limit gid group "
             "insecure-fork-wanted insecure-setuid-wanted master-worker max-threads-per-group "
             "mworker-max-reloads numa-cpu-mapping pidfile prealloc-fd set-dumpable strict-limits "
             "thread-groups uid ulimit-n",
@@ -75,14 +79,7 @@ GLOBAL: Final = Directives(
         ),
         **with_one_reason("cluster-secret limited-quic tune.quic.*", _HTTP3),
         **with_one_reason("description localpeer node", _NAMES),
-        **with_one_reason(
-            "ssl-default-bind-ciphers ssl-default-bind-ciphersuites ssl-default-bind-client-sigalgs "
-            "ssl-default-bind-curves ssl-default-bind-sigalgs ssl-default-server-ciphers "
-            "ssl-default-server-ciphersuites ssl-default-server-client-sigalgs ssl-default-server-curves "
-            "ssl-default-server-options ssl-default-server-sigalgs ssl-dh-param-file ssl-engine ssl-mode-async "
-            "ssl-propquery ssl-provider ssl-provider-path ssl-security-level",
-            _CIPHERS,
-        ),
+        **with_one_reason("ssl-engine ssl-mode-async ssl-propquery ssl-provider ssl-provider-path", _CIPHERS),
         "debug": "`log.level` chooses how much is logged",
         "external-check": "this only allows programs as checks",
         **with_one_reason("httpclient.* lua-prepend-path tune.lua.*", "this is only for scripts in Lua"),
@@ -96,6 +93,15 @@ GLOBAL: Final = Directives(
     },
     missing={
         **_REMOTE_LOG,
+        **with_one_reason(
+            "ssl-default-bind-ciphers ssl-default-bind-ciphersuites ssl-default-bind-client-sigalgs "
+            "ssl-default-bind-curves ssl-default-bind-sigalgs ssl-default-server-ciphers "
+            "ssl-default-server-ciphersuites ssl-default-server-client-sigalgs ssl-default-server-curves "
+            "ssl-default-server-sigalgs ssl-dh-param-file ssl-security-level",
+            _OWN_CIPHERS,
+        ),
+        "ssl-default-server-options": Difference("`ssl-default-server-options` is left out: pools use TLS 1.2 or 1.3."),
+        **with_one_reason("grace hard-stop-after", "write `shutdown_delay`, `shutdown_grace` and `tunnel_grace`"),
         **with_one_reason("51degrees-* deviceatlas-* wurfl-*", "kinds of devices are not recognised"),
         **with_one_reason("default-path key-base", "write whole paths"),
         "ssl-load-extra-*": "name the file of each key in `tls.certificates`",
@@ -135,7 +141,7 @@ SECTION: Final = Directives(
         "filter cache": "the cache always comes before compression",
         **with_one_reason(
             "backlog clitcpka-cnt clitcpka-idle clitcpka-intvl dynamic-cookie-key filter-sequence fullconn "
-            "hash-balance-factor hash-preserve-affinity hash-type load-server-state-from-file "
+            "load-server-state-from-file "
             "max-keep-alive-queue max-session-srv-conns server-state-file-name srvtcpka-cnt srvtcpka-idle "
             "srvtcpka-intvl",
             _AUTOMATIC,
@@ -143,9 +149,7 @@ SECTION: Final = Directives(
         **with_one_reason("bind-process grace redispatch", _AUTOMATIC),
         "stats": _STATUS,
         "stick-table": "`rate_limits` and `sticky` need no table of clients",
-        **dict.fromkeys(
-            ("timeout client-fin", "timeout client-hs", "timeout server-fin", "timeout tarpit"), _AUTOMATIC
-        ),
+        **dict.fromkeys(("timeout client-hs", "timeout tarpit"), _AUTOMATIC),
         **dict.fromkeys(
             (".if feature", ".if version_atleast", ".endif"), "the condition is about the version of HAProxy"
         ),
@@ -173,6 +177,14 @@ SECTION: Final = Directives(
             ),
             _CHECKS,
         ),
+        **with_one_reason(
+            "hash-balance-factor hash-preserve-affinity hash-type",
+            Difference("`hash-type` is left out: hashes are consistent, and choose other servers than HAProxy's."),
+        ),
+        **dict.fromkeys(
+            ("timeout client-fin", "timeout server-fin"),
+            Difference("`timeout client-fin` and `server-fin` are left out: half-closed tunnels have no such setting."),
+        ),
         "appsession": "write `sticky` of the pool",
         **with_one_reason("rspirep rsprep", "fields of responses are not changed by patterns; write `headers`"),
         "email-alert": "no mail is sent; the metrics can raise alerts",
@@ -185,7 +197,10 @@ SECTION: Final = Directives(
         ),
         "http-send-name-header": "backends do not get their names",
         "monitor": _STATUS,
-        **dict.fromkeys(("stats enable", "stats uri"), f"clients get no page of statistics; {_STATUS}"),
+        **dict.fromkeys(
+            ("stats auth", "stats enable", "stats uri"),
+            f"clients get no page of statistics, and its path is routed like others, without this login; {_STATUS}",
+        ),
         "persist": "only `sticky` keeps a client at a backend",
         "source": _TRANSPARENT,
         "tcp-check expect": "a check by TCP only connects, so every server that accepts connections gets some; if only "
@@ -215,16 +230,20 @@ OPTION: Final = Directives(
             "splice-request splice-response srvtcpka tcp-smart-accept tcp-smart-connect tcpka use-small-buffers",
             _AUTOMATIC,
         ),
-        **with_one_reason(
-            "forceclose http-server-close http-tunnel httpclose",
-            "each request is routed by itself, also on connections that stay open",
-        ),
+        "http-tunnel": "each request is routed by itself, also on connections that stay open",
         **with_one_reason(
             "dontlognull http-ignore-probes httplog httpslog log-health-checks log-separate-errors logasap tcplog",
-            "each request is logged anyway",
+            "each request is logged anyway, in the balancer's own format",
         ),
     },
     missing={
+        **with_one_reason(
+            "forceclose http-server-close httpclose",
+            Difference(
+                "Connections are reused despite `http-server-close` or `httpclose`. `keepalive: {max_idle: off}` of a "
+                "pool prevents this for its backends."
+            ),
+        ),
         "checkcache": "responses with cookies are not checked; let the application send Cache-Control",
         **with_one_reason(
             "external-check ldap-check mysql-check pgsql-check redis-check smtpchk spop-check ssl-hello-chk", _CHECKS
@@ -252,7 +271,6 @@ ACTION: Final = Directives(
         "set-priority-class set-timeout"
     ),
     needless={
-        "normalize-uri": "paths are normalised before they are compared",
         **with_one_reason("sc-* track-*", "rate limits count by themselves"),
         **with_one_reason("dgram-drop send-retry", _HTTP3),
         "strict-mode": "a rule cannot fail",
@@ -266,6 +284,7 @@ ACTION: Final = Directives(
             "the balancer does not speak HTTP/3, so it must not announce it",
         ),
         "early-hint": "the application can send 103 itself",
+        "normalize-uri": Difference("`normalize-uri` is left out: conditions see normalised paths, backends may not."),
         "normalize-uri query-sort-by-name": "queries stay as they are",
         **with_one_reason("pause set-bandwidth-limit", "the speed of transfers has no limit"),
         **with_one_reason("replace-header replace-value", "only whole fields can be set or removed"),
@@ -305,17 +324,19 @@ BIND: Final = Directives(
         **with_one_reason("guid-prefix id label name", _NAMES),
         "quic-*": _HTTP3,
         "allow-0rtt": "early data of TLS is not accepted",
-        **with_one_reason(
-            "ciphers ciphersuites client-sigalgs curves ecdhe force-sslv3 force-tlsv10 force-tlsv11 force-tlsv12 "
-            "no-ca-names no-sslv3 no-strict-sni no-tls-tickets no-tlsv10 no-tlsv11 no-tlsv13 npn "
-            "prefer-client-ciphers sigalgs ssl-max-ver tls-ticket-keys tls-tickets",
-            _CIPHERS,
-        ),
+        **with_one_reason("no-sslv3 no-tlsv10 no-tlsv11", _OLD_TLS),
+        **with_one_reason("no-ca-names no-strict-sni npn tls-tickets", _AUTOMATIC),
+        "ssl-max-ver TLSv1.3": "there is no newer version",
         **dict.fromkeys(("mode 666", "mode 0666", "mode 777"), "all programs can use the socket"),
     },
     missing={
         **with_one_reason("ca-ignore-err crt-ignore-err", "clients with an invalid certificate are refused"),
         **with_one_reason("ca-sign-file ca-sign-pass generate-certificates", "the balancer is no authority"),
+        **with_one_reason(
+            "ciphers ciphersuites client-sigalgs curves ecdhe prefer-client-ciphers sigalgs", _OWN_CIPHERS
+        ),
+        **with_one_reason("force-sslv3 force-tlsv10 force-tlsv11 force-tlsv12 no-tlsv13 ssl-max-ver", _VERSIONS),
+        **with_one_reason("no-tls-tickets tls-ticket-keys", _TICKETS),
         "ech": "names of servers are not encrypted",
         "nbconn": "backends cannot connect to the balancer",
         "strict-sni": "clients that send an unknown name get the first certificate",
@@ -338,22 +359,24 @@ SERVER: Final = Directives(
     ),
     needless={
         **with_one_reason(
-            "cc guid id idle-ping init-addr ktls log-bufsize no-agent-check no-check-* no-sni-auto no-tfo pool-* "
-            "quic-cc-algo resolve-opts resolve-prefer shard stick tcp-ut tfo ws",
+            "cc guid id idle-ping init-addr ktls log-bufsize no-agent-check no-check-* no-sni-auto no-tfo "
+            "quic-cc-algo shard stick tcp-ut tfo ws",
             _AUTOMATIC,
         ),
+        **with_one_reason("resolve-opts resolve-prefer", "all addresses of a name that accept connections are used"),
         **with_one_reason("observe on-error", "`outlier_detection` finds failing backends"),
-        **with_one_reason(
-            "allow-0rtt ciphers ciphersuites client-sigalgs curves force-* no-renegotiate no-ssl-reuse no-sslv3 "
-            "no-tls-tickets no-tlsv10 no-tlsv11 no-tlsv13 npn renegotiate sigalgs sni-auto ssl-max-ver "
-            "ssl-min-ver ssl-reuse tls-tickets",
-            _CIPHERS,
-        ),
+        **with_one_reason("no-sslv3 no-tlsv10 no-tlsv11 ssl-min-ver", _OLD_TLS),
+        **with_one_reason("allow-0rtt no-renegotiate npn sni-auto ssl-reuse tls-tickets", _AUTOMATIC),
     },
     missing={
         **with_one_reason("agent-*", "only health checks decide about backends; `balancer weight` changes a weight"),
         **with_one_reason("addr check-* healthcheck track", _CHECKS),
         "crl-file": "revoked certificates of backends are not recognised",
+        **with_one_reason("ciphers ciphersuites client-sigalgs curves sigalgs", _OWN_CIPHERS),
+        **with_one_reason("force-* no-tlsv13 ssl-max-ver", _VERSIONS),
+        **with_one_reason("no-ssl-reuse no-tls-tickets", "a pool has no setting for the sessions of TLS"),
+        "renegotiate": "write `tls.renegotiation` of the pool",
+        "pool-*": "write `keepalive` of the pool",
         "downinter": "backends that are down are checked as often as the others",
         **dict.fromkeys(("force-tlsv13", "no-tlsv12", "ssl-min-ver TLSv1.3"), "backends can also use TLS 1.2"),
         "max-reuse": "write `keepalive.max_requests` of the pool",
@@ -414,6 +437,6 @@ def account(table: Directives, words: Sequence[str], line: Line, plan: Plan) -> 
     if name in table.needless:
         shown = words[0] if name.endswith("*") else name
         plan.skip(shown if words[0] == line.name else f"{line.name} {shown}", table.needless[name])
-    elif name in table.missing:
-        plan.omit(line.place, table.missing[name])
+    else:
+        table.note(name, line.place, plan)
     return table.guard(name)

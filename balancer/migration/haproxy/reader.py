@@ -106,8 +106,9 @@ class _Reader:
         """Return `others`, and the lists of users and pages that are in use. Add notes for the unused sections."""
         lists = [section for section in self._sections if section.kind in ("http-errors", "userlist")]
         found = others + [each for each in lists if any(unused(line.args) != line.args for line in each.lines)]
-        chooses = any("%[" in line.place.text for each in self._used.values() for line in each.all("use_backend"))
+        chosen = {name for each in self._used.values() for line in each.all("use_backend") for name in line.args[:1]}
         for section in self._named("backend").values():
+            chooses = section.name in chosen or "%[" in "".join(chosen)
             if id(section) not in self._used and section.all("server", "server-template") and chooses:
                 self.plan.omit(section.place, "no route leads to it")
             elif id(section) not in self._used and not section.all("stick-table"):
@@ -126,11 +127,15 @@ class _Reader:
         reason = "it is disabled" if section.disabled else "" if section.all("bind") else "it has no `bind`"
         if section.kind == "listen" and not section.all("bind") and not section.disabled:
             return  # other sections can use it as a backend
-        if section.all("stats") and not section.all("server", "server-template", "default_backend", "use_backend"):
-            reason = "`balancer status` and the admin API show the state: `admin` of the file"
+        if _shows_only_state(section):
+            reason = (
+                "this listener is left out; `balancer status` and the admin API show the state: `admin` of the file"
+            )
         if reason:
             self.plan.omit(section.place, reason)
             return
+        if section.defaults is None and not section.all("mode"):
+            self.plan.remark("Without `defaults`, sections are read as `mode http`. HAProxy's own default is `tcp`.")
         groups: dict[tuple[bool, str, str], tuple[list[str], list[Line]]] = {}
         for line in section.all("bind"):
             found = Options(line.args[1:])
@@ -158,6 +163,8 @@ class _Reader:
                 continue
             text = re.sub(r"^(?:ipv[46]|(?:mp)?tcp[46]?)@", "", text)
             if text.startswith(("/", "unix@", "abns@")):
+                if text.startswith("abns@"):
+                    self.plan.omit(line.place, "this abstract socket becomes a file", Loss.BROKEN)
                 yield f"unix:{text.removeprefix('unix@')}", ""
                 continue
             host, _, port = text.rpartition(":")
@@ -214,7 +221,7 @@ class _Reader:
         settings.limit(listener, "max_connections", found.parsed("maxconn", number))
         for each in (found, *others):
             each.agree(found, "accept-proxy", *(() if each is found else ("alpn", "no-alpn", "proto", "maxconn")))
-            each.take(*(() if listener.secure else ("alpn", "no-alpn")))
+            each.take(*(() if listener.secure else ("alpn", "no-alpn", "crt")))  # they need `ssl`
         if listener.secure:
             self._tls.secure(listener, lines)
         if "accept-proxy" in found:
@@ -339,6 +346,13 @@ class _Reader:
         return [*made, *([(found[3], match)] if found[3] else [])]
 
 
+def _shows_only_state(section: Section) -> bool:
+    """Whether a frontend has statistics or metrics, and nothing else that clients need."""
+    words = {word for line in section.all("http-request", "redirect") for word in line.args}
+    serves = section.all("server", "server-template", "default_backend", "use_backend", "monitor-uri")
+    return bool(section.all("stats") or "prometheus-exporter" in words) and not (serves or {"return", "scheme"} & words)
+
+
 def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, Any]:
     """Return the settings of a TCP listener that has the same effect as `rules`. Empty if there is no backend.
 
@@ -366,6 +380,8 @@ def _tcp_settings(rules: list[Rule], section: Section, plan: Plan) -> dict[str, 
             usual = usual if rule.match.hosts else pool
             accepted.append(by_client([shared, own]))
             own = []
+            if usual:  # later rules get no connections
+                break
     if any(each != accepted[0] for each in accepted):
         reasons.append((Rule(rules[0].match, {}, place=section.place), "its backends accept different networks"))
     for rule, reason in reasons:

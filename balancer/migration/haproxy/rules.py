@@ -11,7 +11,7 @@ from balancer.migration.access_lists import holds, networks
 from balancer.migration.conditions import Condition, UnsupportedConditionError, all_of, opposite
 from balancer.migration.haproxy import cache
 from balancer.migration.haproxy.answers import redirect, response, status_of
-from balancer.migration.haproxy.conditions import Acls, Others, Refusal
+from balancer.migration.haproxy.conditions import UNCHANGED, Acls, Others, Refusal
 from balancer.migration.haproxy.directives import ACTION, account, entry
 from balancer.migration.haproxy.fields import APPENDED, FieldChange, send_usual
 from balancer.migration.haproxy.leftovers import guards
@@ -25,6 +25,7 @@ from balancer.migration.haproxy.values import converted
 from balancer.migration.logins import COUNTS_ALL, UnsupportedLoginError, refusal
 from balancer.migration.matching import change_when
 from balancer.migration.names import of_rate_limit
+from balancer.migration.path_changes import note_inexact_prefix
 from balancer.migration.patterns import replaced_prefix
 from balancer.migration.plan import Loss, Match, Place, Rule, accept_proxy_protocol
 from balancer.migration.units import duration, present
@@ -45,7 +46,11 @@ _FROM_PROXY: Final = re.compile(
 _OF_PAGES: Final = re.compile(r"(?i)path|url|base|capture\.req\.uri|query|(req\.)?f?hdr(_\w+)?\(host\)")
 _SETTINGS: Final = ("set-log-level", "set-timeout", "set-priority-class", "disable-l7-retry")
 _VALUE: Final = re.compile(r"%\[var\(([\w.]+)\)\]")
-_REGSUB: Final = re.compile(r"%\[path,regsub\((.*?),([^,]*?)(?:,\w*)?\)\]$")
+_REGSUB: Final = re.compile(r"%\[path,regsub\((.*?),([^,]*?)(?:,(\w*))?\)\]$")
+_COUNTS_LESS: Final = (
+    "A stick table counts all tracked requests, also refused ones. `rate_limits` count only those that pass the rule, "
+    "so a client that is too fast still gets the allowed rate."
+)
 _OUR_FIELDS: Final = {
     "x-forwarded-proto": ("https", "http", "{scheme}"),
     "x-forwarded-port": ("{port}",),
@@ -194,10 +199,25 @@ class Rules:
         part = "src" if action == "set-src" else "path" if action.endswith(("path", "pathq", "uri")) else ""
         if action.endswith(("header", "value")):
             part = f"header {''.join(words[:1]).lower()}"
+        if action == "normalize-uri":  # our conditions see normalised paths, too
+            part = ""
+        self._note_changed_values(rule)
         if part and rule.kind == "http-request" and self._parse(rule)[0] is not False:
             # In HAProxy, later rules see the changed request. Our conditions see only the original request. So later
             # rules that test the changed part cannot be translated.
             self.variables[part] = ""
+
+    def _note_changed_values(self, rule: Statement) -> None:
+        """Note a redirect or field with a value that an earlier rule has changed. Ours are those of the client."""
+        text = " ".join(rule.words).lower()
+        parts = [f"header {name}" for name in re.findall(r"%\[(?:req\.)?f?hdr\(([\w-]+)", text)]
+        if re.search(r"%\[(?:path|url\b)", text) or (
+            rule.action == "redirect" and {"prefix", "scheme"} & {*rule.words}
+        ):
+            parts.append("path")
+        if rule.action in ("redirect", "set-header", "add-header"):
+            changed = [part for part in parts if part in self.variables]
+            self._note(rule.line, [f"it gets the client's {part}, without earlier changes" for part in changed])
 
     def _variable(self, rule: Statement) -> None:
         """Read a rule that sets a variable. Rules that read a variable with an unknown value get the notes."""
@@ -206,6 +226,7 @@ class Rules:
         use(*rule.head, *rule.words[: rule.action != "unset-var"], *rule.condition)
         self._texts[name] = value if name not in self._texts else ""
         self.variables[name] = "" if rule.condition else value  # with a condition, it differs between requests
+        self.variables[UNCHANGED + name] = "" if "path" in self.variables else "path"
 
     def _let_pass(self, rule: Statement) -> None:
         """Read an allow rule, or an `expect-proxy` rule, which names the proxies that send a PROXY header.
@@ -344,6 +365,7 @@ class Rules:
             self.plan.omit(line.place, "TCP connections have no requests")
         elif "requests" in made:
             self._note(line, [COUNTS_ALL] if self._has_login else [])
+            self.plan.remark(_COUNTS_LESS)
             limits = {"rate_limits": [of_rate_limit(made, table, self.plan)]}
             self.changes.append((line, concerned, partial(_protect, limits)))
         elif concerned is False:
@@ -362,7 +384,7 @@ class Rules:
         """Read a rule that ends a request. If earlier rules require a login, the login also applies to this rule."""
         match = Match() if isinstance(when, bool) else when
         if rule.action == "redirect":
-            ended = [redirect(rule, match, self.plan, self._with_variables)]
+            ended = [redirect(rule, match, self.plan, self._with_variables, self.others.port)]
         else:
             ended = [response(rule, match, self.plan, is_http=not self.others.is_stream)]
         names: set[str] = set()
@@ -448,7 +470,7 @@ class Rules:
             appends = statement(line).action == "add-header"
             return partial(send_usual, field, in_backend=self.section.kind == "backend", appends=appends)
         if request and lower == "host":
-            host = "keep" if made in ("", "{header.host}") else made
+            host = "keep" if made.lower() in ("", "{header.host}") else made
             return lambda rule: rule.settings.update(host=host)
         return FieldChange(kind, str(field), made, line.place, self.plan) if made or "_" not in kind else None
 
@@ -470,8 +492,10 @@ class Rules:
         regsub = _REGSUB.match("".join(words))
         pattern, to = words if len(words) == 2 else ("(.*)", "".join(words).replace("%[path]", r"\1"))
         if regsub is not None:
-            pattern, to = regsub.groups()
-        found = replaced_prefix(pattern, to, partly=regsub is not None)
+            pattern, to = (each.strip("\"'") for each in regsub.group(1, 2))
+            pattern = "(?i)" * ("i" in (regsub[3] or "")) + pattern
+        spares_prefix = ".+" in pattern and rule.action == "replace-path"
+        found = None if spares_prefix else replaced_prefix(pattern, to, partly=regsub is not None)
         prefix, inserted = found or ("", "")
         rewrite: dict[str, str] | None = {"strip_prefix": prefix, **({"replace_prefix": inserted} if inserted else {})}
         if found is None:
@@ -481,8 +505,8 @@ class Rules:
         if rewrite is None:
             self.plan.omit(line.place, "its pattern or its new path has no counterpart", Loss.BROKEN)
             return None
-        if found is not None and not prefix.endswith("/") and re.match(pattern, f"{prefix}x"):
-            self.plan.remark(f"The prefix {prefix} stays in longer names such as {prefix}x, unlike in HAProxy.")
+        if found is not None:
+            note_inexact_prefix(pattern, to, prefix, self.plan)
 
         def change(rule: Rule) -> None:
             if rule.settings.setdefault("rewrite", rewrite) != rewrite:

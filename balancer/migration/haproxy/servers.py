@@ -67,7 +67,7 @@ def pools(section: Section, tls: TlsReader, port: int, plan: Plan, *, tcp: bool,
     second pool, for their `fallback`.
     """
     servers = servers_of(section)
-    backends = [_backend(line, words, port) for line, words in servers]
+    backends = [_backend(line, words, port, plan) for line, words in servers]
     for line in section.all("dispatch"):
         backends.append({"name": "dispatch", "address": use(*line.args[:1])})
     lines = [line for line, _ in servers]
@@ -92,11 +92,14 @@ def pools(section: Section, tls: TlsReader, port: int, plan: Plan, *, tcp: bool,
     return [Pool(each, place, negotiates=protocol == "either") for each in made]
 
 
-def _backend(line: Line, words: Options, port: int) -> dict[str, Any]:
+def _backend(line: Line, words: Options, port: int, plan: Plan) -> dict[str, Any]:
     """Return one backend. That of a `server-template` uses all addresses of its host name, whatever their number is."""
     name, *_, address = [*line.args[: SERVERS[line.name]], "", ""][: SERVERS[line.name]]
     use(*line.args[: SERVERS[line.name]])
     address = re.sub(r"^(?:ipv[46]|(?:mp)?tcp[46]?|unix)@", "", address)
+    if local := re.fullmatch(r"(?:\*|0\.0\.0\.0|)(:\d+)", address):
+        plan.omit(line.place, "HAProxy connects to the address that the client used; here it is 127.0.0.1")
+        address = f"127.0.0.1{local[1]}"
     kind = {"_": "srv", "/": "unix"}.get(address[:1])
     made: dict[str, Any] = {
         "name": clean(name, "server") if has_reference(name) else name,
@@ -163,6 +166,12 @@ def _strategy(section: Section, backends: list[dict[str, Any]], plan: Plan, *, t
         use(*line.args)
         plan.omit(line.place, made)
         made = {}
+    if stick and made.get("sticky") == "address":
+        plan.remark(
+            "`stick on src` becomes a hash of the address: nothing expires, and clients return after an outage."
+        )
+    elif made.get("sticky", "address") != "address":
+        plan.remark("The balancer sets a cookie with its own values, so present sessions can move to another server.")
     flag(words[:1], "roundrobin", "static-rr")
     if made.get("sticky") != "address" and "strategy" not in made:
         has_weights = any(each.get("weight", 1) > 1 or each["address"].startswith("srv:") for each in backends)
@@ -181,17 +190,21 @@ def _connections(
     made: dict[str, Any] = dict(next(filter(None, spoken), {}))
     if any(each != spoken[0] for each in spoken):
         plan.omit(section.place, "all servers of a pool get the same `tls` and `proxy_protocol`, or none")
+    if "tls" in made and not made["tls"].keys() & {"verify", "server_name"}:
+        plan.remark("Unlike in HAProxy, a backend's certificate must have its name or address, or `tls.server_name`.")
     if checked := [words for _, words in servers if "check" in words]:
         first, *others = (_check_tls(words, made.get("tls"), tls) for words in checked)
         if any(each != first for each in others) and all(each == spoken[0] for each in spoken):
             plan.omit(section.place, "all health checks of a pool get the same `tls`, or none")
         check = health_check(section, checked[0], plan) | first
-        made["health_check"] = check["path"] if set(check) == {"path"} else check
+        made["health_check"] = check
         if "role" not in check:
             made["panic_threshold"] = "off"  # HAProxy never uses a server whose check fails
     else:
         section.ignore(["option", "httpchk"], ["option", "tcp-check"], ["http-check"], ["tcp-check"])
     for line, words in servers:
+        if any(word in words for word in _PROXY_HEADERS if "-ssl" in word):
+            plan.omit(line.place, "the PROXY protocol reports only addresses, and nothing about TLS")
         if not words.flag("check"):
             words.take(*OF_SERVERS)
             if checked:
@@ -202,7 +215,7 @@ def _connections(
     for _, words in servers[:1]:
         if time := words.parsed("slowstart", milliseconds):
             made["slow_start"] = duration(time)
-        if failures := words.parsed("error-limit", number):
+        if (failures := words.parsed("error-limit", number)) and "observe" in words:
             made["outlier_detection"] = {"consecutive_failures": min(failures, 1000)}
     if section.choice(["http-reuse"], "never", "safe", "aggressive", "always") == "never" and not tcp:
         made["keepalive"] = {"max_idle": "off"}

@@ -10,6 +10,7 @@ from balancer.migration.haproxy.sections import Line
 from balancer.migration.patterns import replaced_prefix
 
 _TO_HTTPS: Final = re.compile(r"(?i)location \^?\(?http:\S* https:\S*")
+_READY: Final = "<html><body><h1>200 OK</h1>\nService ready.\n</body></html>\n"
 _REQUEST_LINE: Final = re.compile(r"\^\(\[\^\\? :?\][*+]\)\\? (/[^ ]*\(\.\*\))")  # any method, and a path
 
 
@@ -68,7 +69,7 @@ def _modern(name: str, args: list[str]) -> tuple[list[str], list[str]]:
     if name == "unique-id-header":
         return ["http-request", "set-header", *args[:1], "%[unique-id]"], []
     if name == "monitor-uri":
-        answer = ["return", "status", "200", "string", "Service ready."]
+        answer = ["return", "status", "200", "content-type", "text/html", "string", _READY]
         return ["http-request", *answer, "if", "{", "path", *args[:1], "}"], []
     if name in ("redirect", "block"):
         return ["http-request", name.replace("block", "deny"), *args], []

@@ -198,6 +198,8 @@ class _Reader:
             self._plan.omit(place, "the file is in a foreign folder; copy it beside the main file, and import again")
         elif not directives and (is_one or not self._files.has_folder(pattern)):
             self._plan.omit(place, "there is no such file; add it, and import again")
+        elif not directives:
+            self._plan.skip(place.text, "no file on this machine matches")
 
     def _filled(self, text: str) -> str:
         """Replace escapes, and the variables in capitals that `envsubst` replaces in templates."""

@@ -26,6 +26,7 @@ _URI_BYTES, _HEAD_BYTES, _BYTES_MAX = 8 << 10, 64 << 10, 1 << 20
 _OF_PROXIES: Final = re.compile(  # header fields that only proxies send
     r"\$\{?http_(x_forwarded_(for|port|proto|scheme|ssl)|x_real_ip|x_client_ip|true_client_ip|cf_\w+|cloudfront_\w+)\b"
 )
+_CLIENT: Final = "Here it is the last one in X-Forwarded-For that is no trusted proxy."
 _CHAIN: Final = "If a CDN or proxy stands in front, add it to `trusted_proxies`, or its X-Forwarded-For is dropped."
 
 
@@ -83,6 +84,15 @@ def min_version(scope: Scope) -> dict[str, str]:
     return {"min_version": "1.3"} if set(protocols) == {"TLSv1.3"} else {}
 
 
+def note_versions(servers: list[Scope], plan: Plan) -> None:
+    """Note the `ssl_protocols` that one `min_version` for all `servers` cannot express."""
+    lists = [{word for each in server.all("ssl_protocols") for word in each.args} for server in servers]
+    if any(each and "TLSv1.3" not in each for each in lists):
+        plan.remark("Clients can also use TLS 1.3, which `ssl_protocols` leaves out.")
+    if 0 < lists.count({"TLSv1.3"}) < len(lists):
+        plan.remark("All sites of a listener need TLS 1.3 (`min_version`), although only some ask for it.")
+
+
 def trust_proxies(listener: Listener, servers: list[Scope], context: Context, *, proxy_protocol: bool) -> None:
     """Set `trusted_proxies` and `proxy_protocol` of a listener. The first one of `servers` is the default server."""
     plan, proxies = context.plan, _proxies(servers, context.plan)
@@ -97,6 +107,9 @@ def trust_proxies(listener: Listener, servers: list[Scope], context: Context, *,
     # If nginx gets the address of the client from the PROXY protocol, it ignores X-Forwarded-For.
     elif first.value("real_ip_header") != "proxy_protocol":
         listener.settings["trusted_proxies"] = proxies
+        field = first.value("real_ip_header") or "X-Real-IP"
+        if field.lower() != "x-forwarded-for" or not first.is_on("real_ip_recursive"):
+            plan.remark(f"nginx takes the last address in {field} as the client. {_CLIENT}")
     if proxy_protocol:
         accept_proxy_protocol(listener, proxies)
     for rule in listener.rules:

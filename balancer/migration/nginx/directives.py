@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from balancer.migration.directives import Directives, names, with_one_reason
+from balancer.migration.directives import Difference, Directives, names, with_one_reason
 from balancer.migration.nginx.blocks import MISSING_LOGIN, UNUSED_WORDS, Directive, Scope
 from balancer.migration.plan import Place, Plan
 
@@ -52,12 +52,13 @@ _TRANSLATED: Final = f"""
 """
 _NEEDLESS: Final = {
     **with_one_reason(
-        """accept_mutex accept_mutex_delay daemon debug_connection debug_points env events google_perftools_profiles
+        """accept_mutex accept_mutex_delay daemon debug_connection debug_points env google_perftools_profiles
         lock_file master_process multi_accept pcre_jit pid ssl_object_cache_inheritable stall_threshold thread_pool
         timer_resolution use worker_aio_requests worker_connections worker_cpu_affinity worker_priority
-        worker_rlimit_core worker_rlimit_nofile worker_shutdown_timeout working_directory""",
+        worker_rlimit_core worker_rlimit_nofile working_directory""",
         "the balancer manages its processes itself",
     ),
+    "events": "the balancer limits connections only by `max_connections` and its file descriptors",
     "load_module": "the directives of modules are listed themselves",
     "chunked_transfer_encoding": "all clients of HTTP/1.1 can read chunks, and older clients get none",
     **with_one_reason("port_in_redirect server_name_in_redirect absolute_redirect", "own redirects have only a path"),
@@ -84,14 +85,11 @@ _NEEDLESS: Final = {
     **with_one_reason(
         """error_log error_log_tag limit_conn_log_level limit_req_log_level log_not_found log_subrequest rewrite_log
         uninitialized_variable_warn""",
-        "the balancer has its own log of events",
+        "the balancer has its own log of events, which goes to no file",
     ),
     **with_one_reason(
-        f"""{_each("proxy grpc", "ssl_certificate_cache ssl_ciphers ssl_conf_command ssl_protocols")}
-        {_each("proxy grpc", "ssl_server_name ssl_session_reuse")} ssl_certificate_cache
-        ssl_certificate_compression ssl_ciphers ssl_conf_command ssl_dhparam ssl_early_data ssl_ecdh_curve ssl_ech_file
-        ssl_prefer_server_ciphers ssl_session_cache ssl_session_ticket_key ssl_session_tickets ssl_session_timeout
-        ssl_trusted_certificate""",
+        f"""{_each("proxy grpc", "ssl_certificate_cache ssl_server_name ssl_session_reuse")} ssl_certificate_cache
+        ssl_certificate_compression ssl_session_cache ssl_trusted_certificate""",
         "the balancer has safe settings for TLS",
     ),
     **with_one_reason(
@@ -105,10 +103,15 @@ _NEEDLESS: Final = {
         "clients use HTTP/2 instead of HTTP/3",
     ),
     **with_one_reason(
-        """gzip_comp_level gzip_disable gzip_http_version gzip_proxied gzip_static gzip_vary keepalive_disable
-        keepalive_min_timeout msie_padding msie_refresh proxy_pass_trailers resolver_timeout server_tokens""",
+        """gzip_static gzip_vary keepalive_disable keepalive_min_timeout msie_padding msie_refresh proxy_pass_trailers
+        resolver_timeout""",
         "the balancer does this by itself",
     ),
+    **with_one_reason(
+        "gzip_comp_level gzip_disable gzip_http_version gzip_proxied",
+        "all clients that accept compression get it, at a fixed level",
+    ),
+    "server_tokens": "the balancer sends no Server field of its own",
     **with_one_reason(
         _each(
             "proxy fastcgi scgi uwsgi",
@@ -154,6 +157,24 @@ _NEEDLESS: Final = {
     ),
 }
 _MISSING: Final = {
+    **with_one_reason(
+        "ssl_ciphers ssl_conf_command ssl_dhparam ssl_ecdh_curve ssl_prefer_server_ciphers ssl_session_timeout",
+        Difference(
+            "`ssl_ciphers` and the other settings for ciphers, curves and the lifetime of sessions are left out. The "
+            "balancer has its own, with only modern ciphers."
+        ),
+    ),
+    **with_one_reason(
+        _each("proxy grpc", "ssl_ciphers ssl_conf_command ssl_protocols"),
+        "backends get TLS 1.2 or 1.3 with modern ciphers; see `tls.ciphers` of the pool",
+    ),
+    **with_one_reason(
+        "ssl_session_ticket_key ssl_session_tickets",
+        "clients always get session tickets, whose keys stay in memory and change daily",
+    ),
+    "ssl_early_data": "early data of TLS is not accepted",
+    "ssl_ech_file": "names of servers are not encrypted",
+    "worker_shutdown_timeout": "write `shutdown_grace` and `tunnel_grace`",
     "slice": "only whole responses are cached",
     **with_one_reason("proxy_cache_methods fastcgi_cache_methods", "only responses to GET and HEAD are cached"),
     **with_one_reason("proxy_cache_purge fastcgi_cache_purge", "run `balancer cache purge` instead"),
@@ -288,10 +309,13 @@ HTTP: Final = Directives(
 UPSTREAM: Final = Directives(
     translated=names("server least_conn least_time ip_hash hash queue random resolver sticky"),
     needless=with_one_reason(
-        "keepalive keepalive_requests keepalive_time keepalive_timeout ntlm resolver_timeout zone",
+        "keepalive ntlm resolver_timeout zone",
         "the balancer does this by itself",
     ),
-    missing={"state": "write the servers of this file into `backends` of the pool"},
+    missing={
+        "state": "write the servers of this file into `backends` of the pool",
+        **with_one_reason("keepalive_requests keepalive_time keepalive_timeout", "write `keepalive` of the pool"),
+    },
     guards={},
 )
 """The directives of `upstream`. They only choose between backends and refuse no clients. So an unknown directive does
@@ -360,12 +384,13 @@ _USUAL: Final = {
     "fastcgi_pass_request_headers": "on",
     "fastcgi_split_path_info": r"\^\(\.\+\??\\\.php\)\(/\??\.[+*]\)\$",
     "ignore_invalid_headers": "on",
-    **dict.fromkeys(("etag", "proxy_pass_request_body", "real_ip_recursive"), "on"),
+    **dict.fromkeys(("etag", "proxy_pass_request_body", "real_ip_recursive", "ssl_session_tickets"), "on"),
     **dict.fromkeys(("proxy_cache_min_uses", "fastcgi_cache_min_uses"), "1"),
     **dict.fromkeys(_each("proxy fastcgi grpc", "next_upstream_timeout").split(), "0"),
     "if_modified_since": "exact|before",
     "proxy_http_version": r"1\.[01]|2",
     "limit_rate": "0",
+    **dict.fromkeys(("grpc_ssl_protocols", "proxy_ssl_protocols"), r"TLSv1\.2 TLSv1\.3"),
     "limit_req_status": "429",
     "merge_slashes": "on",
     "proxy_pass_request_headers": "on",

@@ -30,7 +30,7 @@ def retry(scope: Scope, prefix: str) -> dict[str, Any] | str:
     return present(attempts=tries and min(tries, _ATTEMPTS_MAX), when=[*dict.fromkeys(when)])
 
 
-def once_per_server(written: dict[str, Any] | str, backends: list[Any]) -> dict[str, Any] | str:
+def once_per_server(written: dict[str, Any] | str, backends: list[Any], plan: Plan) -> dict[str, Any] | str:
     """Complete the `retry` of a pool. nginx asks each server at most once, by default after `error` and `timeout`.
 
     A host name may stand for several servers. This is assumed only if the original has settings for retries.
@@ -41,6 +41,11 @@ def once_per_server(written: dict[str, Any] | str, backends: list[Any]) -> dict[
     is_counted = all(map(_ONE_ADDRESS.fullmatch, addresses))
     if len(addresses) == 1 and (is_counted or not written):
         return {"when": ["connect_failure"]}
+    if not is_counted and written.get("attempts", 2) > len(addresses):
+        plan.remark(
+            "`retry` assumes that a backend's name has several addresses. If it has one, that server gets a failed "
+            "request again, unlike in nginx. `when: [connect_failure]` prevents this."
+        )
     made = {**written, "when": written.get("when", [*_FAILURES["error"], *_FAILURES["timeout"]])}
     return made | present(attempts=is_counted and min(made.get("attempts", 0), len(addresses)))
 
@@ -92,6 +97,8 @@ def health_check(scope: Scope, plan: Plan, *, tcp: bool) -> dict[str, Any]:
             path="" if kind else option(each.args, "uri") or "/",
             port=number(each.args, "port"),
             interval=interval and duration(interval, least=0.01),
+            fast_interval=duration(interval or 5, least=0.01),
+            timeout=duration(scope.parsed("proxy_read_timeout", seconds) or (5 if tcp else 60), most=600),
             unhealthy_after=number(each.args, "fails") or 1,
             healthy_after=number(each.args, "passes") or 1,
         )

@@ -9,9 +9,10 @@ from typing import Final
 
 from balancer.config.model import UNEDITABLE_FIELDS
 from balancer.migration.nginx.blocks import Directive, Scope
+from balancer.migration.nginx.directives import inside
 from balancer.migration.nginx.pools import PROTOCOLS
 from balancer.migration.nginx.text import Context, from_login, text_of
-from balancer.migration.plan import Edits, Plan, Rule
+from balancer.migration.plan import Edits, Listener, Plan, Rule
 from balancer.migration.units import seconds
 from balancer.migration.words import flag, use
 
@@ -48,7 +49,7 @@ def headers(scope: Scope, context: Context, module: str = "") -> Edits:
             edits.response |= {use(each.args[0]): "" for each in scope.all(f"{protocol}_hide_header") if each.args}
     for each in [each for each in scope.all("add_header") if len(each.args) > 1]:
         _add_header(each, scope, context, edits)
-    _expires(scope, edits)
+    _expires(scope, edits, context.plan)
     for each, name, value in _more(scope, "more_set_headers", "more_clear_headers"):
         made = _response_value(each, name, value, scope, context) if value else ""
         if made is not None:
@@ -89,6 +90,15 @@ def settle(plan: Plan) -> None:
         edits = rule.headers
         for name in [name for name in edits.response_add if name.lower() not in added or _OWN_FIELDS.fullmatch(name)]:
             edits.response[name] = edits.response_add.pop(name)
+
+
+def hide_server(listener: Listener, servers: list[Scope]) -> None:
+    """With `server_tokens off`, clients learn no version, because nginx also replaces the backends' Server field."""
+    lines = [each for server in servers for each in (*server.all("proxy_pass_header"), *inside(server.directives))]
+    is_passed = any(each.name.endswith("_pass_header") and "server" in map(str.lower, each.args) for each in lines)
+    hides = any(each.args == ["off"] for server in servers for each in server.all("server_tokens"))
+    if hides and not is_passed and any(map(has_backends, listener.rules)):
+        listener.settings["headers"] = {"response": {"Server": ""}}
 
 
 def has_backends(rule: Rule) -> bool:
@@ -226,11 +236,12 @@ def _key(fields: dict[str, str], name: str) -> str:
     return next((field for field in fields if field.lower() == name.lower()), name)
 
 
-def _expires(scope: Scope, edits: Edits) -> None:
+def _expires(scope: Scope, edits: Edits, plan: Plan) -> None:
     """Translate `expires` into the header field Cache-Control. For clients, this field takes priority over Expires."""
     value = scope.parsed("expires", _lifetime)
     if not value:
         return
+    plan.remark("`expires` sets only Cache-Control, and no Expires field.")
     added = (fields.pop(_key(fields, "Cache-Control"), "") for fields in (edits.response, edits.response_add))
     present = "".join(added)
     is_given = "max-age" in present or (value == "no-cache" and "no-cache" in present)

@@ -6,11 +6,9 @@ matches is used. So servers with exact names come first. The default server come
 host.
 """
 
-from msgspec.structs import replace
-
 from balancer.migration.matching import apart, both
 from balancer.migration.nginx.conditions import hosts
-from balancer.migration.plan import Match, Rule
+from balancer.migration.plan import Match
 
 _NO_HOST = ("_", "", '""', "*")
 
@@ -43,15 +41,3 @@ def _comes_first(other: str, name: str) -> bool:
     if other.startswith("~"):
         return name.startswith("~")
     return rank(other) < rank(name) and not apart(hosts([name]), hosts([other]))
-
-
-def redirect_all_hosts(rules: list[Rule], names: list[str]) -> None:
-    """If the default server redirects all of its `names` to https, let it redirect all hosts.
-
-    certbot writes a redirect such as `if ($host = NAME) { return 301 https://... }` for each name, and then `return
-    404`. One setting of the listener can replace these redirects if they are extended to all hosts. The only difference
-    is that requests for unknown hosts are redirected, too.
-    """
-    for rule in rules:
-        if rule.to_https and rule.match.hosts and rule.match.hosts == hosts(names).hosts:
-            rule.match = replace(rule.match, hosts=[])

@@ -25,6 +25,7 @@ from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Rul
 
 _JUMPS_MAX: Final = 10  # nginx has the same limit
 _MISSING: Final = {"respond": {"status": 404}}
+_TWO_LOCATIONS: Final = "two locations protect it"
 _PATH_INFO: Final = Match(path_regex=r"(?i).*\.php/.*", excluded=[Match(path_prefix=["/index.php/"])])
 
 
@@ -128,11 +129,9 @@ class _Jumps:
             rule.settings["forward_auth"] = ask_service(login, lasting, self._plan)
         except UnsupportedLoginError as error:
             del rule.settings["forward_auth"]
-            refusal = _with_action(rule, closed(self._plan, _place(rule), error))
-            return [replace(refusal, needs_login=True), rule]
+            return [_closed(rule, _place(rule), error, self._plan), rule]
         if lasting != found:
-            refusal = _with_action(rule, closed(self._plan, _place(rule), "the location of its login is closed"))
-            return [replace(refusal, needs_login=True), rule]
+            return [_closed(rule, _place(rule), "the location of its login is closed", self._plan), rule]
         return [rule]
 
     def followed(self, rule: Rule, depth: int = 0) -> list[Rule]:
@@ -148,10 +147,11 @@ class _Jumps:
         # The new path is unknown, so the jump is ignored. But if the jump could lead to a protected location, the
         # requests are refused.
         if not jump.is_certain:
-            return [_with_action(rule, {"respond": {"status": 403}})] if any(map(_protects, targets)) else []
+            reason = "its new path may be protected"
+            return [_closed(rule, _place(rule), reason, self._plan)] if any(map(_protects, targets)) else []
         if "files" in rule.action:
             return [made for each in targets for made in self._with_fallback(rule, each, jump.to)]
-        return [self._joined(rule, each) for each in targets]
+        return [made for each in targets for made in self._joined(rule, each)]
 
     def _targets(self, jump: Jump, rule: Rule) -> Iterator[Rule]:
         """Yield the rules of other locations to which the jump sends requests of `rule`."""
@@ -177,16 +177,17 @@ class _Jumps:
                 return
         yield _with_action(rule, _MISSING)
 
-    def _joined(self, rule: Rule, target: Rule) -> Rule:
+    def _joined(self, rule: Rule, target: Rule) -> list[Rule]:
         """Return `target`, with the access checks of `rule` added to its own."""
         access = _demands(rule, target)
         if access is None:
-            return _with_action(target, closed(self._plan, _place(rule), "two locations protect it"))
+            refusal = _closed(target, _place(rule), _TWO_LOCATIONS, self._plan)
+            return [refusal, *self._joined(*_with_same_access(rule, target))]
         target.place = rule.place
         target.settings |= access | {"scripts": ""}
         # nginx applies the rate limits of the first location that has some.
         target.settings |= {key: rule.settings[key] for key in ("rate_limits",) if key in rule.settings}
-        return target
+        return [target]
 
     def _with_fallback(self, rule: Rule, target: Rule, page: str) -> list[Rule]:
         """Send the files of `rule` that exist. Treat all other requests as `target` treats requests for `page`."""
@@ -196,7 +197,8 @@ class _Jumps:
             return [replace(made, needs_login=target.needs_login)]
         access = _demands(rule, target)
         if access is None:
-            return [_with_action(made, closed(self._plan, place, "two locations protect it"))]
+            refusal = _closed(made, place, _TWO_LOCATIONS, self._plan)
+            return [refusal, *self._with_fallback(*_with_same_access(rule, target), page)]
         if "pool" in target.action and not others:
             if access != _access(rule):
                 self._plan.omit(place, "its files need the login of the application, too")
@@ -273,10 +275,10 @@ class _Jumps:
             if serves_others and not other.needs_login and (refuses(other) or not adds_no_check(rule, other)):
                 advice = f"it also protects folders that have no {names[0]}, which nginx serves without this check"
                 self._plan.omit(_place(other), advice, Loss.BROKEN)
-            made = self._joined(rule, made)
-            made.settings = {name: value for name, value in made.settings.items() if name != "internal"}
-            made.settings |= {name: rule.settings[name] for name in ("internal",) if name in rule.settings}
-            yield made
+            for each in self._joined(rule, made):
+                each.settings = {name: value for name, value in each.settings.items() if name != "internal"}
+                each.settings |= {name: rule.settings[name] for name in ("internal",) if name in rule.settings}
+                yield each
             if is_folder and covers(when, rule.match):
                 break
         yield rule
@@ -312,6 +314,20 @@ def _place(rule: Rule) -> Place:
 
 def _with_action(rule: Rule, action: dict[str, Any]) -> Rule:
     return replace(rule, action=dict(action), settings={}, headers=Edits(), to_https=False)
+
+
+def _closed(rule: Rule, place: Place, reason: object, plan: Plan) -> Rule:
+    """Return the rule that stands before `rule`, and answers with 403 until the user removes it."""
+    return replace(_with_action(rule, closed(plan, place, reason)), needs_login=True)
+
+
+def _with_same_access(rule: Rule, target: Rule) -> tuple[Rule, Rule]:
+    """Return copies that have each kind of check of both rules. Of two checks of one kind, that of `target` stays."""
+    one, other = rule.copy(rule.match), target.copy(target.match)
+    for each in (one, other):
+        each.settings |= _access(rule) | _access(target)
+        each.settings.pop("satisfy", None)
+    return one, other
 
 
 def _for_clients(rule: Rule) -> Rule:
@@ -377,8 +393,9 @@ def _attach_php(rule: Rule, rules: list[Rule], plan: Plan) -> None:
         return
     access = _demands(rule, scripts)
     if access is None:
-        rule.action = closed(plan, _place(rule), "two locations protect it")
-        return
+        rules.insert(rules.index(rule), _closed(rule, _place(rule), _TWO_LOCATIONS, plan))
+        access = _access(_with_same_access(rule, scripts)[0])
+        rule.settings.pop("satisfy", None)
     files["php"] = scripts.action["pool"]
     rule.settings |= access
     if not any(each.settings.get("scripts") and at_path(each.match, "/info.php/x") is not None for each in rules):

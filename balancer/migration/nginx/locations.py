@@ -4,12 +4,11 @@ import os
 import re
 from typing import Any, Final
 
-from balancer.config.labels.replacements import regex_rewrite
 from balancer.migration.captured_hosts import for_each_host
 from balancer.migration.conditions import UnsupportedConditionError
 from balancer.migration.logins import UnsupportedLoginError, combined, refusal
 from balancer.migration.matching import NO_PATH, at_path, both
-from balancer.migration.nginx import conditions
+from balancer.migration.nginx import backend_paths, conditions
 from balancer.migration.nginx.access import basic_auth, forward_auth, networks
 from balancer.migration.nginx.blocks import Directive, Scope, located
 from balancer.migration.nginx.cache import cache, ignored_fields
@@ -26,8 +25,8 @@ from balancer.migration.nginx.logs import access_log
 from balancer.migration.nginx.pools import PROTOCOLS, Target, Upstreams, max_body, note_resolver, target, timeouts
 from balancer.migration.nginx.rate_limits import rate_limits
 from balancer.migration.nginx.text import Context, filled, text_of
-from balancer.migration.path_changes import PathChange, note_lost_slash
-from balancer.migration.patterns import UnsupportedPatternError, path_match, prefix_change, whole, with_escapes
+from balancer.migration.path_changes import PathChange, note_inexact_prefix
+from balancer.migration.patterns import UnsupportedPatternError, leftmost, path_match, prefix_change, whole
 from balancer.migration.plan import Loss, Match, Place, Rule
 from balancer.migration.units import present
 from balancer.migration.words import flag, option, use
@@ -36,6 +35,7 @@ PROXIES: Final = tuple(f"{protocol}_pass" for protocol in PROTOCOLS)
 _LOGINS: Final = ("auth_basic", "auth_request")
 _OF_SATISFY: Final = {*_LOGINS, "auth_jwt", "auth_oidc"}  # with `satisfy any`, a client needs only one of these logins
 _JUMPS: Final = ("auth_request", "index", "mirror", "rewrite", "try_files")
+_IN_ORDER: Final = ("break", "if", "return", "rewrite")  # nginx runs these lines one after the other
 _WITHOUT_EFFECT: Final = (  # in `proxy_ignore_headers`; with a cache, the last five get a note
     *("x-accel-limit-rate", "x-accel-buffering", "x-accel-charset"),
     *("x-accel-expires", "expires", "cache-control", "set-cookie", "vary"),
@@ -46,6 +46,15 @@ _ABOUT_COPIES: Final = (
     "path and the header fields of their route, and none is sent for a body over 1 MiB (`max_body`)."
 )
 _PAGES: Final = (".html", ".htm", ".json", ".txt", ".xml")
+_TYPES: Final = {  # nginx chooses the type of a `return` by the extension of the path
+    ".css": "text/css",
+    ".html": "text/html",
+    ".js": "application/javascript",
+    ".json": "application/json",
+    ".svg": "image/svg+xml",
+    ".txt": "text/plain",
+    ".xml": "text/xml",
+}
 # This lookup table replaces the `?` of a query by `&`, so that the query can be appended to another query.
 _MORE_QUERY: Final = {"of": "{query}", "values_regex": {r"\?(?P<more>.+)": "&{more}"}}
 _PLAIN: Final = re.compile(r"\((/?\.[*+])\)(?![?*+{])")  # a group that matches any text
@@ -56,13 +65,7 @@ _REQUESTED: Final = re.compile(r"/?\$\{?(uri|request_uri|document_uri|fastcgi_sc
 _SAME_FILE: Final = re.compile(r"/?\$(\{?(uri|document_uri|fastcgi_script_name|1)\}?)(/|/index\.html)?")
 _OWN_ERRORS: Final = re.compile(r"40[0135]|41[34]|429|49\d|5\d\d")  # nginx can answer any request with these statuses
 _FOLDER: Final = re.compile(r"/$|/index\.")
-_SAME_URL: Final = re.compile(r"https://(\$host|\$http_host|\$server_name|[\w.-]+)(?::(\d+|\$\w+))?\$request_uri/?$")
-
-
-def _new_path(pattern: str, to: str) -> dict[str, str] | None:
-    """Return our `rewrite` for one of nginx. Both append the client's query, unless `to` ends with `?`."""
-    to = re.sub(r"(?:\$is_args|[?&])\$args\??$", "", to)
-    return regex_rewrite(with_escapes(pattern), re.sub(r"\$(\d)", r"${\1}", to))
+_SAME_URL: Final = re.compile(r"https://(\$host|\$http_host|[\w.-]+)(?::(\d+))?\$request_uri$")
 
 
 class Locations:
@@ -79,6 +82,7 @@ class Locations:
         self._entered: set[str] = set()
         self.internal_files = InternalFiles(context.plan)
         logins = {each.args[0] for each in inside(server.directives) if each.name == "auth_request" and each.args}
+        self._logins = logins
         for each in server.own("location"):
             inner = Scope(each.block or [])
             if each.args[-1] in logins or inner.own("internal"):
@@ -252,7 +256,9 @@ class Locations:
         rule = self._rule(match, {}, place, scope)
         edits = rule.headers.response, rule.headers.response_add
         kind = [fields.pop(name) for fields in edits for name in [*fields] if name.lower() == "content-type"]
-        kind = kind or [scope.value("default_type") if body else ""]
+        usual = scope.value("default_type") if body and not kind else ""
+        extension = os.path.splitext("".join(match.path or match.path_prefix).rstrip("*"))[1]
+        kind = kind or [usual if scope.own("default_type") else _TYPES.get(extension, usual)]
         rule.action["respond"] = {
             **({"status": status} if status != 200 or not body else {}),
             **present(body=body, content_type=kind[0] if body and kind[0] != "text/plain" else ""),
@@ -260,15 +266,18 @@ class Locations:
         return rule
 
     def _redirect(self, text: str, status: int, each: Directive, scope: Scope, match: Match) -> Rule:
-        same = _SAME_URL.match(text)
-        if same is not None and not self.context.secure and status in (301, 308):
-            names = match.hosts or self.context.names
-            if (same[1].startswith("$") and (same[1] != "$server_name" or len(names) < 2)) or names == [same[1]]:
-                rule = self._rule(match, {"redirect": {"status": status}}, each.place, scope)
-                rule.to_https = True
-                if same[2] and same[2].isdigit() and same[2] != "443":
-                    rule.settings["port"] = int(same[2])
-                return rule
+        if "$server_name" in text and self.context.names[:1] == ["_"]:
+            self.context.plan.remark("Redirects to $server_name keep the client's host where that name is `_`.")
+            text = text.replace("$server_name", "$host")
+        same = _SAME_URL.match(filled(text, scope, self.context))
+        host = same[1] if same is not None else ""
+        keeps_host = host == "$host" or (host == "$http_host" and self.context.usual_port) or match.hosts == [host]
+        if same is not None and keeps_host and not self.context.secure and status in (301, 308):
+            rule = self._rule(match, {"redirect": {"status": status}}, each.place, scope)
+            rule.to_https = True
+            if same[2] and same[2] != "443":
+                rule.settings["port"] = int(same[2])
+            return rule
         for name, at in re.compile(match.path_regex).groupindex.items():
             text = re.sub(rf"\$(?:\{{{name}\}}|{name}\b)", f"${{{at}}}", text)
         made, unknown = text_of(text, scope, self.context)
@@ -307,10 +316,14 @@ class Locations:
         page = _PAGE.match(to)
         change = prefix_change(pattern, to) if page is None else None
         when = both(match, when)
-        if when.path == [NO_PATH]:
+        later = Scope([] if kind else scope.directives[scope.directives.index(each) + 1 :]).own(*_IN_ORDER)
+        if later and later[0].name == "break":
+            kind, later = "break", []
+        if when.path == [NO_PATH] or (kind == "break" and backend_paths.ignores_rewrites(scope, self.context)):
             return []
-        is_other = change is None if page is None else not when.path and ".php" not in to
-        if is_other and kind == "break" and content and scope.own("proxy_pass") and (new := _new_path(pattern, to)):
+        is_other = change is None if page is None else when.path[:1] in ([], ["/"]) and ".php" not in to
+        new = backend_paths.new_path(pattern, to) if is_other else None
+        if new and kind == "break" and content and scope.own("proxy_pass"):
             rule = self._content(scope, when, place, path)
             rule.settings |= {"rewrite": new} if "pool" in rule.action else {}
             return self._protected(rule, scope)
@@ -318,10 +331,13 @@ class Locations:
             self._note_query(each, to)
         elif change is None:
             self._lost(each.place, "except with `break` and `proxy_pass`, only prefixes of paths can be replaced")
+        elif change:
+            note_inexact_prefix(pattern, to, change["strip_prefix"], self.context.plan)
         moved = PathChange(change.get("strip_prefix", "/"), change.get("replace_prefix", "")) if change else None
         if kind == "break" and content and (page is not None or change is not None):
             rule = self._content(scope, when, place, path)
-            if "pool" in rule.action:  # after such a change, nginx ignores the path in `proxy_pass`
+            # After such a change, nginx ignores the path in `proxy_pass`, unless that contains the new path.
+            if "pool" in rule.action and not any("$uri" in "".join(one.args) for one in scope.own("proxy_pass")):
                 rule.settings.pop("rewrite", None)
             if page is not None:
                 at_page(rule, page[0], self.context.plan)
@@ -335,7 +351,20 @@ class Locations:
         if change == {}:
             return []
         jump = Jump(to.partition("$")[0] if page is None else page[0], moved, is_certain=bool(page or change))
-        return [Rule(when, {}, {"jump": jump}, place=each.place)]
+        return [*self._behind_rewrite(later, scope, when), Rule(when, {}, {"jump": jump}, place=each.place)]
+
+    def _behind_rewrite(self, lines: list[Directive], scope: Scope, when: Match) -> list[Rule]:
+        """Return the refusals in `lines`, which nginx runs after a `rewrite` without a flag. Note the other lines."""
+        made: list[Rule] = []
+        for each in lines:
+            status = conditions.status(each) if each.name == "if" else "".join(each.args[:1])
+            if not status.startswith(("4", "5")):
+                self.context.plan.omit(each.place, "it does not apply to paths that an earlier `rewrite` has changed")
+            elif each.name == "if" and re.match(r"\$(?:http_|remote_|request_(?:method|uri)|host|ssl_)", each.args[0]):
+                made += self._conditional(each, scope, when)
+            else:
+                made.append(refusal(when, each.place, "an earlier `rewrite` changes the path", self.context.plan))
+        return made
 
     def _note_query(self, each: Directive, to: str) -> None:
         """Add a note that scripts do not get the query in `to`.
@@ -351,12 +380,13 @@ class Locations:
         """Return the redirect for a `rewrite` to another URL. `when` is the pattern of the `rewrite` as a condition."""
         query = "" if to.endswith("?") or re.search(r"\$(args|is_args|request_uri)", to) else "{query}"
         to = to.rstrip("?")
-        if when == Match():  # the pattern matches all paths
+        lacks_slash = "/(" in each.args[0] and re.search(r"(?<!/)\$1", to)
+        if when == Match() and not lacks_slash:  # the pattern matches all paths, and its group is the path
             to = re.sub(r"/?\$1", "$uri", to)
-            if re.fullmatch(r"https://[^/]+\$uri", to):
+            if query and re.fullmatch(r"https://[^/]+\$uri", to):
                 to, query = to.replace("$uri", "$request_uri"), ""
         elif re.search(r"\$\d", to):
-            when = Match(path_regex=whole(each.args[0]))
+            when = Match(path_regex=whole(leftmost(each.args[0])))
         status = 301 if each.args[2:3] == ["permanent"] else 302
         rule = self._redirect(to + query, status, each, scope, both(when, match))
         if rule.match.path:  # the condition has one whole path, so the groups of the pattern always have the same text
@@ -477,7 +507,7 @@ class Locations:
             for each in scope.own("try_files"):  # php-fpm answers with 404 itself if a script is missing
                 use(*(word for word in each.args if _SAME_FILE.fullmatch(word) or word == "=404"))
         elif prefix in ("proxy", "grpc"):
-            self._path(rule, to, path, proxy, match)
+            rule.settings |= present(rewrite=self._path(to, path, proxy, match, scope))
             self._http(rule, to, scope)
         self._backup(rule, scope)
         return rule
@@ -495,6 +525,8 @@ class Locations:
             rule.settings |= present(passes_chain=passes_chain(scope, to.module))
         if to.module == "grpc":  # calls have no redirects
             return
+        if scope.value("charset").lower() == "utf-8":
+            self.context.plan.remark("`charset` is not added to the Content-Type of backends.")
         redirects = [" ".join(each.args) for each in scope.all("proxy_redirect")]
         if any(re.fullmatch(TO_HTTPS, each) for each in redirects):
             rule.settings["rewrite_responses"] = "https"
@@ -513,29 +545,18 @@ class Locations:
                 continue
             if adds_no_check(self._protected(rule.copy(rule.match), scope)[-1], others[0]):
                 rule.settings["fallback"] = others[0].action["pool"]
+                if rule.settings.get("rewrite") != others[0].settings.get("rewrite"):
+                    self._lost(each.place, "the `fallback` gets the same path as the first pool")
                 flag(each.args, "500", "502", "503", "504", "=", "=200", each.args[-1])
 
-    def _path(self, rule: Rule, to: Target, path: str, proxy: Directive, match: Match) -> None:
-        """Replace the prefix of the location by the path that `proxy_pass` contains."""
-        if to.path is None or "$" in proxy.args[0].partition("://")[2].partition("/")[0]:
-            return
-        if "$" in to.path:
-            pattern = match.path_regex.removeprefix("(?i)").removeprefix(".*").removesuffix(".*")
-            change = prefix_change(pattern, to.path) if pattern else None
-            if change:
-                rule.settings["rewrite"] = {**change, "strip_prefix": change["strip_prefix"].rstrip("/") or "/"}
-            elif change is None and not re.match(r"/?\$(request_uri\b|uri\b|1)", to.path):
-                self._lost(proxy.place, "the path depends on the request; only its prefix can be replaced")
-            return
-        prefix, inserted = path.rstrip("/"), to.path.rstrip("/")
-        if prefix not in (inserted, "") and path == prefix and not match.path:
-            self.context.plan.remark(
-                f"nginx also replaces {prefix} in longer names, such as {prefix}-old. Here such paths stay as they are."
-            )
-        if inserted and path == prefix and prefix and to.path.endswith("/"):
-            note_lost_slash(prefix, inserted, proxy.place, self.context.plan)
-        if prefix != inserted:
-            rule.settings["rewrite"] = present(strip_prefix=prefix or "/", replace_prefix=inserted)
+    def _path(self, to: Target, path: str, proxy: Directive, match: Match, scope: Scope) -> dict[str, str]:
+        """Return the `rewrite` for the path that `proxy_pass` contains."""
+        if to.path is None:
+            return {}
+        # A login asks only for the path of its location, so there both kinds of `proxy_pass` mean the same.
+        if "$" in to.path or ("$" in proxy.args[0] and path not in self._logins):
+            return backend_paths.of_variables(to.path, match, proxy, scope, self.context.plan)
+        return backend_paths.of_prefix(path, to.path, match, proxy, self.context.plan)
 
     def _root(self, scope: Scope, alias: str = "") -> str:
         """Return the folder of a block. Relative paths start from the folder in which nginx is installed."""
@@ -553,7 +574,10 @@ class Locations:
         folder = self._root(scope, use(*alias[0].args[:1]) if alias else "")
         is_set = bool(scope.one("root") or alias)
         tries = [word for each in scope.own("try_files") for word in each.args]
-        if tries and not (is_set and any(map(_REQUESTED.match, tries[:-1]))):
+        is_page = is_set and not alias and len(tries) == 2 and tries[1] == "=404" and _PAGE.fullmatch(tries[0])
+        if not is_set and any(map(_REQUESTED.match, tries[:-1])) and not tries[-1].startswith("@"):
+            self._lost(place, "it has no `root`, so no files are sent; nginx looks in its own folder `html`")
+        if tries and not is_page and not (is_set and any(map(_REQUESTED.match, tries[:-1]))):
             # With `try_files /dev/null @app`, no file is ever found, so all requests go to the named location.
             pages = [word for word in tries if word[0] in "@/" and ("$" not in word or word is tries[-1])]
             use(*pages[-1:], *(word for word in tries if word in ("/dev/null", "=404") or _REQUESTED.match(word)))
@@ -569,7 +593,11 @@ class Locations:
             return self._rule(match, {"respond": {"status": 503}}, place, scope)
         rewrite: dict[str, str] = {}
         prefix = path.rstrip("/")
-        if alias and match.path == [path] and not folder.endswith(prefix):  # `alias` is the path of the file itself
+        is_file = match.path == [path] or bool(_PAGE.fullmatch(path) and _PAGE.fullmatch(folder))
+        is_file = is_file and not path.endswith("/") and (bool(match.path) or not os.path.isdir(folder))
+        if alias and not path:
+            self._lost(alias[0].place, "the whole path is appended to this `alias`; write `rewrite` of the route")
+        if alias and is_file and not folder.endswith(prefix):  # `alias` is the path of the file itself
             folder, _, name = folder.rpartition("/")
             rewrite = {"strip_prefix": path, "replace_prefix": f"/{name}"}
         elif alias and folder.rstrip("/").endswith(prefix) and prefix:
@@ -588,6 +616,8 @@ class Locations:
             files["listing"] = {"format": "html" if is_html else "json"}
         rule = self._rule(match, {"files": files}, place, scope)
         rule.settings |= present(rewrite=rewrite)
+        if is_page:  # nginx sends this file itself, and searches no other location
+            return at_page(rule, use(*tries), self.context.plan)
         self._fallback(rule, scope)
         return rule
 
@@ -612,6 +642,8 @@ class Locations:
         if last.startswith("=") and words and re.match(r"/[^$]", words[-1]):
             use(last)
             last = words.pop()  # in `$uri /index.html =404`, the page comes before the status
+            if _PAGE.fullmatch(last) and ".php" not in last and not scope.all("alias"):
+                files["fallback_file"], last = use(last), "$uri"  # nginx searches no other location for it
         use(*(word for word in words if _SAME_FILE.fullmatch(word)), flag([last], "=404"))
         error = self._error_jump("404", scope) if last in ("", "=404") else None
         if error is not None:

@@ -121,7 +121,7 @@ class Upstreams:
         """Complete the pools for HTTP with the defaults of nginx, after all locations have set their own values."""
         for name, defaults in self._defaults.items():
             settings = plan.pools[name].settings
-            settings |= defaults | {"retry": once_per_server(settings.get("retry", {}), settings["backends"])}
+            settings |= defaults | {"retry": once_per_server(settings.get("retry", {}), settings["backends"], plan)}
 
     def host(self, to: Target) -> str:
         """Return the Host field that nginx sends by default. "" stands for the address of the backend."""

@@ -71,6 +71,8 @@ def _limits(each: Directive, scope: Scope, context: Context) -> Iterator[str]:
             mode="observe" if scope.is_on("limit_req_dry_run") else "",
         )
 
+    if scope.one("limit_req_status") is None:
+        context.plan.remark("Clients over a `limit_req` get 429 instead of 503.")
     others = context.bursts[name]
     largest = max(others)[0]
     shared = own if len(others) == 1 else (largest, largest)

@@ -24,9 +24,9 @@ from balancer.migration.nginx import hosts as server_names
 from balancer.migration.nginx.access import certificates, client_certificates
 from balancer.migration.nginx.blocks import Directive, Scope, host_and_port, read, whole_number
 from balancer.migration.nginx.cache import divided
-from balancer.migration.nginx.clients import limit_clients, min_version, trust_proxies
+from balancer.migration.nginx.clients import limit_clients, min_version, note_versions, trust_proxies
 from balancer.migration.nginx.directives import dismiss, note_omissions, protects
-from balancer.migration.nginx.headers import headers, settle
+from balancer.migration.nginx.headers import headers, hide_server, settle
 from balancer.migration.nginx.jumps import follow
 from balancer.migration.nginx.leftovers import account
 from balancer.migration.nginx.locations import PROXIES, Locations
@@ -35,7 +35,7 @@ from balancer.migration.nginx.pools import Upstreams
 from balancer.migration.nginx.rate_limits import bursts, drop_unused_limits
 from balancer.migration.nginx.streams import read_streams
 from balancer.migration.nginx.text import Context, filled
-from balancer.migration.patterns import UnsupportedPatternError, escaped, path_match
+from balancer.migration.patterns import UnsupportedPatternError, escaped, leftmost, path_match
 from balancer.migration.plan import Listener, Loss, Match, MigrationError, Place, Plan, Rule
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.variables import Environment, readable
@@ -158,6 +158,8 @@ def _listener(address: tuple[str, str], sites: list[_Site], context: Context, up
     _http2(listener, here, first, context.plan)
     servers = [site.scope for site in sorted(here, key=lambda site: site is not first)]
     limit_clients(listener, servers, context.plan)
+    hide_server(listener, servers)
+    note_versions(servers if secure else [], context.plan)
     trust_proxies(listener, servers, context, proxy_protocol="proxy_protocol" in words)
     return listener
 
@@ -206,8 +208,6 @@ def _site_rules(site: _Site, hosts: Match, context: Context, upstreams: Upstream
             "If a backend redirects to a path, the path gets the removed prefix back. nginx changed only URLs with the "
             "backend's address. `rewrite_responses: off` of a route prevents this."
         )
-    if hosts == Match():
-        server_names.redirect_all_hosts(rules, context.names)
     return without_repetitions(divided(rules))
 
 
@@ -284,6 +284,10 @@ def _slashes(places: list[tuple[Directive, str, str]], scope: Scope, outer: Matc
 
 def _pattern(locations: Locations, scope: Scope, place: tuple[Directive, str, str], outer: Match) -> list[Rule]:
     each, sign, pattern = place
+    groups = "|".join([r"\d", *re.findall(r"\(\?P?<(\w+)>", pattern)])
+    targets = [word for line in Scope(each.block or []).own("return", "proxy_pass", "set") for word in line.args]
+    if re.search(rf"\$\{{?(?:{groups})", " ".join(targets)):
+        pattern = leftmost(pattern)
     try:
         match = both(path_match(pattern, ignore_case=sign == "~*"), outer)
     except UnsupportedPatternError as error:

@@ -144,6 +144,8 @@ def _pool(to: Target, place: Place, scope: Scope, context: Context, upstreams: U
     idle = scope.parsed("proxy_timeout", seconds)
     if idle and idle != _USUAL_IDLE:
         settings["tunnel_idle"] = duration(idle, most=2592000)
+    elif not idle:
+        context.plan.remark("nginx closes quiet TCP connections after 10 minutes. Here `tunnel_idle` is an hour.")
     if scope.is_on("proxy_protocol"):
         settings["proxy_protocol"] = "v1"
     return name

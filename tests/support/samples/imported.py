@@ -6,7 +6,7 @@ from typing import Any
 
 import yaml
 
-from balancer.migration.defaults import STRICTER
+from balancer.migration.defaults import OTHER_DEFAULTS, STRICTER
 from balancer.migration.importing import Imported, import_file
 
 _UNLIMITED = (
@@ -44,7 +44,7 @@ class Result:
         self.imported = imported
         self.text = imported.text
         self.omissions = "\n".join(text for texts in imported.omissions.values() for text in texts)
-        self.remarks = "\n".join(each for each in imported.remarks if each != STRICTER)
+        self.remarks = "\n".join(each for each in imported.remarks if each not in (STRICTER, *OTHER_DEFAULTS.values()))
         self.tree: dict[str, Any] = yaml.load(imported.text, Loader=yaml.BaseLoader)
         self.listeners: dict[str, Any] = self.tree["listeners"]
         self.pools: dict[str, Any] = self.tree.get("pools", {})

@@ -68,3 +68,28 @@ def test_a_closed_route_stays_behind_a_wider_one(tmp_path: Path) -> None:
     text = HAPROXY % "http-request deny if { var(txn.a) -m found }\n  http-request deny if { path /a } { var(txn.b) 1 }"
     made = imported(text, tmp_path, "haproxy.cfg")
     assert [route["name"] for route in made.routes if "enabled" not in route] == ["everything-closed", "a-closed"]
+
+
+@pytest.mark.parametrize(
+    "jump", ["try_files /dev/null @app;", "root /srv; try_files $uri @app;", "root /srv; index index.php;"]
+)
+def test_a_route_that_two_locations_protect_stays_behind_its_closed_route(tmp_path: Path, jump: str) -> None:
+    inner = "allow 10.1.0.0/16; deny all; auth_basic a; auth_basic_user_file /users;"
+    other = f"@app {{ {inner} proxy_pass http://a:1; }}" if "@" in jump else f"~ php$ {{ {inner} fastcgi_pass a:1; }}"
+    text = f"server {{ location / {{ allow 10.0.0.0/8; deny all; {jump} }} location {other} }}"
+    *_, closed, behind = imported(text, tmp_path, "site.conf").routes
+    assert closed["name"].endswith("-closed")
+    assert (behind["enabled"], behind["allow"], "basic_auth" in behind) == ("false", ["10.1.0.0/16"], True)
+
+
+def test_a_route_with_an_invalid_network_keeps_its_login_behind_a_closed_route(tmp_path: Path) -> None:
+    text = NGINX % "allow office; auth_basic a; auth_basic_user_file /users;" + "server { listen 81; return 204; }"
+    made = imported(text, tmp_path, "site.conf")
+    closed, behind = map(made.route, made.listeners["http"]["routes"])
+    assert closed["respond"] == {"status": "403"}
+    assert (behind["enabled"], behind["pool"], "basic_auth" in behind) == ("false", "a", True)
+
+
+def test_a_route_without_a_valid_action_keeps_its_protection_in_a_comment(tmp_path: Path) -> None:
+    made = imported((NGINX % "").replace("a:1", "a*b:1"), tmp_path, "site.conf")
+    assert "keep its protection: {allow: [192.0.2.0/24]}" in made.text

@@ -125,7 +125,13 @@ def test_a_listener_for_grpc_keeps_its_settings_for_http2(tmp_path: Path, site: 
 )
 def test_the_grpc_health_check_of_nginx_is_imported(tmp_path: Path, words: str, check: dict[str, str]) -> None:
     made = nginx(tmp_path, f"location / {{ grpc_pass a:1; health_check type=grpc {words}; }}")
-    assert made.pools["a"]["health_check"] == {**check, "unhealthy_after": "1", "healthy_after": "1"}
+    assert made.pools["a"]["health_check"] == {
+        **check,
+        "fast_interval": "5s",
+        "timeout": "1m",
+        "unhealthy_after": "1",
+        "healthy_after": "1",
+    }
     assert ("only opens a connection" in made.omissions) is (check["type"] == "tcp")
 
 
@@ -219,6 +225,7 @@ def test_h2c_in_the_labels_of_a_compose_file_switches_http2_on(tmp_path: Path) -
 services:
   proxy:
     image: traefik
+    ports: ["80:80"]
     command:
       - --providers.docker
       - --entrypoints.web.address=:80

@@ -217,7 +217,7 @@ def test_a_listener_denies_all_clients_if_its_login_cannot_be_imported() -> None
     plan = Plan("Traefik", listeners=[Listener("web", ["0.0.0.0:80"], settings=settings, rules=rules)])
     made = yaml.safe_load(write(plan, {}))
     assert (made["listeners"]["web"]["deny"], "basic_auth" in made["listeners"]["web"]) == (["all"], False)
-    assert [route["respond"] for route in made["routes"]] == [{"status": 403}, {}]
+    assert [route["respond"] for route in made["routes"] if route.get("enabled", True)] == [{"status": 403}, {}]
     assert [omission.loss for omission in plan.omissions] == [Loss.CLOSED]
 
 

@@ -91,7 +91,7 @@ listen sql
     }
     assert made.listeners["sql"] == {"bind": "127.0.0.1:5432", "tcp": "sql"}
     assert made.pools["sql"]["tunnel_idle"] == "3h"
-    assert made.pools["shop"]["health_check"] == {"type": "tcp"}
+    assert made.pools["shop"]["health_check"] == {"type": "tcp", "interval": "2s", "fast_interval": "2s"}
     assert made.pools["vpn"]["proxy_protocol"] == "v2"
     assert "{ src 10.0.0.0/8 }: only the server name of a TLS client can choose" in made.omissions
 

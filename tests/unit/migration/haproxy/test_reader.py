@@ -65,7 +65,7 @@ def test_a_redirect_to_https_can_apply_to_one_of_two_addresses(whole) -> None:  
 frontend web
   bind :80
   bind *:443 ssl crt /etc/ssl/site.pem alpn h2,http/1.1
-  http-request redirect scheme https code 301 unless { ssl_fc }
+  http-request redirect scheme https code 308 unless { ssl_fc }
   http-request set-header X-Forwarded-Proto https if { ssl_fc }
   http-response set-header X-Frame-Options DENY
   default_backend app
@@ -80,7 +80,7 @@ backend app
     ]
     assert made.pools["app"] == {
         "backends": ["10.0.0.1:80"],
-        "health_check": {"type": "tcp"},
+        "health_check": {"type": "tcp", "interval": "2s", "fast_interval": "2s"},
         "panic_threshold": "off",
         "timeouts": {"first_byte": "5m", "body_idle": "5m"},
     }
@@ -139,6 +139,8 @@ listen shop
             "host": "shop.example",
             "expect_status": "200",
             "interval": "5s",
+            "fast_interval": "5s",
+            "timeout": "5s",
             "healthy_after": "3",
         },
         "panic_threshold": "off",
@@ -197,7 +199,7 @@ def test_sections_for_other_protocols_are_omitted(whole) -> None:  # type: ignor
         "frontend web\n  bind :80\n  default_backend a\nbackend a\n  server s a:1\n"
     )
     assert list(made.listeners) == ["http"]
-    assert "listen stats: `balancer status`" in made.omissions
+    assert "listen stats: this listener is left out; `balancer status`" in made.omissions
 
 
 @pytest.mark.parametrize(
@@ -308,7 +310,7 @@ def test_all_clients_need_a_password_if_the_exceptions_have_no_counterpart(whole
 
 def test_a_site_with_an_unknown_password_hash_answers_403(whole) -> None:  # type: ignore[no-untyped-def]
     made: Result = whole(USERS + SITE.format(rules="  http-request auth unless { http_auth(odd) }"))
-    assert [route["respond"]["status"] for route in made.routes] == ["403"]
+    assert [route["respond"]["status"] for route in made.routes if "enabled" not in route] == ["403"]
     assert "no hash that the balancer can read" in made.omissions
 
 
@@ -358,7 +360,7 @@ listen db
     )
     pool = made.pools["db"]
     check = {"path": path, "method": "OPTIONS", "interval": "3s", "role": role}
-    assert pool["health_check"] == check
+    assert pool["health_check"] == check | {"fast_interval": "3s", "timeout": "3s", "healthy_after": "2"}
     assert "panic_threshold" not in pool, "a role has no panic"
     assert pool["backends"] == [
         {"name": "pg1", "address": "127.0.0.1:5432", "check_port": "8008"},

@@ -67,7 +67,11 @@ def site(tmp_path: Path) -> Sites:
         (f"{ONE} slowstart 2m", "slow_start", "2m"),
         (f"{ONE} observe layer7 error-limit 9", "outlier_detection", {"consecutive_failures": "9"}),
         (f"{ONE} ssl verify none sni req.hdr(host)", "tls", {"verify": "false", "server_name": "{host}"}),
-        (f"option tcp-check; tcp-check connect port 81; {ONE} check", "health_check", {"type": "tcp", "port": "81"}),
+        (
+            f"option tcp-check; tcp-check connect port 81; {ONE} check",
+            "health_check",
+            {"type": "tcp", "port": "81", "interval": "2s", "fast_interval": "2s"},
+        ),
         ("dispatch 10.0.0.1:81", "backends", ["10.0.0.1:81"]),
     ],
 )

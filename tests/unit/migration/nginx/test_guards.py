@@ -234,7 +234,7 @@ def test_a_protected_page_for_missing_files_stays_protected(server) -> None:  # 
         "location /old { rewrite ^ /staff/$arg_page last; }"
     )
     assert made.routes[-1]["files"] == {"root": "/srv", "index": []}
-    assert made.route("old")["respond"] == {"status": "403"}
+    assert made.route("old-closed")["respond"] == {"status": "403"}
 
 
 @pytest.mark.parametrize(

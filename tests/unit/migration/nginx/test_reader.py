@@ -102,9 +102,10 @@ def test_redirects_to_https_are_imported(whole, redirect: str) -> None:  # type:
         f"server {{ listen 80; server_name a.example; {redirect} }}"
         f"server {{ {secure} location / {{ proxy_pass http://app; }} }}"
     )
-    assert made.listeners["http"] == {"bind": "0.0.0.0:80", "redirect_to_https": "true"}
+    first = made.route(made.listeners["http"]["routes"][0])
+    assert first["redirect"] == {"to": "https://{host}{target}", "status": "301"}
     assert made.listeners["https"]["tls"] == {"certificates": [{"cert": "/etc/nginx/a.pem", "key": "/etc/nginx/a.key"}]}
-    assert made.routes == [{"name": "app", "pool": "app"}]
+    assert made.listeners["https"]["routes"] == ["app"]
 
 
 def test_a_condition_can_use_the_result_of_a_lookup_table(whole) -> None:  # type: ignore[no-untyped-def]
@@ -150,7 +151,7 @@ def test_pages_that_are_exempt_from_a_redirect_to_https_stay_on_http(whole) -> N
         }
         """
     )
-    assert made.listeners["http"]["routes"] == ["well-known-acme-challenge"]
+    assert made.listeners["http"]["routes"] == ["well-known-acme-challenge", "to-https"]
     assert made.listeners["https"]["routes"] == ["app"]
 
 
