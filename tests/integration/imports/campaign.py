@@ -4,7 +4,7 @@ import json
 import socket
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -117,6 +117,18 @@ def run_empty(product: str, *, waits: bool = False) -> list[Verdict]:
         site = Site("s0.example", tuple(texts.values()), empty.REQUESTS + empty.SLOW * waits)
         verdicts = [Verdict(site)]
         _try(made, _imported(made, texts, around).text, verdicts, around, backends)
+        return verdicts
+
+
+def run_given(product: str, build: Callable[[Surroundings], tuple[str, list[Site]]]) -> list[Verdict]:
+    """Try the file that `build` returns, with the requests of its sites."""
+    made = PRODUCTS[product]
+    with _surroundings() as (around, backends):
+        around.fill()
+        text, sites = build(around)
+        imported = _imported(made, {made.FILE: text}, around)
+        verdicts = [Verdict(site, notes=_notes(imported, site, {made.FILE: text})) for site in sites]
+        _try(made, imported.text, verdicts, around, backends)
         return verdicts
 
 
