@@ -1,5 +1,6 @@
 """The middlewares of Traefik that decide which requests may pass: networks, rate limits and logins."""
 
+from ipaddress import ip_network
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ USERS_FILE: Final = "File"
 Labels must not name a file on the machine of the balancer. The capital letter in this name prevents that, because all
 options from labels are converted to lower case.
 """
+_PAIRS_MAX: Final = 2500  # comparing them takes a few milliseconds
 
 
 def ip_allow_list(draft: Draft, _name: str, options: Options) -> None:
@@ -25,7 +27,21 @@ def ip_allow_list(draft: Draft, _name: str, options: Options) -> None:
     _refuse_depth(options, "ipstrategy.depth")
     if options.number("rejectstatuscode", 403) != 403:
         raise LabelError("rejectstatuscode is always 403 here")
-    draft.set_once("allow", [network(each) for each in networks])
+    allowed = [network(each) for each in networks]
+    draft.route["allow"] = _in_both(draft.route["allow"], allowed) if "allow" in draft.route else allowed
+
+
+def _in_both(first: list[str], second: list[str]) -> list[str]:
+    """Return the networks that two lists allow. Raises LabelError for none, because an empty list allows all."""
+    if first == second:
+        return first
+    if len(first) * len(second) > _PAIRS_MAX:
+        raise LabelError("two lists of this length cannot be combined here; write one")
+    mine, theirs = ([ip_network(each) for each in texts] for texts in (first, second))
+    pairs = [(one, other) for one in mine for other in theirs if one.version == other.version and one.overlaps(other)]
+    if not pairs:
+        raise LabelError("an earlier middleware allows none of its networks")
+    return list(dict.fromkeys(network(str(max(pair, key=lambda each: each.prefixlen))) for pair in pairs))
 
 
 def _refuse_depth(options: Options, name: str) -> None:
@@ -41,7 +57,7 @@ def rate_limit(draft: Draft, name: str, options: Options) -> None:
     burst = options.number("burst", 1)
     by = "{client}"
     if field := options.text("sourcecriterion.requestheadername"):
-        by = f"{{header.{field}}}"
+        by = f"={{header.{field}}}"  # never empty: requests without the field share one count
     _refuse_depth(options, "sourcecriterion.ipstrategy.depth")
     if options.boolean("sourcecriterion.requesthost"):
         by = "{host}"

@@ -81,8 +81,8 @@ class Draft(msgspec.Struct):
         return routes
 
     def _with_prefixes(self) -> list[Section]:
-        # If the rule tests more than the host, assume that it matches only paths that have the prefix to strip.
-        all_have_it = not self.reports_prefix or bool(self.match.keys() - {"hosts"})
+        # X-Forwarded-Prefix is only for paths that have the prefix.
+        all_have_it = not self.reports_prefix or _begins_with(self.match, tuple(self.strips))
         if len(self.strips) == 1 and not self.prefix and all_have_it:
             replaced = {"replace_prefix": self.replacement} if self.replacement else {}
             return [self._without(self.strips[0], self.match, replaced)]
@@ -100,6 +100,14 @@ class Draft(msgspec.Struct):
             fields = route.setdefault("headers", {}).setdefault("request", {}).setdefault("set", {})
             fields.setdefault("X-Forwarded-Prefix", prefix)
         return route
+
+
+def _begins_with(match: Conditions, prefixes: tuple[str, ...]) -> bool:
+    """Whether it is certain that each path that meets `match` has one of the prefixes."""
+    paths, choices = [*match.get("path", ()), *match.get("path_prefix", ())], match.get("any", ())
+    if paths and all(path.startswith(prefixes) for path in paths):
+        return True
+    return bool(choices) and all(_begins_with(each, prefixes) for each in choices)
 
 
 def services_of(setting: Section | list[Section] | None) -> list[Section]:

@@ -25,6 +25,7 @@ _SWITCHES: Final = {
 }
 """Options that set a response field to a fixed value. An option in `_TEXTS` for the same field has priority."""
 _PREFLIGHT: Final = {"methods": ["OPTIONS"], "headers": {"Origin": "*", "Access-Control-Request-Method": "*"}}
+_AGE_MAX: Final = 86400  # no browser remembers a preflight request longer
 _SIMPLE_METHODS: Final = ["GET", "HEAD", "POST"]
 _SIMPLE_FIELDS: Final = ["Accept", "Accept-Language", "Content-Language"]
 
@@ -51,7 +52,7 @@ def headers(draft: Draft, name: str, options: Options) -> None:
         preload = "; preload" if options.boolean("stspreload") else ""
         response["Strict-Transport-Security"] = f"max-age={seconds}{whole}{preload}"
     options.ignore("stsincludesubdomains", "stspreload", "forcestsheader")
-    options.ignore("sslhost", "sslforcehost", "hostsproxyheaders")  # Traefik 3 also ignores these options
+    options.ignore("sslforcehost", "hostsproxyheaders")
     options.below("sslproxyheaders")
     response |= {field: _as_text(value) for field, value in options.below("customresponseheaders").items()}
     _cors(draft, options)
@@ -60,14 +61,18 @@ def headers(draft: Draft, name: str, options: Options) -> None:
     for field, value in response.items():
         if field.lower() not in known:
             _change(draft, "response", field, value)
-    temporary = options.boolean("ssltemporaryredirect")
+    temporary, host = options.boolean("ssltemporaryredirect"), options.text("sslhost")
     if options.boolean("sslredirect"):
-        to_https(draft, name, permanent=not temporary)
+        to_https(draft, name, permanent=not temporary, host=host)
     if options.boolean("isdevelopment"):
         raise LabelError("isdevelopment switches other settings off; remove it")
 
 
 def _change(draft: Draft, part: str, field: str, value: str) -> None:
+    """Set or remove a field, in place of an earlier change of it."""
+    changes = draft.route.get("headers", {}).get(part, {})
+    if "set" in changes:
+        changes["set"] = {name: text for name, text in changes["set"].items() if name.lower() != field.lower()}
     if value:
         draft.fields(part, "set")[field] = value
     else:
@@ -80,7 +85,7 @@ def _cors(draft: Draft, options: Options) -> None:
     origins = options.words("accesscontrolalloworiginlist")
     methods, fields = options.words("accesscontrolallowmethods"), options.words("accesscontrolallowheaders")
     exposed, credentials = options.words("accesscontrolexposeheaders"), options.boolean("accesscontrolallowcredentials")
-    age = options.number("accesscontrolmaxage")
+    age = min(options.number("accesscontrolmaxage"), _AGE_MAX)
     if origins:
         # An empty list allows everything here. In Traefik, it allows only what browsers send without asking.
         settings = {"origins": origins, "methods": methods or _SIMPLE_METHODS, "headers": fields or _SIMPLE_FIELDS}

@@ -62,10 +62,15 @@ def replace_path_regex(draft: Draft, name: str, options: Options) -> None:
             _replace(draft, [found[1].replace("\\", "") + "/" * needs_slash], target[1])
         else:  # such as ^/(.*) and /b/$1
             add_prefix(draft, name, Options({"prefix": target[1]}))
-    elif (prefixes := _prefixes(pattern)) and "$" not in replacement:
+    elif (prefixes := _prefixes(pattern)) and "$" not in replacement and not _changes_slash(pattern, replacement):
         _replace(draft, prefixes, replacement)
     else:
         _by_pattern(draft, pattern, replacement)
+
+
+def _changes_slash(pattern: str, replacement: str) -> bool:
+    """Whether the slash behind an anchored prefix is added or removed. `replace_prefix` would keep it as it is."""
+    return pattern[0] == "^" and replacement not in ("", "/") and pattern.endswith("/") != replacement.endswith("/")
 
 
 def _by_pattern(draft: Draft, pattern: str, replacement: str) -> None:
@@ -96,7 +101,7 @@ def _prefixes(pattern: str) -> list[str]:
     """
     texts = [""]
     for index, part in enumerate(_CHOICE.split(pattern.removeprefix("^"))):
-        choices = part.split("|") if index % 2 else [part.replace("\\", "")]
+        choices = part.split("|") if index % 2 else [re.sub(r"\\(?=\W)", "", part)]
         if len(texts) * len(choices) > _CHOICES_MAX:
             return []
         texts = [text + choice for text in texts for choice in choices]

@@ -1,19 +1,27 @@
 """The middlewares that redirect clients: `redirectscheme` and `redirectregex`."""
 
 import re
+from itertools import product
 from typing import Final
 
+from balancer.config.labels.conditions import Conditions
 from balancer.config.labels.draft import Draft, Section
 from balancer.config.labels.options import LabelError, Options
+from balancer.config.labels.replacements import has_alternatives, placeholder
 from balancer.config.model.containers import SUFFIX
 from balancer.config.schema.scalars import shown
 
 _GROUP: Final = re.compile(r"\$(?:\{([0-9A-Za-z_]+)\}|([0-9]+))", re.ASCII)
-_WITH_ORIGIN: Final = re.compile(r"\^\((https\??://(?:\[\^/\][+*]|[^/()]+))(?=[/)])")
+_WITH_ORIGIN: Final = re.compile(r"\^\((https\??://(?:\[\^/\][+*]|[^/()]+(?=[/)])))")
 """Detects a pattern whose first group contains the scheme and the host, such as `^(https?://[^/]+/app)$`."""
-_STARTS: Final = ("^", "http", ".*", "(.*")
+_STARTS: Final = ("^", "http", ".*", "(.*", "(.+", "(http")
 _OPEN_END: Final = re.compile(r"\(\.[*+]\)\$?$")
 """A group at the end of a pattern that matches the rest of the URL."""
+_PART: Final = re.compile(
+    r"(?P<optional>\((?:\?:)?(?:[\w./:-]|\\[.-])+\)|[\w/])\?|(?P<group>\((?!\?)[^()]*\))|\\[.-]|[\w./:-]", re.ASCII
+)
+"""A part of a simple pattern: an optional text, a group, or a character."""
+_OPTIONAL_MAX: Final = 4  # each optional text doubles the work
 
 
 def redirect_scheme(draft: Draft, name: str, options: Options) -> None:
@@ -23,29 +31,39 @@ def redirect_scheme(draft: Draft, name: str, options: Options) -> None:
     to_https(draft, name, permanent=options.boolean("permanent"), port="" if port == "443" else port)
 
 
-def to_https(draft: Draft, name: str, *, permanent: bool, port: str = "") -> None:
-    """Redirect http requests to https. The rest of the URL stays the same, except for `port`."""
+def to_https(draft: Draft, name: str, *, permanent: bool, port: str = "", host: str = "") -> None:
+    """Redirect http requests to https. The rest of the URL stays the same, except for `port` and `host`."""
     if port and not re.fullmatch(r"[0-9]{1,5}", port, re.ASCII):
         raise LabelError(f"port: {shown(port)} is not a port")
-    authority = f"{{host}}:{port}" if port else "{host}"
+    authority = (host or "{host}") + f":{port}" * bool(port)
     draft.redirect(f"https://{authority}{_target(draft, name)}", permanent=permanent, match={}, plain=True)
 
 
 def redirect_regex(draft: Draft, name: str, options: Options) -> None:
     """Redirect requests whose URL matches a pattern. A lookup table with this pattern computes the target."""
-    pattern, target = options.text("regex"), options.text("replacement")
+    pattern, target = options.text("regex").replace(r"\/", "/"), options.text("replacement")
     permanent = options.boolean("permanent")
     if not pattern or not target:
         raise LabelError("regex or replacement is missing")
-    if not pattern.startswith(_STARTS):
+    in_path = pattern.startswith("/") and target.startswith("/") and not has_alternatives(pattern)
+    if not in_path and not pattern.startswith(_STARTS):
         raise LabelError("regex must begin with ^, because the text before it could not stay in the new URL")
-    to = _GROUP.sub(lambda found: f"{{{found[1] or found[2]}}}", target)
+    to = _GROUP.sub(lambda found: placeholder(found[1] or found[2], in_path), target)
+    if in_path:
+        pattern, to = f"^(https?://[^/]+.*?){pattern}", "{1}" + to
+    url = "{scheme}://{host}" + _target(draft, name)
+    unchanged = _unchanged(pattern, to, url)
+    if to.startswith("{1}://") and re.match(r"\^?\((?:https\?|http\|https|https\|http)\)", pattern):
+        to = to.replace("{1}", "{scheme}", 1)
+    elif to.startswith("{1}"):
+        pattern = re.sub(r"^\^?\(\.[*+]\)", "^(https?://[^/]+.*)", pattern)
     if (found := _WITH_ORIGIN.match(pattern)) and to.startswith("{1}"):
         # Move the scheme and the host out of the group. The target gets them from placeholders instead.
         pattern = f"^{found[1]}({pattern[found.end() :]}"
         to = "{scheme}://{host}" + to
     last = f"{{{_groups(pattern)}}}"
-    if _OPEN_END.search(pattern) and "/" not in pattern.partition("//")[2] and to.endswith("://" + last):
+    ends_in_host = re.search(rf"://(?:[^/]*\.)?{re.escape(last)}$", to) is not None
+    if _OPEN_END.search(pattern) and "/" not in pattern.partition("//")[2] and ends_in_host:
         # The last group matches both the host and the path. Split it into two groups, because a value that is inserted
         # as a host cannot contain a slash.
         pattern = _OPEN_END.sub("([^/]*)(/.*)", pattern)
@@ -53,9 +71,38 @@ def redirect_regex(draft: Draft, name: str, options: Options) -> None:
     elif not pattern.endswith("$"):
         pattern += "(?P<rest>(?s:.*))"  # the new URL also ends with the text after the match
         to += "{rest}"
-    url = "{scheme}://{host}" + _target(draft, name)
     value = _table(draft, name, {"of": url, "values_regex": {pattern: to}})
-    draft.redirect(value, permanent=permanent, match={"values": {value: "*"}})
+    draft.redirect(
+        value, permanent=permanent, match={"values": {value: "*"}, **({"not": unchanged} if unchanged else {})}
+    )
+
+
+def _unchanged(pattern: str, to: str, url: str) -> list[Conditions]:
+    """Return conditions for URLs that are their own target. Traefik serves them, and a redirect would be a loop.
+
+    Such patterns have optional texts, as in `https?://(www[.])?(.+)`. Each choice of them is compared with `to`.
+    """
+    core = pattern.removeprefix("^").removesuffix("$")
+    parts = list(_PART.finditer(core))
+    if "".join(part[0] for part in parts) != core or sum(bool(part["optional"]) for part in parts) > _OPTIONAL_MAX:
+        return []
+    found: list[Conditions] = []
+    earlier: list[str] = []  # the pattern prefers these choices
+    for chosen in product(*([part["optional"], ""] if part["optional"] else [part[0]] for part in parts)):
+        old, new, number = "", to, 0
+        for part, source in zip(parts, chosen, strict=True):
+            text = re.sub(r"\?:|[\\()]", "", source)
+            if re.match(r"\((?!\?)", part[0]):
+                number += 1
+                text = f"{{{number}}}" if part["group"] else text
+                new = new.replace(f"{{{number}}}", text)
+            old += text
+        regex = "".join(chosen) + ("" if pattern.endswith("$") else ".*")
+        if old == new:
+            others = {"not": [{"values_regex": {url: "|".join(earlier)}}]} if earlier else {}
+            found.append({"values_regex": {url: regex}, **others})
+        earlier.append(regex)
+    return found
 
 
 def _table(draft: Draft, name: str, table: Section) -> str:

@@ -33,14 +33,15 @@ def regex_rewrite(pattern: str, to: str, *, partly: bool = False) -> dict[str, s
         return None
     before, after = ("(.*?)", "(?P<after>.*)") if partly else (".*?", ".*")
     shift = partly and not at_start
-    made = _GROUP.sub(lambda found: _group(found[1] or found[2], shift), to)
+    made = _GROUP.sub(lambda found: placeholder(found[1] or found[2], shift), to)
     made = "{1}" * shift + made + "{after}" * (partly and not at_end)
     regex = flag + before * (not at_start) + core + after * (not at_end)
     is_path = made.startswith(("/", "{")) and not {".", ".."} & set(made.partition("?")[0].split("/"))
     return {"regex": regex, "to": made} if is_path else None
 
 
-def _group(name: str, shift: int) -> str:
+def placeholder(name: str, shift: int) -> str:
+    """Return our placeholder for a group, if the pattern got `shift` more groups before it."""
     return f"{{{int(name) + shift if name.isdecimal() else name}}}"
 
 

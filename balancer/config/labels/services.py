@@ -13,6 +13,8 @@ from balancer.config.schema.scalars import shown
 _SERVER: Final = "loadbalancer.server."
 _STRATEGIES: Final = {"": "", "wrr": "", "p2c": "least_connections", "hrw": "consistent_hash", "leasttime": "adaptive"}
 """The strategies of Traefik, and our names for them. "" means our default strategy."""
+_CHECKS: Final = {"interval": "30s", "timeout": "5s", "healthy_after": 1, "unhealthy_after": 1}
+"""The defaults of health checks in Traefik, and also in Caddy."""
 
 
 def of_all_servers(settings: Mapping[str, str]) -> dict[str, str]:
@@ -66,7 +68,10 @@ def pool_of(settings: Mapping[str, str]) -> dict[str, Any]:
 
 
 def with_traefik_defaults(pool: Mapping[str, Any]) -> dict[str, Any]:
-    """Complete the settings of a pool: no time limits for backends, and no repetition of a request that was sent."""
+    """Complete the settings of a pool: no time limits, no repetition of a sent request, and each check decides."""
+    if check := pool.get("health_check"):
+        missing = {key: value for key, value in _CHECKS.items() if key not in check}
+        pool = {**pool, "health_check": check | missing, "panic_threshold": "off"}
     timeouts = {"first_byte": "off", "body_idle": "off", **pool.get("timeouts", {})}
     retry = pool.get("retry", {})
     retry = {**retry, "when": retry.get("when", ["connect_failure"])} if isinstance(retry, dict) else retry

@@ -295,6 +295,8 @@ def _plan(name: str, definition: Definition, known: Definitions, around: Surroun
         action, bare = {"pool": bare}, ""
     elif service == "noop@internal" or (source == "internal" and _only_redirects(draft, points)):
         action, bare = {"respond": {"status": 418}}, ""
+    elif service == "ping@internal":
+        action, bare = {"respond": {"body": "OK"}}, ""
     elif source == "internal":
         raise LabelError(f"there is no service {shown(service)} here; `balancer status` shows the state")
     elif source not in ("", "docker"):

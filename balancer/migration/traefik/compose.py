@@ -29,6 +29,7 @@ _USUAL: Final = tuple(
     f"{folder}/traefik.{ending}" for folder in ("/etc/traefik", "") for ending in ("yml", "yaml", "toml")
 )
 _CONFIG_FILE: Final = "configfile"
+_LISTS: Final = ("middlewares", "trustedips", "sans", "resolvers", "rootcas")  # a repeated flag adds to these
 _SAMPLES: Final = {
     "sourcerange|excludedips": "192.0.2.1",
     "port|average|burst|amount|priority|attempts|seconds|bytes|maxage": "1",
@@ -49,7 +50,8 @@ class Service(Struct):
     `settings` has the options in the form of traefik.yml. `files` has the paths at which Traefik searches for
     traefik.yml. `volumes` maps paths inside the container to paths on the machine. `labels` has the labels of all
     services. `fill` replaces the variables in a text. `variables` is the environment of the service; a value is "" if
-    it depends on a variable of the machine.
+    it depends on a variable of the machine. `ports` has the published ports in Compose's short form, and is None if
+    Traefik uses the network of the machine. `unread` names what else could change the settings.
     """
 
     name: str = ""
@@ -59,6 +61,8 @@ class Service(Struct):
     labels: dict[str, dict[str, Scalar]] = field(default_factory=dict)
     fill: Callable[[str], str] = str
     variables: dict[str, str] = field(default_factory=dict)
+    ports: list[str] | None = None
+    unread: list[str] = field(default_factory=list)
 
     @property
     def streams(self) -> Iterator[Option]:
@@ -67,8 +71,17 @@ class Service(Struct):
                 steps = tuple(label.split(".")[1:])
                 yield steps, (value.line,) * len(steps), value.text
 
+    def middleware(self, name: str) -> Iterator[Option]:
+        """Yield the options that labels give to the middleware `name`."""
+        for label, value in (each for labels in self.labels.values() for each in labels.items()):
+            if label.startswith(f"traefik.http.middlewares.{name}."):
+                steps = tuple(label.split(".")[1:])
+                yield steps, (value.line,) * len(steps), self.fill(value.text)
+
     def outside(self, path: str) -> str:
         """Return the path on the machine for a path inside the container."""
+        if self.name and (rooted := os.path.normpath(f"/{path}")).startswith(tuple(self.volumes)):
+            path = path if os.path.isabs(path) else rooted  # the working directory of Traefik's image is /
         mounted = max((each for each in self.volumes if f"{path}/".startswith(f"{each}/")), key=len, default="")
         return self.volumes[mounted] + path[len(mounted) :] if mounted else path
 
@@ -77,23 +90,44 @@ def traefik_service(root: Node | None, source: SourceFiles, environment: Environ
     """Return the service that runs Traefik. Empty if there is none, or if the file is no Compose file."""
     services = _child(root, "services")
     nodes = {name: node for name, (_, node) in services.entries.items()} if isinstance(services, Mapping) else {}
-    for name, service in nodes.items():
-        image = _child(service, "image")
-        if isinstance(image, Scalar) and _IMAGE.fullmatch(image.text):
-            known = _known_values(source, environment)
-            labels = {name: dict(_labels(each, known)) for name, each in nodes.items()}
-            fill = _filler(known, environment)
-            made = _service(name, service, labels, fill)
-            made.volumes |= _configs(_child(service, "configs"), _child(root, "configs"), fill)
-            for path in made.volumes.values():
-                source.mount(path)
-            # The import only names these files, so it needs no permission to read them.
-            secrets = _configs(_child(service, "secrets"), _child(root, "secrets"), fill)
-            made.volumes |= {_secret_path(target): path for target, path in secrets.items()}
-            variables = _pairs(_child(service, "environment"))
-            made.variables = {variable: "" if "$" in value.text else value.text for variable, value in variables}
-            return made
-    return Service()
+    found = [name for name, node in nodes.items() if _IMAGE.fullmatch(_text(node, "image"))]
+    found = found or [name for name, node in nodes.items() if _is_own_build(name, node)]
+    if not found:
+        return Service()
+    service, known = nodes[found[0]], _known_values(source, environment)
+    labels = {name: dict(_labels(each, known)) for name, each in nodes.items()}
+    fill = _filler(known, environment)
+    made = _service(found[0], service, labels, fill)
+    made.volumes |= _configs(_child(service, "configs"), _child(root, "configs"), fill)
+    for path in made.volumes.values():
+        source.mount(path)
+    # The import only names these files, so it needs no permission to read them.
+    secrets = _configs(_child(service, "secrets"), _child(root, "secrets"), fill)
+    made.volumes |= {_secret_path(target): path for target, path in secrets.items()}
+    variables = _pairs(_child(service, "environment"))
+    made.variables = {variable: "" if "$" in value.text else value.text for variable, value in variables}
+    mode = fill(_text(service, "network_mode"))
+    owner = nodes.get(mode.removeprefix("service:"), service)
+    made.ports = None if mode == "host" else [_filled(text, known) for text in _ports(owner)]
+    keys = ["extends", *["env_file"] * any(name.startswith("TRAEFIK_ENTRYPOINTS") for name in made.variables)]
+    made.unread = [f"`{key}`" for key in keys if _child(service, key) is not None]
+    made.unread += [name for name in made.variables if name.startswith("LEGO_")]
+    made.unread += [f"the service {name}" for name in found[1:]]
+    made.unread += map(source.name, source.included("*compose.override.y*ml"))
+    return made
+
+
+def _is_own_build(name: str, service: Node) -> bool:
+    return name == "traefik" or any(
+        word.text.lower().startswith("--entrypoints.") for word in _words(_child(service, "command"))
+    )
+
+
+def _ports(service: Node) -> Iterator[str]:
+    ports = _child(service, "ports")
+    for item in ports.items if isinstance(ports, Sequence) else ():
+        host, outer, inner, protocol = (_text(item, key) for key in ("host_ip", "published", "target", "protocol"))
+        yield item.text if isinstance(item, Scalar) else f"{host}:{outer}:{inner}/{protocol or 'tcp'}"
 
 
 def _secret_path(target: str) -> str:
@@ -113,13 +147,15 @@ def _filler(known: Callable[[str], str], environment: Environment) -> Callable[[
     def value(found: re.Match[str]) -> str:
         dollar, bare, name, sign, default = found.groups()
         name, usual = bare or name, default if sign == "-" else ""
+        if sign == "+":
+            return default * bool(known(name))
         return "$" if dollar else known(name) or filled(environment.reference(name, usual, stand_in(name)))
 
     return partial(_VARIABLE.sub, value)
 
 
-def _labels(service: Node, known: Callable[[str], str]) -> Iterator[tuple[str, Scalar]]:
-    """Yield the labels of a service, with the values of their variables. Variables that are not set remain."""
+def _filled(text: str, known: Callable[[str], str]) -> str:
+    """Return `text` with the values of its variables. Variables that are not set remain."""
 
     def value(found: re.Match[str]) -> str:
         dollar, bare, name, sign, default = found.groups()
@@ -128,8 +164,12 @@ def _labels(service: Node, known: Callable[[str], str]) -> Iterator[tuple[str, S
             default * bool(text) if sign == "+" else text.replace("$", "$$") or (default if sign == "-" else found[0])
         )
 
+    return _VARIABLE.sub(value, text)
+
+
+def _labels(service: Node, known: Callable[[str], str]) -> Iterator[tuple[str, Scalar]]:
     for label, each in _pairs(_child(service, "labels")):
-        yield _VARIABLE.sub(value, label), Scalar(line=each.line, column=1, text=_VARIABLE.sub(value, each.text))
+        yield _filled(label, known), Scalar(line=each.line, column=1, text=_filled(each.text, known))
 
 
 def example(label: str, text: str) -> str:
@@ -182,12 +222,19 @@ def _options(words: list[Scalar], fill: Callable[[str], str]) -> list[Option]:
         if not found[1].startswith("-"):
             name = re.sub(r"_(\d+)(?=_|$)", r"[\1]", name).replace("_", ".").lower()
         steps = tuple(name.split("."))
-        made.append((steps, (line,) * len(steps), "true" if found[3] is None else found[3]))
+        value = "true" if found[3] is None else found[3]
+        if steps[-1].lower() in _LISTS:
+            value = ",".join([*[old for other, _, old in made if ".".join(other).lower() == name.lower()][-1:], value])
+        made.append((steps, (line,) * len(steps), value))
     return made
 
 
 def _child(node: Node | None, name: str) -> Node | None:
     return node.entries.get(name, (None, None))[1] if isinstance(node, Mapping) else None
+
+
+def _text(node: Node, name: str) -> str:
+    return child.text if isinstance(child := _child(node, name), Scalar) else ""
 
 
 def _words(node: Node | None) -> list[Scalar]:

@@ -13,8 +13,8 @@ from balancer.migration.plan import Loss, Place, Plan
 from balancer.migration.traefik.files import Entry
 
 _OFF: Final = ("false", "0", "0s", "-1", "noclientcert", "requestclientcert")
-_ON_IF_FALSE: Final = ("encodedcharacters.*",)
-"""These options are inverted: if they are false, Traefik refuses some requests."""
+_NEVER_OFF: Final = ("encodedcharacters.*", "plugin.*", "contenttype.*", "http.sanitizepath", "observability.metrics")
+"""These options also have an effect if they are false or empty."""
 _NO_TRACES: Final = "set `tracing` in the new file to send traces"
 _ALWAYS_LOGGED: Final = "events and requests are logged by default"
 _CLIENT_ADDRESS: Final = "name the proxies in front in `trusted_proxies` of the listener, and remove this option"
@@ -46,7 +46,11 @@ class Table(Directives, frozen=True):
         for option, value in list(entry.settings.items()):
             name = self.entry(option)
             is_section = not value and any(each.startswith(f"{name}.") for part in self.parts for each in part)
-            is_off = (value.lower() in _OFF or (not value and "." in option)) and name not in _ON_IF_FALSE
+            # An empty section, such as `providers.swarm: {}`, switches its feature on.
+            is_empty = not value and "." in option and not name.endswith(".*")
+            is_off = (
+                value.lower() in _OFF or is_empty or (not value and option.startswith("clientauth."))
+            ) and name not in _NEVER_OFF
             if name in self.translated:
                 continue
             if not is_section and (not self.has(name) or (name in self.guards and not is_off)):
@@ -114,6 +118,7 @@ SERVICES: Final = Table(
 MIDDLEWARES: Final = Table(
     translated=names(
         "addprefix.prefix basicauth.users basicauth.usersfile basicauth.realm basicauth.removeheader "
+        "buffering.memrequestbodybytes buffering.memresponsebodybytes retry.initialinterval "
         "basicauth.headerfield buffering.maxrequestbodybytes chain.middlewares compress compress.encodings "
         "compress.minresponsebodybytes compress.includedcontenttypes compress.excludedcontenttypes "
         "forwardauth.address forwardauth.authresponseheaders forwardauth.authsigninurl forwardauth.headerfield "
@@ -126,10 +131,7 @@ MIDDLEWARES: Final = Table(
         "retry.retrynonidempotentmethod stripprefix.prefixes stripprefixregex.regex"
     ),
     needless={
-        **with_one_reason(
-            "buffering.memrequestbodybytes buffering.memresponsebodybytes retry.maxrequestbodybytes",
-            "bodies are streamed, so they need no limit for memory",
-        ),
+        "retry.maxrequestbodybytes": "bodies are streamed, so they need no limit for memory",
         "compress.defaultencoding": "clients name the encodings that they support",
         "forwardauth.trustforwardheader": "the service gets what the balancer knows about the client",
         "forwardauth.addauthcookiestoresponse": "clients get all cookies of the service",
@@ -137,10 +139,9 @@ MIDDLEWARES: Final = Table(
         "forwardauth.tls.caoptional": "Traefik ignores it, too",
         "headers.forcestsheader": "the field is always sent",
         **with_one_reason(
-            "headers.sslhost headers.sslforcehost headers.hostsproxyheaders headers.sslproxyheaders.*",
-            "Traefik 3 ignores it, too",
+            "headers.hostsproxyheaders headers.sslproxyheaders.*",
+            "only `trusted_proxies` of the listener can report the host and the scheme",
         ),
-        "retry.initialinterval": "a retry goes to another backend, so it needs no pause",
         "stripprefix.forceslash": "the path always begins with a slash",
     },
     missing={
@@ -281,7 +282,6 @@ ENTRY_POINTS: Final = Table(
         "transport.lifecycle.requestacceptgracetimeout udp.timeout"
     ),
     needless={
-        "allowacmebypass": "only requests for the balancer's own certificates are answered by itself",
         "http.sanitizepath": "paths are compared in their normal form, and backends get them as clients send them",
         **with_one_reason(
             "http2.maxdecoderheadertablesize http2.maxencoderheadertablesize", "the usual size is enough"
@@ -291,6 +291,7 @@ ENTRY_POINTS: Final = Table(
         "reuseport": "all workers share each address",
     },
     missing={
+        "allowacmebypass": "challenges of backends reach their routes, but a redirect to https also applies to them",
         "forwardedheaders.addxforwardedschemeheaders": "set X-Forwarded-Scheme in `headers` of the listener",
         "forwardedheaders.connection": "logins do not see fields that the client names in Connection",
         "forwardedheaders.insecure": "clients could name any address; write the proxies in front as `trusted_proxies`",
@@ -317,7 +318,7 @@ RESOLVERS: Final = Table(
             "acme.storage acme.certificatesduration acme.certificatetimeout acme.clienttimeout "
             "acme.clientresponseheadertimeout acme.httpchallenge.delay acme.tlschallenge.delay "
             "acme.casystemcertpool acme.disablecommonname",
-            "the balancer stores and renews certificates by itself",
+            "the balancer orders new certificates, and stores and renews them by itself",
         ),
         **with_one_reason(
             "acme.dnschallenge.disablepropagationcheck acme.dnschallenge.propagation acme.dnschallenge.propagation.*",
@@ -354,7 +355,7 @@ OWN: Final = Table(
         "providers.docker.exposedbydefault "
         "providers.docker.network providers.docker.usebindportip providers.file.directory providers.file.filename "
         "serverstransport.insecureskipverify serverstransport.rootcas accesslog.filepath accesslog.format log.format "
-        "log.level"
+        "log.level ping.entrypoint"
     )
     | {f"serverstransport.{option}" for option in OF_TRANSPORTS},
     needless={
@@ -372,7 +373,10 @@ OWN: Final = Table(
         "experimental.*": "each router with a plugin is named",
         **with_one_reason("global.*", "the balancer sends nothing about its use"),
         **with_one_reason("hub.* pilot.*", "it belongs to a service of Traefik's vendor"),
-        **with_one_reason("metrics.addinternals metrics.prometheus metrics.prometheus.*", "/metrics has all metrics"),
+        **with_one_reason(
+            "metrics.addinternals metrics.prometheus metrics.prometheus.*",
+            "/metrics at the admin address has the metrics, with other names",
+        ),
         **with_one_reason(
             "ping ping.manualrouting ping.terminatingstatuscode", "/readyz at the admin address shows the state"
         ),
@@ -385,6 +389,8 @@ OWN: Final = Table(
     },
     missing={
         "accesslog.*": "write it as `log.access` of the file",
+        "accesslog.fields.*": "the usual fields are logged; choose others with `log.access.fields`",
+        "accesslog.filters.*": "all requests are logged; write exceptions as `log.access.skip`",
         "global.notappendxforwardedfor": "backends get the client's address in X-Forwarded-For",
         "hostresolver.*": "write all names of a site in its rule",
         "log.*": "events go to the output of the process",
@@ -392,7 +398,6 @@ OWN: Final = Table(
         "metrics.prometheus.entrypoint": "let Prometheus read /metrics at the admin address",
         "metrics.*": "only Prometheus gets metrics, from /metrics at the admin address",
         "ocsp.*": "certificates are sent without OCSP",
-        "ping.entrypoint": "write a route with `match: {path: /ping}` and `respond: {}`",
         "providers.docker.allowemptyservices": "write the label traefik.docker.allownonrunning=true",
         **with_one_reason(
             "providers.docker.username providers.docker.password providers.docker.tls.*",

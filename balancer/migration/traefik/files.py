@@ -42,6 +42,7 @@ _UNFILLED: Final = (
     "the filled file with `providers.file.debugLogGeneratedTemplate: true` and `log.level: DEBUG`; import that text"
 )
 _OWN: Final = re.compile(r"^(?:\s*\[+)?(?i:entrypoints|providers|services)\b", re.MULTILINE)
+_OF_FLAGS: Final = ("accesslog", "api", "certificatesresolvers", "entrypoints", "log", "metrics", "providers")
 _SECTIONS: Final = re.compile(r"^(?:\s*\[+)?(?i:http|tcp|udp|tls)\b", re.MULTILINE)
 
 
@@ -49,6 +50,7 @@ class Entry(Struct):
     """A router, service or other object. `reason` is why its part of the site must stay closed, or "".
 
     `fallback` is the service that replaces a failed service. `mirrors` is the `mirror` of its routes.
+    `is_member`: another service has taken its servers.
     """
 
     place: Place
@@ -56,6 +58,7 @@ class Entry(Struct):
     lines: dict[str, int] = field(default_factory=dict)
     reason: str = ""
     fallback: str = ""
+    is_member: bool = False
     mirrors: list[dict[str, Any]] = field(default_factory=list)
 
 
@@ -64,12 +67,13 @@ class TraefikFiles(Struct):
 
     `objects` has the routers and other objects, by their kind in KINDS and by name. `own` has all other settings.
     `missing` has the paths in Traefik's settings at which the import found no files. `service` is the service
-    in a Compose file that runs Traefik.
+    in a Compose file that runs Traefik. `remarks` are about parts that only Traefik or only the import reads.
     """
 
     own: Entry
     service: Service
     missing: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
     objects: dict[str, dict[str, Entry]] = field(default_factory=lambda: {kind: {} for kind in KINDS})
 
     def __getitem__(self, kind: str) -> dict[str, Entry]:
@@ -86,7 +90,7 @@ class TraefikFiles(Struct):
                 name = f"{file}:{steps[at]}" if kind == "tls.certificates" else steps[at]
                 entry = self[kind].setdefault(name, Entry(Place(file, lines[at], steps[at])))
                 option = steps[at + 1 :]
-            if option and entry.place.file == file:
+            if option and entry.place.file == file and entry.settings.get(option_name(option)) != text:
                 entry.settings[option_name(option)] = Word(text)
                 entry.lines[option_name(option)] = lines[-1]
 
@@ -104,9 +108,15 @@ def read(files: SourceFiles, environment: Environment) -> TraefikFiles:
     found = TraefikFiles(Entry(Place(files.name(path), 1)), service)
     found.add(options, files.name(path))
     own = found.own.settings
+    found.remarks += [f"The import does not read {each}. Compare its settings." for each in service.unread]
+    if mounted and any(steps[0].lower() in _OF_FLAGS for steps, _, _ in service.settings):
+        found.remarks.append(f"As in Traefik, {files.name(path)} replaces the options in the Compose file.")
+    if found["entrypoints"] and found["http.routers"] and not any(key.startswith("providers.file") for key in own):
+        found.remarks.append("Without `providers.file`, Traefik ignores the routers of this file. Here they answer.")
     given = [service.outside(place) for place in service.files if service.outside(place) != place]
     # The file would replace the options of the service, so it is missing even if there are options.
-    if not mounted and service.name and (not (own or found["entrypoints"]) or any(map(files.exists_outside, given))):
+    is_expected = any(map(files.exists_outside, given)) or any(place in service.volumes for place in service.files)
+    if not mounted and service.name and (is_expected or not (own or found["entrypoints"])):
         found.missing.append([*given, *service.files][0])
     places = [path] if is_folder else [use(own.get(f"providers.file.{key}", "")) for key in ("directory", "filename")]
     for place in map(service.outside, filter(None, places)):
@@ -115,16 +125,52 @@ def read(files: SourceFiles, environment: Environment) -> TraefikFiles:
         for each in more:
             found.add(_options(_tree(files, each, environment)), files.name(each))
     found.add(service.streams, files.name(files.main))
+    _add_labelled_middlewares(found, files.name(files.main))
     return found
 
 
+def _add_labelled_middlewares(found: TraefikFiles, file: str) -> None:
+    """Add the middlewares that files and entry points take from labels, such as auth@docker, as auth-docker."""
+    known = found["http.middlewares"]
+    waiting = [*found["entrypoints"].values(), *found["http.routers"].values()]
+    for entry in waiting:
+        for key in [key for key in entry.settings if key.endswith("middlewares")]:
+            members = [_copied(name.strip(), found, file) for name in entry.settings[key].split(",")]
+            entry.settings[key] = Word(",".join(members))
+            used = [known.get(name.removesuffix("@file")) for name in members]
+            waiting.extend(each for each in used if each is not None and each not in waiting)
+
+
+def _copied(name: str, found: TraefikFiles, file: str) -> str:
+    """Return the name of the copy of a middleware, or `name` if no labels of the Compose file define it."""
+    bare, copy = name.removesuffix("@docker"), name.replace("@", "-")
+    options = [((*steps[:2], copy, *steps[3:]), lines, text) for steps, lines, text in found.service.middleware(bare)]
+    if bare == name or not options:
+        return name
+    if copy in found["http.middlewares"]:
+        return copy if found["http.middlewares"][copy].place.file == file else name
+    found.add(options, file)
+    settings = found["http.middlewares"][copy].settings
+    if chain := settings.get("chain.middlewares"):
+        settings["chain.middlewares"] = ",".join(
+            each.strip() + "@docker" * ("@" not in each) for each in chain.split(",")
+        )
+    found.remarks.append(f"{name} is copied from its labels, and does not follow their changes.")
+    return copy
+
+
 def _files_at(files: SourceFiles, place: str) -> list[str]:
-    """Return the file at `place`, or the files in this folder and in the folders directly below it."""
+    """Return the file at `place`, or the files in this folder and up to four levels below it."""
     if (single := list(files.included(place))) or (os.path.splitext(place)[1].startswith((".y", ".toml"))):
         return single
     found = list(files.included(os.path.join(place, FILES)))
     start = os.path.dirname(found[0]) if found else place
-    below = files.included(os.path.join(start, "*", FILES))
+    start = os.path.normpath(os.path.join(files.folder, start))
+    below = [
+        os.path.normpath(each)
+        for depth in range(1, 5)
+        for each in files.included(os.path.join(start, *"*" * depth, FILES))
+    ]
     return found + [path for path in below if path.startswith(start + os.sep) and path not in found]
 
 

@@ -9,9 +9,10 @@ from balancer.config.labels.definitions import Settings
 from balancer.config.labels.options import LabelError, truth
 from balancer.config.model.acme import public_names
 from balancer.migration.authorities import Authority, order_from
+from balancer.migration.defaults import LONGEST_PAUSE
 from balancer.migration.dns_providers import of_lego
 from balancer.migration.http2 import choose_http2
-from balancer.migration.plan import Listener, Match, Plan, Rule, accept_proxy_protocol
+from balancer.migration.plan import Listener, Loss, Match, Plan, Rule, accept_proxy_protocol
 from balancer.migration.traefik.directives import ENCODED_CHARACTERS, LIMITS, OF_AUTHORITIES
 from balancer.migration.traefik.files import Entry, TraefikFiles
 from balancer.migration.units import seconds
@@ -146,6 +147,8 @@ def _listener(listener: Listener, entry: Entry) -> Listener:
     for option, (part, key, unit) in LIMITS.items():
         if (text := use(settings.get(option, "0"))) not in ("0", "0s"):
             listener.settings.setdefault(part, {})[key] = text + unit if text.isdecimal() else text
+        elif option in settings and part == "timeouts":  # 0 means no limit
+            listener.settings.setdefault(part, {})[key] = LONGEST_PAUSE
     if refused := [code for option, code in ENCODED_CHARACTERS.items() if switch(settings, option) is False]:
         match = Match(values_regex={"{target}": f"(?i)[^?]*%({'|'.join(refused)}).*"})
         listener.rules.append(Rule(match, {"respond": {"status": 400}}, place=entry.place))
@@ -215,7 +218,8 @@ def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     domains += [name for key in ("domain.main", "domain.sans") for name in names(generated, key)]
     wildcards = [name[1:] for name in domains if name.startswith("*.")]
     # A list of hosts ends the automatic choice, so it must have those of the containers, too.
-    wanted = [*listener.hosts, *(labelled if domains else ())]
+    resolves = _label_values(found, r"tls\.certresolver") or "http.tls.certresolver" in point.entry.settings
+    wanted = [*listener.hosts, *(labelled if domains or (resolves and listener.certificates) else ())]
     hosts = [host for host in public_names(wanted) if f".{host.partition('.')[2]}" not in wildcards]
     chosen = [name for each in used for name in names(each, "certresolver")]
     chosen += [
@@ -226,7 +230,11 @@ def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     chosen = [name for name in chosen if name in found["certificatesresolvers"]] or chosen
     has_labels = "containers" in plan.settings and not listener.certificates
     if not has_labels and not (chosen and (hosts or domains)):
+        for each in found["certificatesresolvers"].values() if "containers" in plan.settings else ():
+            plan.omit(each.place, "if containers use it, add `tls.acme` with their `hosts`", Loss.BROKEN)
         return
+    if not chosen:
+        plan.remark("Traefik has no certificate here but its self-signed one. The result orders from Let's Encrypt.")
     resolvers = found["certificatesresolvers"]
     for name, other in resolvers.items():
         if name != chosen[0]:

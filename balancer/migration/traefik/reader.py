@@ -2,7 +2,7 @@
 
 import os
 import re
-from typing import Any, Final
+from typing import Final
 
 from balancer.config.labels.draft import Draft
 from balancer.config.labels.middlewares import apply
@@ -11,10 +11,12 @@ from balancer.migration.layout import note_ipv6
 from balancer.migration.logins import close
 from balancer.migration.plan import Loss, Match, MigrationError, Place, Plan, Rule
 from balancer.migration.source_files import SourceFiles
+from balancer.migration.traefik.differences import note_differences
 from balancer.migration.traefik.directives import OF_TRANSPORTS, OWN, TABLES, TLS_OPTIONS
 from balancer.migration.traefik.files import Entry, TraefikFiles, read
 from balancer.migration.traefik.leftovers import account
 from balancer.migration.traefik.points import Point, add_tls, names, points_of, section, switch
+from balancer.migration.traefik.ports import publish
 from balancer.migration.traefik.routers import Routers
 from balancer.migration.traefik.services import join_services
 from balancer.migration.traefik.udp import add_udp
@@ -25,6 +27,7 @@ from balancer.migration.yaml_text import flow
 
 _DOCKER: Final = "providers.docker"
 _CHAIN: Final = "chain.middlewares"
+_OLD: Final = ("docker", "acme", "frontends")  # sections of Traefik 1
 _LAST: Final = "no-router"
 _VERIFIED: Final = "requireandverifyclientcert"
 _NOT_FOR_CLIENTS: Final = ("http.serverstransports", "tls.stores", "tls.certificates", "certificatesresolvers")
@@ -36,7 +39,7 @@ In all other objects, an unsupported option causes a 403 for the affected routes
 _LEVELS: Final = {
     **dict.fromkeys(("trace", "debug"), "debug"),
     "info": "",
-    "warn": "warning",
+    **dict.fromkeys(("warn", "warning"), "warning"),
     **dict.fromkeys(("error", "fatal", "panic"), "error"),
 }
 _FORMATS: Final = {"json": "json", "common": "console"}
@@ -53,6 +56,8 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     """Return the plan for a file or folder of Traefik. Raises MigrationError."""
     found = read(files, environment)
     plan = Plan("Traefik")
+    logs_requests = section(found.own.settings, "accesslog") is not None
+    _add_ping(found)
     OWN.use(found.own, plan)
     for kind, table in TABLES.items():
         for entry in found[kind].values():
@@ -64,6 +69,7 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     has_docker = section(found.own.settings, _DOCKER) is not None
     if not (found["http.routers"] or found["http.middlewares"] or found["udp.routers"] or has_docker):
         reasons = ["there is no router in it"]
+        reasons += ["settings of Traefik 1 are not read"] * any(key.startswith(_OLD) for key in found.own.settings)
         reasons += [f"the files in {place} {files.why_missing(place)}" for place in found.missing]
         reasons += [each.advice for each in plan.omissions if each.loss is Loss.BROKEN]
         raise MigrationError(f"{files.name(files.main)}: {', and '.join(dict.fromkeys(reasons))}")
@@ -78,7 +84,7 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     points = points_of(found, plan)
     routers = Routers(found, points, plan)
     routers.add()
-    _add_process_settings(found, plan)
+    _add_process_settings(found, plan, logs_requests=logs_requests)
     for point in points.values():
         if point.listener.secure:
             point.listener.tls |= {"client_ca": authority} if authority else {}
@@ -97,14 +103,13 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     if "containers" in plan.settings:
         routers.check_labels(files.name(files.main))
         _note_priorities(found, plan)
+        _note_containers(found, points, plan)
     for entry in found["tcp.routers"].values():
         plan.omit(entry.place, "write a listener with `tcp` for it", Loss.BROKEN)
     add_udp(found, plan)
-    service = found.service
-    if any(label.startswith("traefik.http.") for label in service.labels.get(service.name, ())):
-        plan.remark(f"The service {service.name} has labels itself. Move them to the service that runs the balancer.")
-    for place in found.missing:
-        plan.remark(f"The files in {place} {files.why_missing(place)}. Import again when they are beside this file.")
+    publish(found, plan)
+    note_differences(found, files.name(files.main), plan)
+    _note_sources(found, files, plan)
     note_ipv6(plan)
     for entry in [entry for entries in found.objects.values() for entry in entries.values()]:
         for line in entry.lines.values():
@@ -112,7 +117,27 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     return plan
 
 
-def _add_process_settings(found: TraefikFiles, plan: Plan) -> None:
+def _add_ping(found: TraefikFiles) -> None:
+    """Add the router with which Traefik answers /ping."""
+    ping = section(found.own.settings, "ping")
+    if ping is None or switch(ping, "manualrouting"):
+        return
+    if (name := use(ping.get("entrypoint", "traefik"))) in found["entrypoints"]:
+        settings = {"rule": "Path(`/ping`)", "service": "ping@internal", "entrypoints": name, "priority": "9" * 18}
+        found["http.routers"].setdefault("ping", Entry(Place(found.own.place.file, 1, "ping"), settings))
+
+
+def _note_sources(found: TraefikFiles, files: SourceFiles, plan: Plan) -> None:
+    service = found.service
+    if any(label.startswith("traefik.http.") for label in service.labels.get(service.name, ())):
+        plan.remark(f"The service {service.name} has labels itself. Move them to the service that runs the balancer.")
+    for place in found.missing:
+        plan.remark(f"The files in {place} {files.why_missing(place)}. Import again when they are beside this file.")
+    for text in found.remarks:
+        plan.remark(text)
+
+
+def _add_process_settings(found: TraefikFiles, plan: Plan, *, logs_requests: bool) -> None:
     """Convert the settings for logs and for the stop."""
     own = found.own.settings
 
@@ -122,7 +147,9 @@ def _add_process_settings(found: TraefikFiles, plan: Plan) -> None:
     path = own.get("accesslog.filepath", "")
     # The path may exist only inside the container of Traefik, and `check` refuses a missing folder.
     path = use(path) if os.path.isdir(os.path.dirname(path)) else ""
-    access: dict[str, Any] = present(path=path, format=chosen("accesslog.format", _ACCESS_FORMATS))
+    kind = chosen("accesslog.format", _ACCESS_FORMATS) if "accesslog.format" in own else "combined"
+    # Without Traefik's own settings, it is unknown whether it logs requests.
+    access = present(path=path, format=kind) if logs_requests else "off" * bool(found["entrypoints"])
     log = present(level=chosen("log.level", _LEVELS), format=chosen("log.format", _FORMATS), access=access)
     plan.settings |= present(log=log)
     for option, (key, most) in _STOPPING.items():
@@ -183,6 +210,8 @@ def _add_containers(found: TraefikFiles, files: SourceFiles, plan: Plan) -> None
     if rule and host is None:
         advice = f"{rule}: write the host of containers without a rule as `default_host`"
         plan.omit(found.own.place, advice, Loss.BROKEN)
+    elif rule and not re.search(r"\{\{-?\s*(?:normalize\s+)?\.Name\s*-?\}\}", rule):
+        plan.omit(found.own.place, f"{rule}: {{name}} of `default_host` is SERVICE-PROJECT with Compose", Loss.BROKEN)
     labels: dict[str, str] = {}
     for name, entry in found["http.middlewares"].items():
         settings = dict(entry.settings)
@@ -194,7 +223,9 @@ def _add_containers(found: TraefikFiles, files: SourceFiles, plan: Plan) -> None
             if _CHAIN not in settings:
                 apply(Draft(name, {"path": ["/"]}), name, settings)
         except LabelError as error:
-            advice = f"{entry.reason or error}, so routers of containers with it answer with 403"
+            absent = settings.get("basicauth.usersfile", "")
+            reason = entry.reason or (f"the import finds no users in its usersfile {absent}" if absent else error)
+            advice = f"{reason}, so routers of containers with it answer with 403"
             plan.omit(entry.place, advice, Loss.CLOSED)
     written = {
         "api": use(docker.get("endpoint", "")).removesuffix("unix:///var/run/docker.sock"),
@@ -250,3 +281,17 @@ def _note_priorities(found: TraefikFiles, plan: Plan) -> None:
         if rank < len(rule) or (rank == len(rule) and "Host(" not in rule):
             advice = "it comes before all containers, whatever their priority; `containers.before` changes this"
             plan.omit(entry.place, advice, Loss.BROKEN)
+
+
+def _note_containers(found: TraefikFiles, points: dict[str, Point], plan: Plan) -> None:
+    """Note what changes for containers whose labels the import may not have seen."""
+    if found["http.routers"].keys() - {"ping"}:
+        plan.remark("The routes of this file come before those of containers, also before longer rules for their host.")
+    if any(each.listener.secure and section(each.entry.settings, "http.tls") is None for each in points.values()):
+        plan.remark("A router in labels without `tls` also answers https, unless a router with `tls` has its host.")
+    if any("response" in each.listener.settings.get("headers", ()) for each in points.values()):
+        plan.remark("If labels set a response field of their entry point, their value wins, unlike in Traefik.")
+    named = {name for each in found["http.routers"].values() for name in names(each.settings, "service")}
+    for name, entry in found["http.services"].items():
+        if name not in (*named, *plan.pools) and not entry.is_member:
+            plan.omit(entry.place, f"no router of the files uses it; if labels name {name}@file, write it as a pool")

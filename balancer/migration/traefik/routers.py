@@ -23,6 +23,7 @@ from balancer.migration.logins import COUNTS_ALL, close, refusal
 from balancer.migration.matching import apart
 from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Pool, Rule
 from balancer.migration.traefik.compose import STREAM, example
+from balancer.migration.traefik.directives import MIDDLEWARES, ROUTERS, SERVICES, Table
 from balancer.migration.traefik.files import Entry, TraefikFiles
 from balancer.migration.traefik.points import Point, names
 from balancer.migration.traefik.services import add_pool, common_settings
@@ -36,6 +37,10 @@ _ABOUT_COPIES: Final = (
     "As in Traefik, a `mirror` also gets POST and all other methods (`unsafe_methods`). No copy is sent for a body "
     "over its `max_body`, which is 1 MiB by default and at most 16 MiB."
 )
+_OWN_PAGES: Final = {
+    **dict.fromkeys(("api@internal", "dashboard@internal"), "the balancer's dashboard is at its admin address"),
+    "prometheus@internal": "let Prometheus read /metrics at the admin address",
+}
 _NOOP: Final = 418  # the status of the service noop@internal
 
 
@@ -99,9 +104,10 @@ class Routers:
             headers = {part: fields for part in ("request", "response") if (fields := getattr(rule.headers, part))}
             if rule.action.get("respond", {}).get("status") != _NOOP:
                 listener.rules.append(rule)
-            elif set(settings) <= set(_OF_LISTENERS):
-                listener.settings |= settings | ({"headers": headers} if headers else {})
-            else:
+                continue
+            shared = {key: value for key, value in settings.items() if key in _OF_LISTENERS}
+            listener.settings |= shared | ({"headers": headers} if headers else {})
+            if shared != settings:
                 close(listener, router.place, "only routes can have all of its middlewares", self._plan)
 
     def _rules(self, routers: dict[str, Entry], point: Point) -> Iterator[Rule]:
@@ -132,6 +138,9 @@ class Routers:
                 if not prefix.endswith("/") and not apart(whole, Match(path=[f"{prefix}x"])):
                     longer = f"{prefix} stays in longer names such as {prefix}x"
                     self._plan.remark(f"The prefix {longer}, unlike in Traefik.")
+                new = rule.settings.get("rewrite", {}).get("replace_prefix")
+                if new and rule.headers.request.get("X-Forwarded-Prefix") == prefix and prefix.endswith("/"):
+                    self._plan.omit(entry.place, f"for {prefix} itself, backends get {new}/ instead of {new}")
                 if "rate_limits" in rule.settings and {"basic_auth", "forward_auth"} & set(rule.settings):
                     self._plan.omit(entry.place, COUNTS_ALL)
                 if rule.action.get("pool") in self._found["http.services"]:
@@ -145,9 +154,11 @@ class Routers:
                 self._plan.omit(at, problem.text, Loss.BROKEN)
 
     def _opened(self, name: str, place: Place, around: Surroundings) -> list[Rule]:
-        """Return the rules of a closed router without the middlewares that close it. Empty if it has other problems."""
+        """Return the rules of a closed router without the options and middlewares that close it, if possible."""
         known = copy(self._known)
-        settings = known.routers[name].settings
+        known.middlewares = {key: _supported(each, MIDDLEWARES) for key, each in known.middlewares.items()}
+        known.services = {key: _supported(each, SERVICES) for key, each in known.services.items()}
+        settings = _supported(known.routers[name], ROUTERS).settings
 
         def parts(middlewares: list[str]) -> list[dict[str, Any]]:
             known.routers = {name: _definition(name, {**settings, "middlewares": ",".join(middlewares)})}
@@ -233,10 +244,31 @@ class Routers:
         multiplexed = {pool.name for pool in made.pools if pool.protocol == "http2"}
         for name in {name for router in made.routers if router.pool in multiplexed for name in router.listeners}:
             accept_grpc(next(point.listener for point in self._points.values() if point.listener.name == name))
+        working = {router.name for router in made.routers}
         for each in made.problems:
             line = min(value.line for value in service.labels[each.container].values())
-            advice = f"{str(each).partition(': ')[2]}, so it answers with 403"
-            self._plan.omit(Place(file, line, each.container), advice, Loss.CLOSED)
+            place, advice = Place(file, line, each.container), str(each).partition(": ")[2]
+            name = each.subject.removeprefix("router ")
+            target = service.labels[each.container].get(f"traefik.http.routers.{name}.service")
+            if name not in working and target is not None and target.text in _OWN_PAGES:
+                self._plan.omit(place, f"router {name}: {target.text} answers with 403; {_OWN_PAGES[target.text]}")
+                continue
+            if name in working or not each.subject.startswith("router ") or "answers only http" in advice:
+                self._plan.omit(place, advice, Loss.BROKEN)
+            else:
+                self._plan.omit(place, f"{advice}, so it answers with 403", Loss.CLOSED)
+
+
+def _supported(definition: Definition, table: Table) -> Definition:
+    """Remove the options that close a router. The rest of a login or an address list then stays behind the 403."""
+
+    def closes(option: str) -> bool:
+        is_ours = option.endswith((USERS_FILE, "server.scheme"))
+        return option.endswith(("ipstrategy.depth", "isdevelopment")) or (
+            bool(table.guard(table.entry(option))) and not is_ours
+        )
+
+    return replace(definition, settings={key: value for key, value in definition.settings.items() if not closes(key)})
 
 
 def _rule(route: dict[str, Any], place: Place) -> Rule:
@@ -245,7 +277,8 @@ def _rule(route: dict[str, Any], place: Place) -> Rule:
     settings = {key: value for key, value in route.items() if key not in (*_ACTIONS, "name", "match", "headers")}
     settings["max_body"] = int(settings.get("max_body", "0").removesuffix("B"))  # 0 means no limit
     changes = {
-        part: {**changes.get("set", {}), **dict.fromkeys(changes.get("remove", ()), "")}
+        part: changes.get("set", {})
+        | {name: "" for name in changes.get("remove", ()) if name not in changes.get("set", ())}
         for part, changes in route.get("headers", {}).items()
     }
     rule = Rule(convert(route["match"], Match), action, settings, Edits(**changes), route["name"], place)

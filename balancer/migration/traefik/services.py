@@ -50,6 +50,8 @@ def join_services(services: dict[str, Entry], key: str = "url") -> None:
         elif any(each != shared[0] for each in shared):
             entry.reason = "its services have different settings, but all backends of a pool share them"
         elif members:
+            for name in members:
+                services[name].is_member = True
             sticky = {key: value for key, value in entry.settings.items() if key.startswith("weighted.sticky")}
             entry.fallback = entry.settings.get("failover.fallback", "").removesuffix("@file")
             entry.mirrors = _mirrors(entry.settings)
@@ -125,8 +127,6 @@ def add_pool(name: str, settings: dict[str, Any], found: TraefikFiles, plan: Pla
         plan.omit(entry.place, advice, Loss.BROKEN)
     if "https" in schemes and len(schemes) > 1:
         plan.omit(entry.place, "all backends get TLS; write the servers for http into another pool", Loss.BROKEN)
-    if any(key.endswith(("cookie.secure", "cookie.httponly")) for key in entry.settings):
-        plan.skip("sticky.cookie.secure and httponly", "the cookie is always HttpOnly, and with https also Secure")
     transport = _transport(entry, found, plan)
     settings = {**settings, **_parts(transport, OF_TRANSPORTS), **_parts(entry.settings, OF_POOLS)}
     strategy = {"strategy": "weighted"} if any(isinstance(each, dict) for each in backends) else {}

@@ -62,6 +62,7 @@ entryPoints:
     address: '127.0.0.1:{around.port}'
     transport: {{respondingTimeouts: {{readTimeout: 90s, idleTimeout: 30s}}, lifeCycle: {{graceTimeOut: 1s}}}}
     {"http: {middlewares: [everywhere@file]}" if everywhere else ""}
+global: {{checkNewVersion: false}}
 log: {{level: ERROR}}
 providers:
   file: {{filename: {around.folder}/dynamic.yml}}
@@ -141,6 +142,9 @@ def _middleware(rng: Random, path: str, around: Surroundings) -> str:
         f"{{stripPrefixRegex: {{regex: ['^{bare}/']}}}}",
         f"{{replacePathRegex: {{regex: '^{bare}/(.*)', replacement: '/$1'}}}}",
         f"{{replacePathRegex: {{regex: '^{bare}(.*)', replacement: '/docs$1'}}}}",
+        r"{replacePathRegex: {regex: '^/(\w+)/(\w+)$', replacement: '/$2/$1'}}",
+        r"{replacePathRegex: {regex: '\.jpg$', replacement: '.png'}}",
+        r"{redirectRegex: {regex: '^https?://(?:www\.)?(.+)', replacement: 'http://${1}'}}",
         "{replacePath: {path: /about.html}}",
         "{headers: {customResponseHeaders: {Cache-Control: no-store, X-Frame-Options: SAMEORIGIN}}}",
         "{addPrefix: {prefix: /docs}}",

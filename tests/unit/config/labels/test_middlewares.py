@@ -152,9 +152,9 @@ def test_replacepathregex_is_translated(regex: str, replacement: str, rewrite: d
 
 def test_replacepathregex_can_replace_several_prefixes() -> None:
     """The usual labels for Nextcloud contain such a pattern."""
-    made = draft(replacepathregex__regex="^/.well-known/ca(l|rd)dav", replacepathregex__replacement="/remote.php/dav/")
+    made = draft(replacepathregex__regex="^/.well-known/ca(l|rd)dav", replacepathregex__replacement="/remote.php/dav")
     calendar, contacts, others = made.rewritten()
-    assert calendar["rewrite"] == {"strip_prefix": "/.well-known/caldav", "replace_prefix": "/remote.php/dav/"}
+    assert calendar["rewrite"] == {"strip_prefix": "/.well-known/caldav", "replace_prefix": "/remote.php/dav"}
     assert contacts["match"]["path_prefix"] == ["/.well-known/carddav"]
     assert "rewrite" not in others
 
@@ -235,3 +235,36 @@ def test_replacepath_replaces_any_path_and_must_be_the_last_change() -> None:
     assert [route["rewrite"] for route in made.rewritten()] == [{"regex": ".*", "to": "/index.html"}]
     with pytest.raises(LabelError, match="must be the last one"):
         apply(made, "n", {"addprefix.prefix": "/b"})
+
+
+@pytest.mark.parametrize(("pattern", "to"), [(r"^/v\d", "/b"), ("^/a", "/b/"), ("^/a/", "/b")])
+def test_a_pattern_that_is_more_than_a_prefix_stays_a_pattern(pattern: str, to: str) -> None:
+    assert draft(replacepathregex__regex=pattern, replacepathregex__replacement=to).new_path["to"] == to + "{after}"
+
+
+def test_only_paths_with_the_prefix_report_it() -> None:
+    assert "headers" not in draft(stripprefix__prefixes="/b").rewritten()[-1]
+
+
+def test_two_address_lists_allow_what_both_allow() -> None:
+    made = draft(ipallowlist__sourcerange="10.0.0.0/8,192.168.1.0/24,::1")
+    apply(made, "n", {"ipallowlist.sourcerange": "10.1.0.0/16,192.168.0.0/16"})
+    assert made.route["allow"] == ["10.1.0.0/16", "192.168.1.0/24"]
+    with pytest.raises(LabelError, match="none of its networks"):
+        apply(made, "o", {"ipallowlist.sourcerange": "::1"})
+
+
+def test_the_last_change_of_a_request_field_counts() -> None:
+    made = draft(headers__customrequestheaders__A="1")
+    apply(made, "n", {"headers.customrequestheaders.a": ""})
+    assert made.route["headers"]["request"] == {"set": {}, "remove": ["a"]}
+
+
+def test_requests_without_the_field_of_a_rate_limit_are_counted() -> None:
+    made = draft(ratelimit__average="1", ratelimit__sourcecriterion__requestheadername="Key")
+    assert made.sections["rate_limits"]["m@docker"]["by"] == "={header.Key}"
+
+
+def test_a_long_max_age_is_shortened() -> None:
+    made = draft(headers__accesscontrolalloworiginlist="*", headers__accesscontrolmaxage="1728000")
+    assert made.route["cors"]["max_age"] == "86400s"

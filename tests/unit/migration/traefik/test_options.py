@@ -60,7 +60,7 @@ def test_options_with_their_default_value_cause_no_note() -> None:
     settings = {
         "address": ":80",
         "http": "",
-        "allowacmebypass": "true",
+        "http.sanitizepath": "true",
         "reuseport": "false",
         "forwardedheaders.insecure": "true",
         "forwardedheaders.notappendxforwardedfor": "false",
@@ -70,7 +70,7 @@ def test_options_with_their_default_value_cause_no_note() -> None:
     ENTRY_POINTS.use(entry, plan)
     assert entry.settings == {"address": ":80", "http.new": "1"}
     assert entry.reason == "`http.new` is unknown, and may keep clients out"
-    assert list(plan.needless) == ["allowacmebypass"]
+    assert list(plan.needless) == ["http.sanitizepath"]
     assert [str(each.place) for each in plan.omissions] == ["traefik.yml:7 web.forwardedheaders.insecure"]
 
 

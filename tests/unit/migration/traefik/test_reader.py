@@ -63,7 +63,7 @@ def test_the_settings_of_traefik_are_imported_with_their_folder(tmp_path: Path) 
     (folder / "sites.yml").write_text(SITES)
     made = imported(OWN, tmp_path, "traefik.yml")
     assert made.omissions.count("\n") == 0
-    assert "sites.yml:19 staff: middleware `staff`: usersfile would be a file of the balancer" in made.omissions
+    assert "sites.yml:19 staff: the import finds no users in its usersfile /etc/users" in made.omissions
     assert made.listeners["web"] == {"bind": "0.0.0.0:80", "redirect_to_https": "true"}
     assert made.listeners["websecure"]["tls"] == {"acme": {"agree_to_terms": "true", "email": "me@shop.example"}}
     assert made.listeners["websecure"]["rate_limits"] == ["slow"]
@@ -255,7 +255,15 @@ http:
     )
     assert made.pools["box"] == {
         "backends": ["box:80"],
-        "health_check": {"path": "/up", "tls": {"server_name": "box.lan"}},
+        "health_check": {
+            "path": "/up",
+            "tls": {"server_name": "box.lan"},
+            "interval": "30s",
+            "timeout": "5s",
+            "healthy_after": "1",
+            "unhealthy_after": "1",
+        },
+        "panic_threshold": "off",
     }
 
 

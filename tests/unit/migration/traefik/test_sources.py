@@ -20,6 +20,7 @@ services:
       - --entrypoints.websecure.address=:443
       - --certificatesresolvers.le.acme.email=${MAIL}
       - --certificatesresolvers.le.acme.httpchallenge.entrypoint=web
+    ports: ["80:80", "443:443"]
   shop:
     image: shop
     labels:
@@ -46,6 +47,7 @@ def test_flags_added_by_a_yaml_merge_are_imported(tmp_path: Path) -> None:
     """`<<` is no key of YAML 1.2, but Compose files contain it."""
     text = COMPOSE.replace("services:\n  proxy:\n", "x-proxy: &proxy\n").replace("  shop:", "services:\n  shop:")
     text = text.replace("    image: traefik", "  image: traefik").replace("    command:", "  command:")
+    text = text.replace("    ports:", "  ports:")
     checked(imported(f"{text}  proxy:\n    <<: *proxy\n", tmp_path, "compose.yml", MAIL="me@shop.example"))
 
 
@@ -53,7 +55,13 @@ def test_flags_in_one_line_can_use_variables_of_a_file(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("# ours\nMAIL='me@shop.example'\n")
     flags = [line.strip(" -") for line in COMPOSE.splitlines() if line.startswith("      - --")]
     line = " ".join(f"--{flag}" for flag in flags).replace("--providers.docker=true", "--providers.docker")
-    checked(imported(f"services:\n  proxy:\n    image: traefik\n    command: {line}\n", tmp_path, "compose.yml"))
+    checked(
+        imported(
+            f"services:\n  proxy:\n    image: traefik\n    network_mode: host\n    command: {line}\n",
+            tmp_path,
+            "compose.yml",
+        )
+    )
 
 
 @pytest.mark.parametrize("as_list", [True, False])
@@ -67,7 +75,9 @@ def test_environment_variables_in_a_compose_file_are_imported(tmp_path: Path, as
         "OTHER": "x",
     }
     lines = [f"      - {name}={value}" if as_list else f'      {name}: "{value}"' for name, value in pairs.items()]
-    text = "services:\n  proxy:\n    image: traefik\n    environment:\n" + "\n".join(lines) + "\n"
+    text = (
+        "services:\n  proxy:\n    image: traefik\n    network_mode: host\n    environment:\n" + "\n".join(lines) + "\n"
+    )
     checked(imported(text, tmp_path, "compose.yml"))
 
 
@@ -95,7 +105,7 @@ services:
       - {type: bind, source: ./config/sites, target: /sites}
 """
     made = imported(text, tmp_path, "compose.yml")
-    assert made.listeners["web"]["bind"] == "0.0.0.0:8000"
+    assert made.listeners["web"]["bind"] == "127.0.0.1:8000"
     assert made.pools["shop"]["backends"] == ["shop:80"]
 
 
@@ -110,10 +120,15 @@ def test_a_file_that_contains_a_list_is_refused(tmp_path: Path) -> None:
         imported("- name: start\n  docker:\n    image: traefik\n", tmp_path, "traefik.yml")
 
 
+def test_an_own_build_of_traefik_is_found_by_its_flags(tmp_path: Path) -> None:
+    checked(
+        imported(COMPOSE.replace("image: traefik:v3.1", "build: ."), tmp_path, "compose.yml", MAIL="me@shop.example")
+    )
+
+
 def test_a_compose_file_without_traefik_needs_no_import(tmp_path: Path) -> None:
-    with pytest.raises(MigrationError) as caught:
-        imported(COMPOSE.replace("image: traefik:v3.1", "image: traefik/whoami"), tmp_path, "compose.yml")
-    assert "the balancer reads the labels of containers itself" in str(caught.value)
+    with pytest.raises(MigrationError, match="no import is needed"):
+        imported("services:\n" + COMPOSE[COMPOSE.index("  shop:") :], tmp_path, "compose.yml")
 
 
 @pytest.mark.parametrize(
@@ -244,7 +259,7 @@ def test_the_default_entry_point_is_port_80(tmp_path: Path) -> None:
     made = imported(
         "services:\n  proxy:\n    image: traefik\n    command: --providers.docker\n", tmp_path, "compose.yml"
     )
-    assert made.listeners == {"http": {"bind": "0.0.0.0:80"}}
+    assert made.listeners == {"http": {"bind": "127.0.0.1:80"}}
 
 
 def test_a_file_with_additional_indentation_is_imported(tmp_path: Path) -> None:
@@ -286,4 +301,4 @@ def test_labels_without_a_counterpart_are_reported(tmp_path: Path) -> None:
     reason = (
         "middleware `digest`: digestauth has no counterpart here; remove it if it is not needed, so it answers with 403"
     )
-    assert made.omissions == f"compose.yml:16 shop: router shop: {reason}"
+    assert made.omissions == f"compose.yml:17 shop: router shop: {reason}"

@@ -136,7 +136,9 @@ entryPoints:
 
 
 def test_the_file_of_the_access_log_is_written_only_if_its_folder_exists(tmp_path: Path) -> None:
-    assert both(tmp_path, f"accessLog: {{filePath: {tmp_path}/a}}").tree["log"] == {"access": {"path": f"{tmp_path}/a"}}
+    assert both(tmp_path, f"accessLog: {{filePath: {tmp_path}/a}}").tree["log"] == {
+        "access": {"path": f"{tmp_path}/a", "format": "combined"}
+    }
     assert "its folder is not here" in both(tmp_path, f"accessLog: {{filePath: {tmp_path}/b/a}}").omissions
 
 
