@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from balancer.config.checks.foreign_variables import translated
 from balancer.config.model.value_names import is_known
-from balancer.migration.plan import MigrationError, Place
+from balancer.migration.plan import MigrationError, Place, Plan
 from balancer.migration.source_files import SourceFiles, refuse_template
-from balancer.migration.variables import Environment, filled, stand_in
+from balancer.migration.variables import Environment, filled, has_reference, readable, stand_in
 from balancer.migration.words import Word, tracked, use
 
 _DEPTH_MAX: Final = 20  # the maximum depth of nested imports and blocks
@@ -78,7 +78,7 @@ class _Reader:
     def lines(self, path: str) -> list[Directive]:
         """Return the lines of a file, each with its block."""
         name, text = self._files.name(path), self._files.read(path)
-        refuse_template(text, name)
+        refuse_template(re.sub(r"(?m)^[ \t]*#.*", "", text), name)
         whole = Directive("", [], Place(name, 1))
         blocks, number = [whole], 1
         line: Directive | None = None
@@ -183,8 +183,22 @@ def use_all(*directives: Directive) -> None:
 
 def with_values(text: str) -> tuple[str, list[str]]:
     """Return `text` with our placeholders, and the placeholders that have no counterpart."""
-    made, unknown = translated(text.replace("{query}", "{http.request.uri.query}"))  # ours has the question mark
+    text = text.replace("{query}", "{http.request.uri.query}")  # ours has the question mark
+    made, unknown = translated(text.replace("$", "$$"))  # for Caddy, $host is a text
+    made = made.replace("$$", "$")
     return made, unknown or [found[0] for found in _PLACEHOLDER.finditer(made) if not is_known(found[1])]
+
+
+def size(text: str) -> int | None:
+    """Return the bytes of a size, or None if `text` is no size. For Caddy, 1 MB is 1,000,000 bytes."""
+    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?([kmgt]?)(i?)b?", filled(text).lower())
+    return None if found is None else int(float(found[1]) * (1024 if found[3] else 1000) ** " kmgt".index(found[2]))
+
+
+def note_fixed(text: str, plan: Plan) -> None:
+    """Note that the result has the present values of the variables in `text`, and no references to them."""
+    if has_reference(text):
+        plan.remark(f"{readable(text)} is written as {filled(text)}. For another value, set it and import again.")
 
 
 def _with_arguments(word: str, args: list[str]) -> list[str]:

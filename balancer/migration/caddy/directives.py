@@ -80,7 +80,6 @@ _PROXY: Final = _table(
     request_buffers rewrite to transport trusted_proxies unhealthy_request_count
     """,
     needless={
-        "lb_try_interval": "a retry goes to another backend, so it needs no pause",
         "flush_interval": "responses are sent as they arrive",
         "stream_close_delay": "connections stay open at a reload",
     },
@@ -93,11 +92,12 @@ _PROXY: Final = _table(
         "fail_timeout": "`outlier_detection` of the pool decides how long a failing backend is not used",
         "lb_retry_match": "idempotent requests are repeated, and others only with `retry_non_idempotent` of the route",
         "lb_try_duration": "requests do not wait until a backend is back; with two backends, one can restart",
+        "lb_try_interval": "retries do not wait this long",
         "method": "backends get the method of the client",
         "replace_status": "responses of backends keep their status",
         "stream_timeout": "tunnels have no maximum age; `tunnel_idle` closes quiet ones",
         "unhealthy_latency": "set `outlier_detection.latency`, which compares with others, not with a fixed time",
-        "unhealthy_status": "only the statuses from 500 count as failures",
+        "unhealthy_status": "the statuses from 500 count as failures, and no others",
         "verbose_logs": "attempts are not logged",
     },
 )
@@ -206,12 +206,12 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         needless={
             **with_one_reason("0rtt enable_full_duplex keepalive_count keepalive_idle keepalive_interval", "not used"),
             **with_one_reason("metrics name trace", "it concerns logs and metrics only"),
-            "strict_sni_host": "each request is checked for the certificate of its client",
             "trusted_proxies_strict": "reports of proxies are always read from the right",
         },
         missing={
             "client_ip_headers": "clients are only read from X-Forwarded-For, Forwarded and X-Real-IP",
             "protocol": "write it as `http2` of the listener; clients use HTTP/2 instead of HTTP/3",
+            "strict_sni_host": "Host may differ from the name in the handshake; client certificates are always checked",
             "log_credentials": "name the fields in `fields` of `access_log`",
         },
     ),
@@ -295,22 +295,24 @@ network_proxy on_demand pass_thru php php_server rewrite status templates try_fi
 """
 """If one of these directives is left out, clients lose pages, or cannot use the site."""
 _USUAL: Final = {
-    "admin": "off|localhost:2019",
     "client_ip_headers": "X-Forwarded-For( X-Real-IP)?",
     "format": "json",
+    "level": "(?i)info",
     "index": r"index\.php",
     "ocsp_stapling": "off",
     "split": r"\.php",
     "try_files": r"\{path\} \{path\}/index\.php index\.php",
     "versions": r".*1\.1.*",
-    "unhealthy_status": r"5\w\w( 5\w\w)*",
+    "unhealthy_status": "5xx",
 }
 """If a directive has one of these values, it is not needed: the balancer does the same by default."""
 
 
 def note(table: Directives, each: Directive, plan: Plan) -> None:
     """Add a note to the plan that the directive `each` is left out."""
-    if (
+    if each.name == "admin" and re.fullmatch(r"off|(?:localhost|127\.0\.0\.1):2019", " ".join(each.args)):
+        plan.remark("The balancer always has an admin address, by default 127.0.0.1:9901 (`admin`).")
+    elif (
         each.name in _USUAL
         and each.name in table.missing
         and not each.block

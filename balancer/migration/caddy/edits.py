@@ -1,16 +1,17 @@
 """Translates the directives of Caddy that change paths."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from msgspec import Struct
 
 from balancer.config.labels.replacements import regex_rewrite
 from balancer.migration.caddy.blocks import Directive, inside
+from balancer.migration.caddy.groups import with_groups
 from balancer.migration.caddy.leftovers import leave_out
 from balancer.migration.logins import UnsupportedLoginError
-from balancer.migration.matching import at_path, covers
+from balancer.migration.matching import apart, at_path, both, covers
 from balancer.migration.path_changes import PathChange, note_lost_slash, uses_url
 from balancer.migration.patterns import escaped, replaced_prefix
 from balancer.migration.plan import Loss, Match, Plan, Rule
@@ -18,28 +19,44 @@ from balancer.migration.words import use
 
 Change = Callable[[Rule], None]
 _PATH: Final = r"\{(?:http\.request\.)?(?:uri|path|uri\.path)\}"
-_GROUP: Final = re.compile(r"\{(?:re|http\.regexp)\.(?:[\w-]+\.)?(\w+)\}")
 _PREFIXES_ONLY: Final = "only prefixes of paths can be replaced"
 LONGER_NAMES: Final = "Caddy also removes the prefix /api from longer names such as /apix. Here they stay as they are."
 
 
-class _WholePath(PathChange, frozen=True):
-    """Replaces every path by `new`. This works only for rules with files: other rules can replace only prefixes."""
+class WholePath(Struct, frozen=True):
+    """Replaces every path by `new`."""
+
+    new: str
 
     def __call__(self, rule: Rule) -> None:
-        """Let the rule answer all requests with the file `new`.
+        """Let the rule use the path `new`. Raises UnsupportedLoginError.
 
-        This uses a trick: the rule looks for the requested file below `new`, as if `new` were a folder. This always
-        fails, so the rule sends its fallback file, which is `new`.
+        A rule with files looks for the requested file below `new`, as if `new` were a folder. This always fails, so
+        the rule sends its fallback file, which is `new`. Scripts then get the path of the client, as in Caddy.
         """
-        files = rule.action.get("files")
-        if not isinstance(files, dict):
-            if "pool" in rule.action:
-                raise UnsupportedLoginError(_PREFIXES_ONLY)
+        later, files = rule.settings.pop("rewrite", {}), rule.action.get("files")
+        if "to" in later or later.get("replace_prefix", "") == (files or {}).get("fallback_file"):
+            raise UnsupportedLoginError(f"later lines use the new path, and then {_PREFIXES_ONLY}")
+        new = later.get("replace_prefix", "") + self.new.removeprefix(later.get("strip_prefix", "").rstrip("/")) or "/"
+        if not isinstance(files, dict) or new.endswith("/"):
+            rule.settings |= {"rewrite": {"to": new}} if rule.action.keys() & {"pool", "files"} else {}
         # With PHP, /index.php needs no change: this script already gets all requests that match no file.
-        elif "php" not in files or self.new != "/index.php":
-            PathChange.__call__(self, rule)
-            files["fallback_file"] = self.new
+        elif "php" not in files or new != "/index.php":
+            PathChange("/", new)(rule)
+            files["fallback_file"] = new
+
+    def divert(self, rules: list[Rule], when: Match) -> None:
+        """Send the requests that meet `when` to the rules for the new path."""
+        made = []
+        for rule in rules:
+            if (rest := at_path(rule.match, self.new) or at_path(rule.match, self.new.lower())) is not None:
+                made.append(rule.copy(both(when, rest)))
+                self(made[-1])
+                if rest == Match() and not rule.needs_login:
+                    break
+        else:
+            made.append(Rule(when, {"respond": {"status": 404}}))
+        rules[:0] = made
 
 
 class NewPath(Struct, frozen=True):
@@ -57,42 +74,40 @@ class NewPath(Struct, frozen=True):
             raise UnsupportedLoginError(f"later lines use the new path, and then {_PREFIXES_ONLY}")
 
 
-def _by_pattern(each: Directive, args: list[str], where: Match) -> NewPath | None:
-    """Translate `uri path_regexp`, or a `rewrite` with the groups of its matcher `path_regexp`."""
-    made = None
-    has_one_pattern = bool(where.path_regex) and not (where.values_regex or where.headers_regex)
+def _by_pattern(each: Directive, args: list[str], where: Match, matchers: Iterable[Directive]) -> NewPath | None:
+    """Translate `uri path_regexp`, or a `rewrite` with the groups of a pattern or with a text behind the path."""
+    made, target = None, "".join(args[-1:])
     if each.name == "uri" and len(args) == 3 and args[0] == "path_regexp" and "?" not in args[2]:
         made = None if _prefixes(args) else regex_rewrite(args[1], args[2], partly=True)
-    elif each.name == "rewrite" and args and _GROUP.search(args[-1]) and has_one_pattern:
-        to, mark, query = _GROUP.sub(r"${\1}", args[-1]).partition("?")
+    elif each.name == "rewrite" and (numbered := with_groups(target, where, matchers)) != target:
+        to, mark, query = re.sub(r"\{\d+\}", r"$\g<0>", numbered).partition("?")
         rest = re.sub(r"(?:^|&)\{(?:http\.request\.uri\.)?query\}$", "", query)
         to += f"?{rest}" * bool(rest) + mark * (rest == query)  # a new query replaces that of the client
-        made = regex_rewrite(re.sub(r"^(\(\?i\))?(\.\*)?", _from_start, where.path_regex) + "$", to)
+        made = regex_rewrite(f"^{where.path_regex}$", to)
+    elif each.name == "rewrite" and re.fullmatch(r"[\w./-]*\{path\}[\w./-]+", target):
+        made = regex_rewrite("^(/.*)$", target.replace("{path}", "${1}"))
     if made is not None:
         use(*(args if each.name == "uri" else args[-1:]))
     return None if made is None else NewPath(made)
 
 
-def _from_start(found: re.Match[str]) -> str:
-    """Anchor a pattern for whole paths. Caddy takes the groups of the first match."""
-    return f"{found[1] or ''}^{'.*?' if found[2] else ''}"
-
-
-def rewritten(each: Directive, args: list[str], where: Match, plan: Plan) -> Change | None:
+def rewritten(
+    each: Directive, args: list[str], where: Match, matchers: Iterable[Directive], plan: Plan
+) -> Change | None:
     """Return the change of the path for requests that meet `where`, or None if the path does not change.
 
     Raises UnsupportedLoginError if the change cannot be translated. It is not safe to leave the change out: clients
     could then reach other paths at the backends, and these paths may be private.
     """
-    if (new_path := _by_pattern(each, args, where)) is not None:
+    if (new_path := _by_pattern(each, args, where, matchers)) is not None:
         return new_path
-    to, _, query = args[-1].partition("?") if args else ("", "", "")
+    to, mark, query = args[-1].partition("?") if args else ("", "", "")
     to = args[0] if each.name == "uri" and len(args) > 1 else to  # `uri` may replace a prefix by nothing
     is_same = re.fullmatch(_PATH, to) and not (each.name == "try_files" and len(args) > 1)
     if not to or is_same or args[0] in ("query", "strip_suffix"):
         leave_out(each, "backends get the path and the query of the client", plan, Loss.BROKEN)
         return None
-    if each.name != "uri" and not re.fullmatch(r"|\{(?:http\.request\.uri\.)?query\}", query):
+    if each.name != "uri" and mark and not re.fullmatch(r"\{(?:http\.request\.uri\.)?query\}", query):
         plan.omit(each.place, "backends and scripts get the query of the client", Loss.BROKEN)
     if each.name == "try_files":
         return _tried(each, [use(arg).replace("http.request.uri.path", "path") for arg in args], plan)
@@ -101,11 +116,27 @@ def rewritten(each: Directive, args: list[str], where: Match, plan: Plan) -> Cha
     use(*(args[: 2 if args[0] == "strip_prefix" else 3] if each.name == "uri" else args[-1:]))
     if args[0] == "replace" and args[3:] == ["1"]:  # the number of replacements
         use(args[3])
-    if each.name == "uri" and not covers(Match(path_prefix=[rewrite.prefix]), where):
+    if (
+        isinstance(rewrite, PathChange)
+        and each.name == "uri"
+        and not covers(Match(path_prefix=[rewrite.prefix]), where)
+    ):
         plan.remark(LONGER_NAMES)
-    if args[0] == "replace":
+    if args[0] == "replace" or (args[0] == "path_regexp" and not args[1].startswith("^")):
         plan.omit(each.place, "only the beginning of paths is replaced")
     return rewrite
+
+
+def note_later_uses(each: Directive, where: Match, rules: list[Rule], plan: Plan) -> None:
+    """Note where the later `rules` see the path of the client, although `each` changes it in Caddy."""
+    later, page = [rule for rule in rules if not apart(where, rule.match)], "".join(each.args[-1:])
+    if each.name == "try_files":
+        if any("pool" in rule.action and "files" not in rule.action for rule in later):
+            plan.omit(each.place, "it applies only to files; requests for backends keep their path")
+        if page.startswith("/") and any(at_path(rule.match, page) not in (None, rule.match) for rule in later):
+            plan.omit(each.place, f"later lines for {page} do not apply if it replaces a missing file")
+    elif any(re.search(r"\{(?:path|target)\}", rule.action.get("redirect", {}).get("to", "")) for rule in later):
+        plan.omit(each.place, "later redirects have the path of the client", Loss.BROKEN)
 
 
 def note_bare_prefix(block: Directive, rules: list[Rule], plan: Plan) -> None:
@@ -128,6 +159,8 @@ def _tried(each: Directive, args: list[str], plan: Plan) -> Change:
     for arg in [arg.partition("?")[0] for arg in args[: len(args) - is_fixed]]:
         if not re.fullmatch(r"\{path\}(?:/(?:index\.(?:html|php))?)?|=404", arg) and arg[6:] not in extensions[:1]:
             plan.omit(each.place, f"{arg} is not tried", Loss.BROKEN)
+    if not {"{path}", "{path}/"} & set(args) and not last.endswith(".php"):
+        plan.omit(each.place, "the requested file is also sent if it exists")
 
     def change(rule: Rule) -> None:
         files = rule.action.get("files")
@@ -156,10 +189,10 @@ def _prefixes(args: list[str]) -> PathChange | None:
     return PathChange(*found) if found is not None and found[0].startswith("/") else None
 
 
-def _new_path(to: str, where: Match) -> PathChange | None:
+def _new_path(to: str, where: Match) -> PathChange | WholePath | None:
     """Return the path change for a `rewrite` that has the target `to` and the condition `where`."""
     if not re.fullmatch(r"/[\w./-]*", to):
         return _prefixes(["path_regexp", "^(.*)$", re.sub(_PATH, "$1", to)])
     if len(where.path) == 1 and (to == "/" or where.path[0].endswith("/") == to.endswith("/")):
         return PathChange(where.path[0].rstrip("/"), to.rstrip("/"))
-    return _WholePath("/", to)
+    return WholePath(to)

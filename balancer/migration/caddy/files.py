@@ -14,6 +14,10 @@ from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
 
 FOLDER: Final = "/srv"  # the working directory in Caddy's container, from which Caddy sends files by default
+_DIFFERENCES: Final = (
+    "Unlike in Caddy, names with a leading dot (except .well-known) are never sent. A folder is redirected to its "
+    "path with a slash, and gets 403 or `fallback_file` if it has no index."
+)
 
 
 def served(each: Directive, args: list[str], plan: Plan) -> dict[str, Any]:
@@ -86,9 +90,15 @@ def complete(rules: list[Rule], plan: Plan, start: str) -> list[Rule]:
     scripts = next((rule.action["files"]["php"] for rule in rules if "php" in rule.action.get("files", ())), "")
     for rule in rules:
         join_fields(rule, plan)
+        if "to" in (rewrite := rule.settings.get("rewrite", {})) and "regex" not in rewrite:
+            rule.settings["rewrite"] = {"to": rewrite["to"]}  # earlier changes of a prefix have no effect
+        fields = [name for name, value in rule.headers.request.items() if re.search(r"\{(?:path|target)\}", value)]
+        if fields and "rewrite" in rule.settings and rule.place is not None:
+            plan.omit(rule.place, f"{fields[0]} has the path of the client, and not the changed one")
         files = rule.action.get("files")
         if isinstance(files, dict):
             files = rule.action["files"] = {"root": FOLDER, **files}
+            plan.remark(_DIFFERENCES)
             if files.get("fallback_file", "").endswith(".php") and rule.place is not None:
                 if scripts:
                     files.setdefault("php", scripts)

@@ -5,6 +5,7 @@ directives change the request, and all later directives see this change. So this
 and applies each change to the rules of the later directives.
 """
 
+import json
 import re
 from copy import deepcopy
 from functools import partial
@@ -14,19 +15,36 @@ from msgspec.structs import replace
 
 from balancer.config.labels.draft import services_of
 from balancer.migration.caddy import matchers
-from balancer.migration.caddy.blocks import Directive, inside, use_all, with_values
+from balancer.migration.caddy.blocks import Directive, inside, note_fixed, size, use_all, with_values
 from balancer.migration.caddy.directives import NESTING, SITE, note
-from balancer.migration.caddy.edits import LONGER_NAMES, Change, NewPath, note_bare_prefix, rewritten
+from balancer.migration.caddy.edits import (
+    LONGER_NAMES,
+    Change,
+    NewPath,
+    WholePath,
+    note_bare_prefix,
+    note_later_uses,
+    rewritten,
+)
+from balancer.migration.caddy.errors import error_pages
 from balancer.migration.caddy.files import FOLDER, folder, join_with_files, served, with_scripts
+from balancer.migration.caddy.groups import with_groups
 from balancer.migration.caddy.headers import edited, field_lines
 from balancer.migration.caddy.letters import guards_page
-from balancer.migration.caddy.logins import add_login, basic_auth, forward_auth, is_login, leads_to_login
+from balancer.migration.caddy.logins import (
+    add_login,
+    basic_auth,
+    close_second_passwords,
+    forward_auth,
+    is_login,
+    leads_to_login,
+)
 from balancer.migration.caddy.proxy import Proxies
 from balancer.migration.logins import UnsupportedLoginError, refusal
 from balancer.migration.matching import apart, both, change_when, covers, having
 from balancer.migration.path_changes import PathChange
 from balancer.migration.plan import Loss, Match, Place, Plan, Rule
-from balancer.migration.units import byte_size, size
+from balancer.migration.units import byte_size
 from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
 
@@ -37,7 +55,7 @@ _NOT_FOUND: Final = {"respond": {"status": 404}}
 _UNLOGGED: Final = ("log_skip", "skip_log")
 _ALGORITHMS: Final = ("zstd", "br", "gzip")
 _SUBSTITUTES: Final = frozenset(("fallback_file", "php"))  # these keys of `files` answer for missing files
-_GROUP: Final = re.compile(r"\{(?:re|http\.regexp)\.(?:([\w-]+)\.)?(\w+)\}")
+_OF_PATHS: Final = ("uri", "rewrite", "try_files")
 _USUAL_FILES: Final = re.compile(r"not|file|try_files|\{(?:http\.request\.uri\.)?path\}(?:/(?:index\.html)?)?")
 
 
@@ -75,6 +93,7 @@ class Handlers:
         # Maps the matcher of the next `handle` block to the rules of that block. If the current block has the same
         # matcher, its unanswered requests go on to these rules.
         twins: dict[str, Rules] = {}
+        unchanged: Rules | None = None  # the rules after a row of `rewrite`, of which only one applies to a request
         for each in reversed(directives):
             rest = list(rules) if rest is None and each.name in NESTING[:2] else rest
             matcher, args = _split(each)
@@ -93,15 +112,23 @@ class Handlers:
                 continue
             each.is_reached = True
             later = twins.get(matcher, rest or []) if each.name in NESTING[:2] else rules
-            made = self._final(each, args, match, scope, later)
+            made = self._final(
+                each, args, both(outer, match) if each.name == "redir" and outer.path_regex else match, scope, later
+            )
             twins = {matcher: made or []} if each.name == "handle" else {}
             for line in each.block if made and each.name in _PROXIES else ():
                 if line.name == "rewrite" or (line.name == "handle_response" and not _replaces_errors(line, each)):
-                    self._apply(line, match, made or [], outer)
+                    self._apply(line, match, made or [], outer, scope)
+            unchanged = unchanged if each.name == "rewrite" else None
             if made is not None:
                 rules = [*made, *rules]
+            elif unchanged is not None:
+                own = list(unchanged)
+                self._apply(each, match, own, outer, scope)
+                rules = [*_within(match, own), *rules]
             else:
-                self._apply(each, match, rules, outer)
+                unchanged = list(rules) if each.name == "rewrite" else None
+                self._apply(each, match, rules, outer, scope)
             if each.refusal:
                 rules.insert(0, refusal(match, each.place, each.refusal, self._plan))
         reached: Rules = []
@@ -120,7 +147,7 @@ class Handlers:
         folders = any("}/" in word for word in words)
         if each.name == "rewrite":
             tried = replace(each, name="try_files", args=["{path}/" if folders else "{path}", *args])
-            self._apply(tried, match, rules, outer)
+            self._apply(tried, match, rules, outer, scope)
         elif each.name == "header":
             # Our errors get no Cache-Control, so a route that sends only the requested file needs no test for it.
             names = {line[0].lstrip("+?>").lower() for line in field_lines(each, args)}
@@ -128,7 +155,7 @@ class Handlers:
             is_plain = all(set(action) == {"files"} and _SUBSTITUTES.isdisjoint(action["files"]) for action in reached)
             if names != {"cache-control"} or _is_for_missing(scope[matcher]) or not is_plain:
                 return False
-            self._apply(each, match, rules, outer)
+            self._apply(each, match, rules, outer, scope)
         elif not join_with_files(self._final(each, args, match, scope, rules), rules, match, folders=folders):
             return False
         if others := [word for word in words if not _USUAL_FILES.fullmatch(word)]:
@@ -136,7 +163,7 @@ class Handlers:
         each.is_reached = True
         return True
 
-    def _apply(self, each: Directive, match: Match, rules: list[Rule], outer: Match) -> None:
+    def _apply(self, each: Directive, match: Match, rules: list[Rule], outer: Match, scope: Scope) -> None:
         """Apply the change of `each` to `rules`. `match` is the condition of `each`, and `outer` that of its block."""
         page = "".join(each.args[-1:]).partition("?")[0] if each.name == "try_files" else ""
         if page.startswith("/") and any(guards_page(rule, page) for rule in rules):
@@ -144,7 +171,13 @@ class Handlers:
             each = replace(each, args=[*each.args[:-1], "=404"])
         try:
             args = _split(each)[1]
-            change = self._change(each, args, both(outer, match))
+            change = self._change(each, args, both(outer, match), scope)
+            close_second_passwords(rules, match, each, args, self._plan)
+            if change is not None and each.name in _OF_PATHS:
+                note_later_uses(each, both(outer, match), rules, self._plan)
+            if isinstance(change, WholePath):
+                change.divert(rules, match)
+                return
             removed = [line[0][1:] for line in field_lines(each, args) if line[0].startswith("-")]
             for name in removed if each.name == "request_header" else ():
                 for login in [one for rule in rules for one in services_of(rule.settings.get("forward_auth"))]:
@@ -172,8 +205,9 @@ class Handlers:
 
         If a part of the condition cannot be translated, the second result is the reason. Otherwise it is "".
         """
-        if matcher.startswith("/"):
-            return matchers.path([matcher]), ""
+        if filled(matcher).startswith("/"):
+            note_fixed(matcher, self._plan)
+            return matchers.path([filled(matcher)]), ""
         if matcher not in scope:
             return Match(), "" if matcher in ("", "*") else f"there is no matcher {matcher}"
         when, missing = matchers.named(scope[matcher], secure=self._secure)
@@ -184,7 +218,7 @@ class Handlers:
         name = each.name
         rule = Rule(match, {}, place=each.place)
         if name in NESTING:
-            prefix = "".join(each.args[:1]).rstrip("/*") if name == "handle_path" else ""
+            prefix = filled("".join(each.args[:1])).rstrip("/*") if name == "handle_path" else ""
             behind = [other for other in behind if prefix or not apart(match, other.match)]
             inner = self.rules(each.block, Match() if prefix else match, scope, behind, ordered=name == "route")
             if prefix:
@@ -227,7 +261,7 @@ class Handlers:
         to, code = [*args, "", ""][:2]
         status = 301 if code == "permanent" else int(code) if re.fullmatch("30[12378]", code) else 302
         use(to, *[code] * (code in ("permanent", "temporary", str(status))))
-        made, unknown = with_values(_with_groups(to, rule.match.path_regex, scope.get(_split(each)[0])))
+        made, unknown = with_values(with_groups(to, rule.match, scope.values()))
         if unknown:
             self._plan.omit(each.place, f"{unknown[0]} is unknown; write a redirect for each value", Loss.BROKEN)
             rule.action = {"respond": {"status": 503}}
@@ -235,25 +269,45 @@ class Handlers:
             rule.to_https = True
             rule.action = {"redirect": {"status": status}}
         else:
-            made = made if re.match(r"/|https?://|\{\D", made) else f"/{made}"
+            if not re.match(r"/|https?://|\{\D", filled(made)):
+                if not made.startswith("{"):
+                    self._plan.omit(each.place, "its target is no URL, so it becomes a path below /", Loss.BROKEN)
+                made = f"/{made}"
             rule.action = {"redirect": {"to": made, "status": status}}
 
     def _respond(self, rule: Rule, each: Directive, args: list[str]) -> None:
         if each.name == "abort":
             self._plan.remark("`abort` closes the connection without an answer. Here clients get 403.")
             args = ["403"]
-        numbers = [arg for arg in args if re.fullmatch(r"\d{3}", arg)]
+        numbers = [arg for arg in args if re.fullmatch(r"\d{3}", filled(arg))]
         texts = [arg for arg in args if arg not in numbers]
         for line in each.block:
             texts += line.args[:1] if flag([line.name], "body" if each.name == "respond" else "message") else []
         use(*numbers[-1:], *texts[:1])  # Caddy only logs the text of an `error`
-        status = int(numbers[-1]) if numbers else 500 if each.name == "error" else 200
+        note_fixed("".join(numbers[-1:]), self._plan)
+        status = int(filled(numbers[-1])) if numbers else 500 if each.name == "error" else 200
         body = {"body": texts[0]} if texts and each.name == "respond" else {}
         if re.search(r"\{[a-z]+[\w.]*\}", body.get("body", "")):
             self._plan.omit(each.place, "the body of an answer has no values of the request")
+        if body:
+            body["body"] = re.sub(r"\\([{}])", r"\1", body["body"])
+            body |= {"content_type": "application/json"} if _is_json(filled(body["body"])) else {}
         rule.action = {"respond": {**({"status": status} if status != 200 or not texts else {}), **body}}
 
-    def _change(self, each: Directive, args: list[str], where: Match) -> Change | None:
+    def _log(self, each: Directive, args: list[str]) -> Change:
+        use(*args[:1])  # the name of the logger
+        output = next((line.args for line in each.block if line.name == "output"), [])
+        kind = flag(output[:1], "discard", "stdout", "file")
+        path = (use(*output[1:2]) if kind == "file" else kind.replace("discard", "off")) or "stdout"
+        self._plan.remark("Access logs have the fields of the balancer, which differ from those of Caddy.")
+
+        def change(rule: Rule) -> None:
+            if rule.settings.setdefault("access_log", path) not in (path, "off"):
+                self._plan.omit(each.place, "a route has one access log")
+
+        return change
+
+    def _change(self, each: Directive, args: list[str], where: Match, scope: Scope) -> Change | None:
         """Return how `each` changes requests for later directives. `where` includes the conditions of outer blocks."""
         name = each.name
         if name == "root" and args:
@@ -263,11 +317,11 @@ class Handlers:
             return edited(each, args, self._plan)
         if name == "forward_auth":
             login = forward_auth(each, args, self._proxies, self._plan)
-            return partial(add_login, {"forward_auth": login}, each.place, self._plan)
+            return partial(add_login, {"forward_auth": login})
         if name in ("intercept", "handle_response") and any(map(_protects, each.block)):
             raise UnsupportedLoginError("responses of backends are not read")
         if is_login(name) and name != "handle_response":
-            return partial(add_login, {"basic_auth": basic_auth(each, args)}, each.place, self._plan)
+            return partial(add_login, {"basic_auth": basic_auth(each, args)})
         if name == "encode":
             compress = _compression(each, args)
             return lambda rule: rule.settings.update(compress=compress) if "redirect" not in rule.action else None
@@ -277,13 +331,12 @@ class Handlers:
         if name in _UNLOGGED:
             return lambda rule: rule.settings.update(access_log="off")
         if name == "log":
-            use(*args[:1])  # the name of the logger
-            output = next((line.args for line in each.block if line.name == "output"), [])
-            kind = flag(output[:1], "discard", "stdout", "file")
-            path = use(*output[1:2]) if kind == "file" else kind.replace("discard", "off")
-            return (lambda rule: rule.settings.setdefault("access_log", path)) if path else None
-        if name in ("uri", "rewrite", "try_files"):
-            return rewritten(each, args, where, self._plan)
+            return self._log(each, args)
+        if name in _OF_PATHS:
+            return rewritten(each, args, where, scope.values(), self._plan)
+        site = scope["root"].args[-1] if "root" in scope and scope["root"].args else FOLDER
+        if name == "handle_errors" and (pages := error_pages(each, site)):
+            return lambda rule: rule.settings.update(error_pages=rule.settings.get("error_pages", {}) | pages)
         note(SITE, each, self._plan)
         return None
 
@@ -294,19 +347,16 @@ def _for_one_program(fastcgi: object) -> None:
         fastcgi["params"] = {"SCRIPT_NAME": "", "PATH_INFO": "{path}", **fastcgi["params"]}
 
 
-def _with_groups(text: str, pattern: str, matcher: Directive | None) -> str:
-    """Return `text` with our names for the groups of `path_regexp` in `matcher`. `pattern` is its translation."""
-    lines = [line for line in matcher.inner if line.name == "path_regexp"] if matcher and pattern else []
-    if matcher is None or not lines:
-        return text
-    own = lines[0].args[0] if len(lines[0].args) > 1 else matcher.name.removeprefix("@")
-    names = re.findall(r"(?<!\\)\((?:\?P?<(\w+)>|(?!\?))", pattern)
-    numbers = {key: str(at) for at, name in enumerate(names, 1) for key in (name, str(at))}
+def _within(match: Match, rules: Rules) -> Rules:
+    reached = [rule for rule in rules if not apart(match, rule.match)]
+    return [rule.copy(rule.match if covers(match, rule.match) else both(rule.match, match)) for rule in reached]
 
-    def ours(found: re.Match[str]) -> str:
-        return f"{{{numbers[found[2]]}}}" if found[1] in (None, own) and found[2] in numbers else found[0]
 
-    return _GROUP.sub(ours, text)
+def _is_json(text: str) -> bool:
+    try:
+        return len(text) > 2 and isinstance(json.loads(text), dict | list)
+    except (ValueError, RecursionError):
+        return False
 
 
 def _compression(each: Directive, args: list[str]) -> dict[str, object] | str:
@@ -323,15 +373,17 @@ def _smaller(limit: int, rule: Rule) -> dict[str, int]:
 
 def _size(each: Directive, name: str) -> int | None:
     """Return the size in the last line `name` of a block."""
-    texts = [line.args[0] for line in each.block if line.name == name and line.args and size(filled(line.args[0]))]
-    return size(filled(use(*reversed(texts))))
+    texts = [line.args[0] for line in each.block if line.name == name and line.args and size(line.args[0])]
+    return size(use(*reversed(texts)))
 
 
 def _split(each: Directive) -> tuple[str, list[str]]:
     """Return the matcher of a directive, or "", and its other arguments."""
     first = each.args[0] if each.args else ""
     only = each.name == "try_files" or (len(each.args) == 1 and each.name in ("root", "redir", "rewrite"))
-    return (first, each.args[1:]) if not only and (first == "*" or first[:1] in ("@", "/")) else ("", each.args)
+    # The stand-in of an unset variable can also begin with a slash, so a variable alone is a path only for a block.
+    start = filled(first) if each.name in NESTING or first.endswith("*") else first
+    return (first, each.args[1:]) if not only and (first == "*" or start[:1] in ("@", "/")) else ("", each.args)
 
 
 def _replaces_errors(answer: Directive, proxy: Directive) -> bool:
@@ -368,7 +420,7 @@ def _sorted(directives: list[Directive], scope: Scope, order: list[str]) -> list
     for each in directives:
         matcher, name = _split(each)[0], each.name.removesuffix("_path")
         kind = order.index(name) if name in order else -1
-        paths = [matcher] * matcher.startswith("/")
+        paths = [filled(matcher)] * filled(matcher).startswith("/")
         if matcher in scope:
             paths = [path for line in scope[matcher].inner if line.name == "path" for path in line.args]
         entry = (kind, paths[0] if len(paths) == 1 else "", matcher not in ("", "*"), each)

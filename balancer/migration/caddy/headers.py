@@ -103,6 +103,8 @@ def _edit(line: list[str], part: str, stage: _Stage, place: Place, plan: Plan) -
         return _Edit(stage, "unknown", name, "", place) if of_request and kind == "set" else None
     elif not value and kind != "remove" and not of_request and (stage is _Stage.EARLY or kind != "set"):
         plan.omit(place, f"{name} has no value, so it is not sent")
+    elif (lower, kind) == ("upgrade", "remove") or (lower, value.lower()) == ("connection", "close"):
+        plan.omit(place, f"the balancer writes {name} itself, so WebSockets and keep-alive stay possible")
     elif lower in UNEDITABLE_FIELDS:
         plan.skip(name, "the balancer writes the fields of connections itself")
     # Backends get these values anyway. Setting them again could overwrite a value from a login.

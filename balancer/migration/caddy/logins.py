@@ -10,8 +10,9 @@ from balancer.migration.caddy.blocks import Directive, use_all, with_values
 from balancer.migration.caddy.directives import SITE
 from balancer.migration.caddy.headers import join_fields
 from balancer.migration.caddy.proxy import Proxies
-from balancer.migration.logins import UnsupportedLoginError, closed, service_headers, with_url
-from balancer.migration.plan import Match, Place, Plan, Rule
+from balancer.migration.logins import UnsupportedLoginError, refusal, service_headers, with_url
+from balancer.migration.matching import apart, both, covers
+from balancer.migration.plan import Match, Plan, Rule
 from balancer.migration.units import present
 from balancer.migration.variables import filled, has_reference, readable
 from balancer.migration.words import flag, use
@@ -30,13 +31,25 @@ def leads_to_login(redirect: str) -> bool:
     return re.search(r"(?i)log-?in|sign-?in|auth|sso", redirect) is not None
 
 
-def add_login(login: dict[str, Any], place: Place, plan: Plan, rule: Rule) -> None:
-    """Add the settings `login` to a rule. A service comes before those of the rule. A second password closes it."""
+def add_login(login: dict[str, Any], rule: Rule) -> None:
+    """Add the settings `login` to a rule. A service comes before those of the rule, and its own password stays."""
     if "forward_auth" in login:
         rule.settings["forward_auth"] = in_a_row(login["forward_auth"], rule.settings.get("forward_auth"))
-    elif any(rule.settings.setdefault(key, value) != value for key, value in login.items()):
-        rule.action = closed(plan, place, "a later login of the same kind also applies, and a route has only one")
-        rule.settings, rule.needs_login = {}, True
+    else:
+        rule.settings.setdefault("basic_auth", login["basic_auth"])
+
+
+def close_second_passwords(rules: list[Rule], match: Match, each: Directive, args: list[str], plan: Plan) -> None:
+    """If `each` asks for a password, put a closed rule before the rules with another one."""
+    if each.name not in _LOGINS[:2]:
+        return
+    own, reason = basic_auth(each, args), "a later login of the same kind also applies, and a route has only one"
+    for index, rule in reversed(list(enumerate(rules))):
+        if rule.settings.get("basic_auth", own) != own and not rule.needs_login and not apart(match, rule.match):
+            rules.insert(
+                index,
+                refusal(rule.match if covers(match, rule.match) else both(rule.match, match), each.place, reason, plan),
+            )
 
 
 def basic_auth(each: Directive, args: list[str]) -> dict[str, Any]:

@@ -34,13 +34,20 @@ def path(patterns: list[str]) -> Match:
         return Match()
     # A path with capital letters needs a pattern that matches both cases.
     small = [each for each in patterns if each == each.lower()]
-    exact = [each for each in small if "*" not in each]
+    exact = [each for each in small if not re.search(r"[*?[]", each)]
     prefixes = [each for each in small if re.fullmatch(r"/[^*]*\*", each)]
     others = [each for each in patterns if each not in exact and each not in prefixes]
-    texts = "|".join(glob(each, "[^/]*" if "*" in each.strip("*") else ".*") for each in others)
+    texts = "|".join(map(_path_pattern, others))
     prefixes = [each.removesuffix("*") if each.endswith("/*") else each for each in prefixes]
     found = [Match(path=exact), Match(path_prefix=prefixes), Match(path_regex=f"(?i){texts}" if texts else "")]
     return either(each for each in found if given(each))
+
+
+def _path_pattern(text: str) -> str:
+    """With stars only at its ends, a path is compared as a text. Otherwise it can also have `?` and `[a-z]`."""
+    if "*" in text and "*" not in text.strip("*"):
+        return glob(text)
+    return re.sub(r"\\\[([\w-]+)\\\]", r"[\1]", glob(text, "[^/]*")).replace(r"\?", "[^/]")
 
 
 def named(definition: Directive, *, secure: bool) -> tuple[Condition, str]:
@@ -114,7 +121,7 @@ def _condition(each: Directive, *, secure: bool) -> Condition:
         return _expression(" ".join(args), each, secure=secure)
     if name == "header" and args and not (args[0].startswith("!") and args[1:]):
         field, value = args[0].removeprefix("!"), "".join(args[1:2]) or "*"
-        has_part = value != "*" and "*" in value
+        has_part = value != "*" and value != value.strip("*")  # a star in the middle is a text
         one = having("headers_regex", field, glob(value)) if has_part else having("headers", field, value)
         return negated(one) if args[0].startswith("!") else one
     if name == "query" and "=" in args[0]:

@@ -3,11 +3,11 @@
 import re
 from typing import Final
 
-from balancer.migration.caddy.blocks import Directive, inside, use_all
+from balancer.migration.caddy.blocks import Directive, inside, size, use_all
 from balancer.migration.caddy.matchers import networks
 from balancer.migration.http2 import choose_http2
 from balancer.migration.plan import Listener, Loss, Plan, accept_proxy_protocol, note_proxy
-from balancer.migration.units import byte_size, duration, seconds, size
+from balancer.migration.units import byte_size, duration, seconds
 from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
 
@@ -16,6 +16,8 @@ _FROM_PROXY: Final = re.compile(
     r"(?:x-forwarded-(?:for|port|proto|ssl)|x-real-ip|cf-connecting-ip|true-client-ip)\b"
 )
 """Finds header fields in which a proxy in front of Caddy reports the address of the client."""
+_OF_PEER: Final = re.compile(r"\{(?:http\.request\.)?(?:remote(?:.host)?|scheme)\}|(?i:x-forwarded-for) \{\S*client_ip")
+"""Finds fields that Caddy fills from the connection, or with a single address."""
 _OF_FILE: Final = {"grace_period": ("shutdown_grace", 86400), "shutdown_delay": ("shutdown_delay", 3600)}
 _TIMEOUTS: Final = {
     "read_header": ("head", 3600),
@@ -94,6 +96,10 @@ def _trust(listener: Listener, lines: list[Directive], plan: Plan) -> None:
         for line in lines:
             if line.name == "remote_ip" or (line.name.startswith(("@", "not")) and "remote_ip" in line.args):
                 plan.omit(line.place, "behind `trusted_proxies`, it tests the reported client and not the proxy")
+            elif line.name in ("header_up", "request_header") and _OF_PEER.search(" ".join(line.args)):
+                plan.omit(line.place, "behind `trusted_proxies`, backends get what the proxy reports")
+    if any(re.search(r"\{(?:http\.request\.)?remote\}", arg) for line in lines for arg in line.args):
+        plan.remark("{remote} becomes the address of the client, without its port.")
     signs = [line.place for line in lines if _FROM_PROXY.search(" ".join((line.name, *line.args)))]
     if signs:
         note_proxy(listener, signs[0], plan)

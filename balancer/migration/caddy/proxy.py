@@ -4,7 +4,7 @@ import os
 import re
 from typing import Any, Final
 
-from balancer.migration.caddy.blocks import Directive, inside, use_all, with_values
+from balancer.migration.caddy.blocks import Directive, inside, note_fixed, size, use_all, with_values
 from balancer.migration.caddy.directives import POOL_SETTINGS, STRATEGIES
 from balancer.migration.caddy.headers import edited
 from balancer.migration.caddy.leftovers import leave_out
@@ -12,8 +12,8 @@ from balancer.migration.http2 import NO_PROXY_HEADER
 from balancer.migration.names import of_backend, unique
 from balancer.migration.plan import Loss, Plan, Pool, Rule
 from balancer.migration.stickiness import of_caddy
-from balancer.migration.units import byte_size, duration, seconds, size
-from balancer.migration.variables import filled, has_reference, with_port
+from balancer.migration.units import byte_size, duration, seconds
+from balancer.migration.variables import REFERENCE, filled, has_reference, with_port
 from balancer.migration.words import flag, use
 
 _PER_BACKEND: Final = ("max_conns_per_host", "unhealthy_request_count")
@@ -44,7 +44,10 @@ class Proxies:
                 leave_out(each, "the address depends on the request; name the backends", self._plan, Loss.BROKEN)
                 rule.action = {"respond": {"status": 503}}
                 return
-            addresses.append(_address(use(target), 80 if fastcgi is None else 9000))
+            # Our addresses have no scheme, so a variable with one cannot stay.
+            is_fixed = any(re.search("^:|/", filled(each)) for each in re.findall(REFERENCE, use(target)))
+            note_fixed(target * is_fixed, self._plan)
+            addresses.append(_address(filled(target) if is_fixed else target, 80 if fastcgi is None else 9000))
             if filled(target).startswith("https://"):
                 settings["tls"] = {}
             elif filled(target).startswith(("h2c://", "unix+h2c/")):
@@ -55,6 +58,8 @@ class Proxies:
             self._option(line, rule, settings)
         if "tls" in settings:
             rule.settings.setdefault("host", "backend")
+        if "base_ejection" in settings.get("outlier_detection", ()):
+            settings["outlier_detection"].setdefault("consecutive_failures", 1)  # the default of `max_fails`
         self._health_check(lines, settings)
         self._except_ports(lines, addresses, settings)
         negotiates = self._versions(each, lines, settings)
@@ -173,7 +178,7 @@ class Proxies:
                 self._plan.omit(line.place, "`expect_text` is a text and no pattern, so the body is not checked")
                 del check["expect_text"]
         if check.keys() & {"path", "port"}:
-            settings["health_check"] = check
+            settings["health_check"] = {**check, "expect_status": check.get("expect_status", "200-299")}
         elif check:
             self._plan.skip("health_*", "without `health_uri` or `health_port`, Caddy makes no checks either")
 

@@ -7,10 +7,11 @@ from msgspec import Struct
 
 from balancer.config.model.acme import public_names
 from balancer.migration.authorities import order_from
-from balancer.migration.caddy.blocks import Directive, read
+from balancer.migration.caddy.blocks import Directive, note_fixed, read
 from balancer.migration.caddy.directives import ordered
 from balancer.migration.caddy.files import complete
 from balancer.migration.caddy.first_version import modernize
+from balancer.migration.caddy.groups import anchor_patterns
 from balancer.migration.caddy.handlers import Handlers
 from balancer.migration.caddy.leftovers import account
 from balancer.migration.caddy.letters import ignore_case
@@ -22,7 +23,7 @@ from balancer.migration.client_certificates import protect
 from balancer.migration.comments import record_blocks
 from balancer.migration.layout import join_listeners, note_ipv6
 from balancer.migration.logins import refusal
-from balancer.migration.matching import both, either
+from balancer.migration.matching import apart, both, either
 from balancer.migration.plan import Listener, Loss, Match, MigrationError, Plan, Rule
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.variables import Environment, filled, has_reference, plain
@@ -53,6 +54,8 @@ def read_caddy(files: SourceFiles, environment: Environment) -> Plan:
     """Return the plan for a Caddyfile. Raises MigrationError."""
     options, blocks = read(files, environment)
     modernize(blocks)
+    for each in blocks:
+        anchor_patterns(each)
     if not blocks:
         raise MigrationError(f"{files.name(files.main)}: there is no site in this file, so there is nothing to import")
     plan = _plan(options, blocks, files.folder)
@@ -70,8 +73,9 @@ def _plan(global_options: list[Directive], blocks: list[Directive], folder: str)
     options |= {each.name: each.args for each in global_options if each.args}
     use(options["http_port"][0], options["https_port"][0], *options["default_bind"])
     apply_to_file(global_options, plan)
+    plan.settings.setdefault("log", {})["access"] = "off"  # only sites with `log` have one
     refusal = next((each.refusal for each in global_options if each.refusal), "")
-    sites = sorted((_site(each, options, refusal) for each in blocks), key=_generality)
+    sites = sorted((_site(each, options, refusal, plan) for each in blocks), key=_generality)
     proxies = Proxies(plan, folder)
     for server in dict.fromkeys(each.server for site in sites for each in site.addresses):
         plan.listeners.append(_listener(server, sites, plan, proxies, ordered(global_options)))
@@ -95,7 +99,7 @@ def _plan(global_options: list[Directive], blocks: list[Directive], folder: str)
     return plan
 
 
-def _site(block: Directive, options: dict[str, list[str]], refusal: str) -> _Site:
+def _site(block: Directive, options: dict[str, list[str]], refusal: str, plan: Plan) -> _Site:
     tls = next((each for each in block.block if each.name == "tls"), Directive("tls", [], block.place))
     files = [{"cert": use(tls.args[0]), "key": use(tls.args[1])}] if len(tls.args) == 2 else []
     flag(tls.args[:1], "internal")
@@ -113,6 +117,8 @@ def _site(block: Directive, options: dict[str, list[str]], refusal: str) -> _Sit
             host = named
         elif has_reference(text) and not scheme and not port:
             host = text
+        if has_reference(text.replace(host, "") if has_reference(host) else text):
+            note_fixed(text, plan)
         # `auto_https off` does not change the protocol of a site with a name.
         usual = bool(host) or has_tls or (port == filled(https) and "off" not in options["auto_https"])
         secure = scheme == "https" or (not scheme and usual and port != filled(http))
@@ -148,7 +154,7 @@ def _listener(server: tuple[str, bool], sites: list[_Site], plan: Plan, proxies:
     bind, secure = server
     port = filled(bind).rpartition(":")[2]
     listener = Listener({"80": "http", "443": "https"}.get(port, f"port-{port}"), [bind], secure=secure)
-    for site in sites:
+    for index, site in enumerate(sites, 1):
         here = [each for each in site.addresses if each.server == server]
         if not here:
             continue
@@ -161,6 +167,9 @@ def _listener(server: tuple[str, bool], sites: list[_Site], plan: Plan, proxies:
         rules = handlers.rules(site.block.block, match, {}, [])
         if handlers.has_gaps(rules, match):
             plan.remark("Caddy answers requests for which there is no directive with an empty 200. Here they get 404.")
+            later = [each.host for other in sites[index:] for each in other.addresses if each.server == server]
+            if any(not apart(match, Match(hosts=[host] * bool(host))) for host in later):  # a request has one site
+                rules.append(Rule(match, {"respond": {"status": 404}}, place=place))
         if secure and (wanted := demand(site.tls, plan)) is not None:
             rules = protect(listener, rules, match, wanted, plan)
         if site.refusal:
@@ -201,16 +210,21 @@ def _get_certificates(listener: Listener, sites: list[_Site], plan: Plan, option
 
 def _redirects(plan: Plan, sites: list[_Site], options: dict[str, list[str]]) -> None:
     """Add the redirects from http to https, which Caddy makes automatically."""
-    https = f":{options['https_port'][0]}"
-    addresses = [each for site in sites for each in site.addresses if each.server[1] and each.server[0].endswith(https)]
+    https = options["https_port"][0]
+    addresses = [each for site in sites for each in site.addresses if each.server[1]]
+    usual = {each.host for each in addresses if each.server[0].endswith(f":{https}")}
+    addresses = [each for each in addresses if each.server[0].endswith(f":{https}") or each.host not in usual]
     for position, server in enumerate(dict.fromkeys(each.server for each in addresses)):
         hosts = [each.host for each in addresses if each.server == server]
-        bind = [f"{server[0].removesuffix(https)}:{options['http_port'][0]}"]
+        address, _, port = server[0].rpartition(":")
+        bind = [f"{address}:{options['http_port'][0]}"]
         http = next((each for each in plan.listeners if not each.secure and each.bind == bind), None)
         if http is None:
             http = Listener(name="http", bind=bind)
             plan.listeners.insert(position, http)
         redirect = Rule(Match(hosts=[] if "" in hosts else hosts), {"redirect": {"status": 308}}, to_https=True)
+        if port not in (https, "443"):
+            redirect = Rule(redirect.match, {"redirect": {"to": f"https://{{host}}:{port}{{target}}", "status": 308}})
         # A redirect for certain hosts must come before a site for all hosts. A redirect for all hosts comes last.
         named = [rule for rule in http.rules if rule.match.hosts or "" in hosts]
         http.rules = [*named, redirect, *(rule for rule in http.rules if rule not in named)]

@@ -184,6 +184,7 @@ class _Site:
         rng = self.rng
         port, other = rng.sample(self.around.ports, 2)
         proxy = f"reverse_proxy 127.0.0.1:{port}"
+        name = self._name()
         php = [f"root * {self.around.folder}/html", f"php_fastcgi unix/{self.around.php}", "file_server"]
         rare = (
             [f"{proxy} 127.0.0.1:{other} {{", "lb_policy least_conn", "header_down X-Site proxied", "}"],
@@ -199,6 +200,10 @@ class _Site:
             ["uri replace /docs/ /help/", proxy],
             ["rewrite * /v2{uri}", proxy],
             ["rewrite /docs/* /about.html", proxy],
+            ["rewrite /docs/new/* /docs/page.html", "rewrite /docs/* /about.html", proxy],
+            [r"uri path_regexp \.jpg$ .png", proxy],
+            [rf"{name} path_regexp f ([a-z]+)\.(jpg|php)$", f"rewrite {name} /{{re.f.2}}/{{re.f.1}}", proxy],
+            [f"{name} path_regexp f /([a-z]+)/", f"redir {name} /to/{{re.f.1}}", proxy],
             ["try_files {path} {path}.html", "file_server"],
             ["try_files {path} {path}/ =404", "file_server"],
             ["file_server browse"],

@@ -31,8 +31,9 @@ def test_needless_directives_are_named_with_their_reason(whole) -> None:  # type
     made: Result = whole("{\nadmin off\n}\n:80 {\nreverse_proxy a:1 {\nflush_interval -1\nunhealthy_status 5xx\n}\n}\n")
     assert made.imported.needless == {
         "responses are sent as they arrive": ["flush_interval"],
-        "the balancer does the same by default": ["admin", "unhealthy_status"],
+        "the balancer does the same by default": ["unhealthy_status"],
     }
+    assert "always has an admin address" in made.remarks
     assert not made.omissions
 
 
@@ -41,7 +42,7 @@ def test_needless_directives_are_named_with_their_reason(whole) -> None:  # type
     [
         ("{\nadmin :2019\n}\n:80 {\nrespond a\n}", "admin :2019: the admin address is written as `admin`"),
         ("{\ndynamic_dns\n}\n:80 {\nrespond a\n}", "dynamic_dns: the balancer has no plugins"),
-        (":80 {\nreverse_proxy a:1 {\nunhealthy_status 404\n}\n}", "only the statuses from 500 count as failures"),
+        (":80 {\nreverse_proxy a:1 {\nunhealthy_status 404\n}\n}", "the statuses from 500 count as failures"),
         (":80 {\nrespond a\ntls {\npropagation_timeout 9m\n}\n}", "waits up to 5 minutes for the name servers"),
         (":80 {\nreverse_proxy a:1\nheader -Server {\nmatch status 500\n}\n}", "cannot depend on the response"),
         (":80 {\nfile_server\ntry_files {path} /a.html?p={path}\n}", "scripts get the query of the client"),
@@ -104,7 +105,16 @@ def test_options_of_backends_are_imported(whole) -> None:  # type: ignore[no-unt
             {"address": "a:8002", "weight": "1"},
             {"address": "a:8003", "weight": "0"},
         ],
-        "health_check": {"path": "/up", "expect_status": "200-299", "healthy_after": "2", "expect_text": '{"up":true}'},
+        "health_check": {
+            "path": "/up",
+            "expect_status": "200-299",
+            "healthy_after": "2",
+            "expect_text": '{"up":true}',
+            "interval": "30s",
+            "timeout": "5s",
+            "unhealthy_after": "1",
+        },
+        "panic_threshold": "off",
         "tls": {"ca": "/ca.pem"},
         "host": "backend",
         "strategy": "weighted",

@@ -44,7 +44,7 @@ def test_a_prefix_can_be_removed_and_another_one_added(site) -> None:  # type: i
     assert made.routes[0]["rewrite"] == {"strip_prefix": "/v1", "replace_prefix": "/api"}
 
 
-@pytest.mark.parametrize("change", ["rewrite * /public", "uri replace a b", "uri path_regexp /{2,} /"])
+@pytest.mark.parametrize("change", ["rewrite * /{host}", "uri replace a b", "uri path_regexp /{2,} /"])
 def test_a_route_with_an_impossible_change_of_the_path_answers_403(site, change: str) -> None:  # type: ignore[no-untyped-def]
     made: Result = site(f"{change}\nreverse_proxy a:1")
     assert made.routes[0]["respond"]["status"] == "403"
@@ -93,13 +93,13 @@ def test_a_rewrite_to_one_file_serves_only_that_file(site) -> None:  # type: ign
     assert made.routes[0]["files"]["fallback_file"] == "/sorry.html"
     assert made.routes[0]["rewrite"] == {"strip_prefix": "/", "replace_prefix": "/sorry.html"}
     proxied: Result = site("rewrite /old/* /sorry.html\nreverse_proxy a:1")
-    assert proxied.routes[0]["respond"]["status"] == "403"
+    assert proxied.routes[0]["rewrite"] == {"to": "/sorry.html"}
 
 
 def test_the_folder_of_certbot_stays_reachable_beside_a_redirect(whole) -> None:  # type: ignore[no-untyped-def]
     made: Result = whole(
         "http://:80 {\nhandle /.well-known/acme-challenge/* {\nroot * /srv/acme\nfile_server\n}\n"
-        "handle {\nredir https://{host}{uri} 301\n}\n}\nhttps://:443 {\ntls /a.pem /a.key\nreverse_proxy a:1\n}\n"
+        "handle {\nredir https://{host}{uri} 308\n}\n}\nhttps://:443 {\ntls /a.pem /a.key\nreverse_proxy a:1\n}\n"
     )
     assert made.listeners["http"]["redirect_to_https"] == "true"
     assert made.listeners["http"]["routes"] == ["well-known-acme-challenge"]

@@ -168,7 +168,7 @@ def test_a_site_for_https_is_never_served_in_plain_text(whole, start: str) -> No
     made: Result = whole(f"{start}\nreverse_proxy a:1\n}}\n")
     closed = {"name": "no-certificate", "match": {"values": {"{scheme}": "http"}}, "respond": {"status": "403"}}
     assert made.routes[0] == closed
-    assert len(made.listeners) == 1
+    assert all("redirect" in made.route(name) for name in made.listeners.get("http", {}).get("routes", ()))
 
 
 def test_a_port_from_a_variable_is_no_part_of_the_name_of_its_listener(whole) -> None:  # type: ignore[no-untyped-def]

@@ -102,6 +102,13 @@ def test_secrets_are_not_copied_into_comments(tmp_path: Path) -> None:
 )
 def test_settings_of_backends_are_written(tmp_path: Path, lines: str, settings: dict[str, Any]) -> None:
     made = site(f"reverse_proxy tcp/a:1 {{;{lines};}}", tmp_path)
+    if check := settings.get("health_check"):
+        usual = {"interval": "30s", "timeout": "5s", "healthy_after": "1", "unhealthy_after": "1"}
+        settings = {
+            **settings,
+            "health_check": {**check, **usual, "expect_status": "200-299"},
+            "panic_threshold": "off",
+        }
     assert made.pools["a"] == {"backends": ["a:1"], **settings}
     assert not made.omissions
 
@@ -110,7 +117,7 @@ def test_global_settings_are_written(tmp_path: Path) -> None:
     options = "debug;grace_period 5s;servers {;max_header_size 32KiB;timeouts {;read_header 5s;idle 2m;};}"
     lines = "tls c k {;protocols tls1.3;};reverse_proxy a:1 {;transport http {;resolvers 10.0.0.2;};}"
     made = site(lines, tmp_path, options, ":8443")
-    assert (made.tree["log"], made.tree["shutdown_grace"]) == ({"level": "debug"}, "5s")
+    assert (made.tree["log"], made.tree["shutdown_grace"]) == ({"level": "debug", "access": "off"}, "5s")
     assert made.tree["dns"] == {"servers": ["10.0.0.2"]}
     listener = made.listeners["port-8443"]
     assert listener["timeouts"] == {"head": "5s", "keepalive_idle": "2m"}
@@ -141,7 +148,7 @@ def test_the_empty_200_is_named_only_if_requests_stay_unanswered(tmp_path: Path,
 
 def test_a_listener_that_loses_all_its_routes_does_not_serve_those_for_https(tmp_path: Path) -> None:
     text = "http://*.*.example:81 {\nrespond a\n}\n:8443 {\ntls c k\nreverse_proxy a:1\n}\n"
-    assert list(imported(text, tmp_path, "Caddyfile").listeners) == ["port-8443"]
+    assert list(imported(text, tmp_path, "Caddyfile").listeners) == ["http", "port-8443"]
 
 
 def test_an_import_from_a_missing_folder_closes_its_site(tmp_path: Path) -> None:
@@ -165,7 +172,7 @@ def test_a_slash_that_backends_do_not_get_is_noted(tmp_path: Path, path: str, no
 @pytest.mark.parametrize("address", ["{$SITE}:8443", "https://{$SITE}"])
 def test_a_host_beside_a_port_or_scheme_stays_a_variable(tmp_path: Path, address: str) -> None:
     made = site("respond ok", tmp_path, address=address)
-    assert [route["match"] for route in made.routes] == [{"hosts": ["${SITE:-site.invalid}"]}]
+    assert [route["match"] for route in made.routes if "respond" in route] == [{"hosts": ["${SITE:-site.invalid}"]}]
 
 
 def test_old_and_rare_options_of_logs_and_protocols_close_nothing(tmp_path: Path) -> None:
