@@ -5,7 +5,8 @@
 - A setting that all routes of a listener share becomes a setting of the listener.
 """
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Iterator
 from itertools import combinations
 from typing import Final
 
@@ -31,6 +32,8 @@ from balancer.migration.units import present
 from balancer.migration.yaml_text import flow
 
 _LOCAL: Final = ("127.", "[::1]")
+_HOST_FIELD: Final = re.compile(r"(?i)^([^/]*//[\w.-]*)\{header\.host\}")
+_ENDS_HOST: Final = re.compile(r"[^/]*//[^/]*[.:-]\{(?!host\}|port\})[^}]*\}(?:/|$|\{(?:path|target)\})")
 _NO_CERTIFICATE: Final = "no-certificate"
 
 
@@ -39,6 +42,7 @@ def arrange(plan: Plan) -> list[Rule]:
     choose_protocols(plan)
     for listener in plan.listeners:
         possible = [rule for rule in listener.rules if not _never_matches(rule.match)]
+        possible = [each for rule in possible for each in _with_valid_host(rule, plan)]
         listener.rules = without_repetitions(_with_bare_prefixes(possible))
         disable_hidden(listener.rules)
     _share_ports(plan)
@@ -70,6 +74,26 @@ def _never_matches(match: Match) -> bool:
         or any(apart(*pair) for pair in combinations([each for each in paths if given(each)], 2))
         or (bool(match.any) and all(_never_matches(each) or apart(own, each) for each in match.any))
     )
+
+
+def _with_valid_host(rule: Rule, plan: Plan) -> Iterator[Rule]:
+    """Replace the Host field in the host of a redirect, where its colon would be escaped.
+
+    Requests whose field has a port get a rule of their own. Other values cannot end a host, so they get a note.
+    """
+    redirect = rule.action.get("redirect")
+    to = redirect.get("to", "") if isinstance(redirect, dict) else ""
+    if not _HOST_FIELD.match(to):
+        if _ENDS_HOST.match(to):
+            advice = "a value cannot end the host of a redirect; write a redirect for each host"
+            plan.omit(rule.place or Place(plan.product, 0), advice, Loss.BROKEN)
+        yield rule
+        return
+    with_port = both(rule.match, Match(values_regex={"{header.Host}": ".*:[0-9]+"}))
+    for match, host in ((with_port, "{host}:{port}"), (rule.match, "{host}")):
+        made = rule.copy(match)
+        made.action["redirect"]["to"] = _HOST_FIELD.sub(rf"\1{host}", to)
+        yield made
 
 
 def _texts(value: object) -> set[object]:

@@ -83,6 +83,8 @@ def pools(section: Section, tls: TlsReader, port: int, plan: Plan, *, tcp: bool,
         if settings.pop("proxy_protocol", None):
             plan.omit(section.place, NO_PROXY_HEADER, Loss.BROKEN)
     settings |= _timeouts(section, backends, plan, tcp=tcp) | _retry(section, plan, tcp=tcp)
+    if any("backup" in each for each in backends) and (retry := section.last("retry-on")) and retry.args != ["none"]:
+        plan.omit(retry.place, "a request that failed at all other servers also goes to the backups")
     place = section.place
     if section.kind == "listen":  # the section also becomes a listener
         place = replace(place, text=f"servers of {place.text}")

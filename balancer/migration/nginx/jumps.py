@@ -239,8 +239,8 @@ class _Jumps:
             self._plan.omit(place, f"instead of a missing file with an extension, {page} gets the fields of files")
         if files.get("index") != []:
             self._plan.omit(place, f"the start pages of folders get the fields of {page}")
-        if access != _access(rule):
-            files.pop("fallback_file", None)
+        if access != _access(rule) and files.pop("fallback_file", None):
+            self._plan.omit(place, "requests for a missing file with an extension get 404", Loss.BROKEN)
         return [own_page, made]
 
     def _with_index(self, rule: Rule, before: list[Rule]) -> Iterator[Rule]:

@@ -56,6 +56,7 @@ NGINX = (
     r"location ~ ^.*/([a-z]+)/([a-z]+) { proxy_pass http://APP/$2/$1; }",
     r"rewrite ([a-z]+)\.html$ /pages/$1 redirect;",
     "rewrite ^/(.*)$ https://other.example/old-$1 redirect;",
+    "return 302 https://www.$http_host$request_uri;",
     "return 301 https://$host$request_uri;",
     "return 301 https://other.example:8443$request_uri;",
     r"rewrite ^/u/(\d+) /users/$1 permanent;",
@@ -79,6 +80,7 @@ HAPROXY = (
     "set-path %[path,regsub(^/api/?,/)]",
     "set-path %[path,regsub(^/api/,/,i)]",
     "set-path %[path,regsub(.html$,.php)]",
+    "redirect prefix https://www.%[hdr(host)]",
     "redirect scheme https code 301",
     "redirect prefix https://other.example code 302 drop-query",
     "redirect prefix / code 301 drop-query append-slash if { path_beg /u }",
@@ -99,11 +101,12 @@ def _file(product: str, around: Surroundings) -> tuple[str, list[Site]]:
     else:
         parts = [f"backend s{at}\n http-request {each}\n server a APP\n" for at, each in enumerate(HAPROXY)]
         start = f"defaults\n mode http\nfrontend web\n bind {bind}\n"
-        start += "".join(f" use_backend s{at} if {{ hdr(host) s{at}.example }}\n" for at in range(len(parts)))
+        start += "".join(f" use_backend s{at} if {{ hdr_beg(host) s{at}. }}\n" for at in range(len(parts)))
     parts = [each.replace("APP", f"127.0.0.1:{around.ports[0]}").replace("PAGES", f"{folder}/pages") for each in parts]
     # The judge tells 301 from 308 only for other methods than GET.
     requests = (*(Asked(target, NEAR) for target in TARGETS), Asked("/u/7", NEAR, "POST"))
     sites = [Site(f"s{at}.example", (each,), requests) for at, each in enumerate(parts)]
+    sites += [Site(f"{site.host}:8080", site.parts, requests) for site in sites if "//www." in site.parts[0]]
     return start + "".join(parts) + "}" * (product == "nginx"), sites
 
 

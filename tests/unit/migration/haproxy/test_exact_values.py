@@ -36,10 +36,12 @@ def test_a_check_has_the_defaults_of_haproxy(tmp_path: Path, lines: str, check: 
     assert site(lines, tmp_path).pools["web"]["health_check"] == check
 
 
-@pytest.mark.parametrize(("port", "host"), [(80, "{host}"), (8080, "{header.Host}")])
-def test_a_redirect_keeps_its_status_and_its_port(tmp_path: Path, port: int, host: str) -> None:
+@pytest.mark.parametrize(("port", "hosts"), [(80, ["{host}"]), (8080, ["{host}:{port}", "{host}"])])
+def test_a_redirect_keeps_its_status_and_its_port(tmp_path: Path, port: int, hosts: list[str]) -> None:
     made = site(f"bind :{port};{TLS};redirect scheme https code 301 unless {{ ssl_fc }}", tmp_path)
-    assert made.routes[-1]["redirect"] == {"to": f"https://{host}{{target}}", "status": "301"}
+    assert [route["redirect"] for route in made.routes[1:]] == [
+        {"to": f"https://{host}{{target}}", "status": "301"} for host in hosts
+    ]
 
 
 def test_append_slash_appends_no_second_slash(tmp_path: Path) -> None:
@@ -102,6 +104,8 @@ def test_a_frontend_with_statistics_keeps_its_monitor(tmp_path: Path) -> None:
         ("option http-server-close", "are reused"),
         ("hash-type map-based", "`hash-type`"),
         ("stats auth a:b", "without this login"),
+        ("http-request redirect prefix https://www.%[hdr(x-site)]", "cannot end the host"),
+        ("retry-on 503;server b b:1 backup", "also goes to the backups"),
         ("stick on src", "nothing expires"),
         ("http-request deny if HTTP_1.0", "count as HTTP/1.1"),
         ("http-request deny if { hdr_end(host) a.example }", "its subdomains"),
