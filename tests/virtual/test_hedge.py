@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from balancer.balancing.hedge_delay import FIRST_TIMES
+from balancer.balancing.hedge_delay import FIRST_TIMES, RISE
 from tests.support.clients.frame_client import FrameClient, reset
 from tests.support.daemons.scripted import request
 from tests.support.virtual.backends import HOLD, RESET, Reply, Served
@@ -355,3 +355,30 @@ def test_hedge_on_copies_requests_only_after_it_has_learned_the_usual_time(virtu
     call = virtual.begin()
     pool.race(0.3)[1].answer(GOOD)
     assert call.wait().body == b"good"
+
+
+@pytest.mark.parametrize(("status", "delay"), [(404, DELAY * RISE), (429, DELAY)])
+def test_a_late_4xx_raises_the_learned_time_unless_it_is_a_refusal(
+    virtual: VirtualDaemon, pool: Pool, status: int, delay: float
+) -> None:
+    pool.start(hedge="on", backends="10.0.0.1:80, 10.0.0.2:80, 10.0.0.3:80")
+    for _ in range(FIRST_TIMES):
+        virtual.begin()
+        virtual.advance(DELAY)
+        pool.next().answer()
+    virtual.begin()
+    first, copy = pool.race()
+    first.answer(Reply(status))
+    copy.answer(GOOD)
+    virtual.begin()
+    pool.race(delay)[0].answer()
+
+
+def test_the_log_has_the_time_that_the_backend_took_for_a_held_response(virtual: VirtualDaemon, pool: Pool) -> None:
+    pool.start()
+    virtual.begin()
+    first, copy = pool.race()
+    first.answer(GONE)
+    virtual.advance(1)
+    copy.reset()
+    assert virtual.logged(status=404)["first_byte_ms"] == pytest.approx(1000 * DELAY, abs=2)

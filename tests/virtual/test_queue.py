@@ -101,6 +101,17 @@ def test_queued_requests_of_disconnected_clients_reach_no_backend(virtual: Virtu
     assert serve(backend, 2) == ["first", "stays"]
 
 
+def test_a_request_that_has_left_the_queue_delays_no_request_of_another_worker(virtual: VirtualDaemon) -> None:
+    backend, client = occupied(virtual), virtual.connect(worker=2)
+    leaves = virtual.begin("/left", worker=1)
+    virtual.advance(APART)
+    leaves.leave()
+    with virtual.paused(0):  # so that worker 1 gets no time to correct what it has published
+        backend.held.pop().answer()
+        client.send(request("/next"))
+    assert (backend.targets, virtual.metric("balancer_queued_total")) == (["/first", "/next"], 1)
+
+
 def test_a_queued_tcp_connection_that_was_reset_without_data_reaches_no_backend(virtual: VirtualDaemon) -> None:
     backend = occupied(virtual, listener="tcp")
     leaves = virtual.connect("tcp")

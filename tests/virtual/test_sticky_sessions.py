@@ -65,6 +65,22 @@ def test_a_forged_cookie_is_ignored_and_replaced(virtual: VirtualDaemon) -> None
         assert {cookie_of(virtual.ask("/", f"{name}={value}", worker=0)) for _ in range(4)} == valid, value
 
 
+def test_a_client_with_two_cookies_gets_no_third_if_one_names_the_backend_that_serves(virtual: VirtualDaemon) -> None:
+    site = start(virtual)
+    old, new = session_at(virtual, "a"), session_at(virtual, "b")
+    site.change("a", state="drain")
+    answer = virtual.ask("/", old + new.replace("Cookie:", ";"))
+    assert (answer.body, answer.all("set-cookie")) == (b"b", [])
+
+
+def test_a_backend_that_was_removed_during_a_request_begins_no_session(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, "sticky: cookie")
+    site.backends[1].reply = Reply(after=1)
+    [running] = (call for call in (virtual.begin(), virtual.begin()) if not call.done)
+    site.reload(1, "sticky: cookie")
+    assert (running.wait().status, running.wait().all("set-cookie")) == (200, [])
+
+
 def test_a_websocket_reaches_the_backend_at_which_polling_began(virtual: VirtualDaemon) -> None:
     """Socket.IO depends on this."""
     site = start(virtual)

@@ -74,3 +74,22 @@ def test_the_floor_corrects_a_usual_time_that_was_learned_in_the_overload():
     rounds = Rounds(usual=0.3, patience=0.5)
     limit = rounds.run(0.2, answered=4, latency=0.05)
     assert FLOOR < rounds.run(0.5, answered=10, latency=0.3) < limit
+
+
+def test_a_step_of_the_search_keeps_saturated_backends_within_a_third_of_the_patience():
+    assert Rounds(usual=0.1, patience=0.9).run(1.0, answered=10, latency=0.1) == pytest.approx(3.0)
+
+
+def test_the_served_rate_leaves_out_the_rounds_of_the_search():
+    rounds = Rounds(usual=0.05, patience=1.0)
+    rounds.run(1.0, answered=20, latency=0.05)
+    rounds.run(1.0, answered=30, latency=0.2)
+    rounds.run(0.5, answered=20, latency=0.1)
+    assert rounds.controller.served == 40
+
+
+def test_the_limit_does_not_grow_in_a_round_in_which_no_request_has_waited():
+    rounds = Rounds(usual=0.05, patience=1.0)
+    limit = rounds.run(0.5, answered=20, latency=0.05)
+    rounds.controller.look(Counts(40, 40, 0, 2.0), 1.0, backends=1, waits=False)
+    assert rounds.controller.limit == limit
