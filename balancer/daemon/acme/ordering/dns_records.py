@@ -29,6 +29,7 @@ from balancer.daemon.acme.ordering import dns_lookups
 
 CALL_WITHIN: Final = 60.0
 """The maximum number of seconds to create or remove a record. dns-lexicon itself would wait for ever."""
+_ALARM_EVERY: Final = 1.0  # Python drops an exception that is raised in a finalizer, so one alarm is not enough
 _ANSWER_MAX: Final = 300  # characters of a provider's answer in a reason
 
 
@@ -165,7 +166,7 @@ def _time_limit(seconds: float) -> Iterator[None]:
         raise _Overdue
 
     handler = signal.signal(signal.SIGALRM, expire)
-    timer = signal.setitimer(signal.ITIMER_REAL, seconds)
+    timer = signal.setitimer(signal.ITIMER_REAL, seconds, _ALARM_EVERY)
     try:
         yield
     finally:

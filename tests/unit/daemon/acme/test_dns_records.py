@@ -6,6 +6,7 @@ import re
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import import_module
 from pathlib import Path
@@ -165,6 +166,14 @@ def test_a_provider_that_hangs_is_interrupted(api: Api, monkeypatch: pytest.Monk
         for step in (record.create, record.remove):  # the record may exist, so a failed removal counts
             with pytest.raises(RecordError, match=r"no answer within 0\.3 s"):
                 step()
+
+
+def test_the_time_limit_holds_if_its_first_exception_is_lost() -> None:
+    never = threading.Event()
+    with pytest.raises(dns_records._Overdue), dns_records._time_limit(0.01):
+        with suppress(dns_records._Overdue):
+            never.wait(60)
+        never.wait(60)
 
 
 def test_only_name_servers_that_deny_the_record_fail_the_order(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
