@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from balancer.migration.names import unique
 from balancer.migration.plan import Listener, Match, Plan, Rule
-from balancer.migration.units import duration, seconds
+from balancer.migration.units import at_most, duration, seconds
 
 NO_PROXY_HEADER: Final = (
     "clients share the connections for HTTP/2, so these have no PROXY header; let the backends read X-Forwarded-For"
@@ -34,7 +34,7 @@ def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", 
     is_on = listener.secure if wanted is None else wanted
     limits: dict[str, Any] = {}
     if streams.isdecimal() and int(streams):
-        limits["max_streams"] = min(int(streams), _STREAMS_MAX)
+        limits["max_streams"] = at_most(int(streams), _STREAMS_MAX)
     if time := seconds(age):
         limits["max_age"] = duration(time, least=1)
     if is_on and limits:

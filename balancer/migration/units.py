@@ -1,5 +1,9 @@
-"""Converts durations, sizes and settings of other products into the form of our configuration."""
+"""Converts durations, sizes and settings of other products into the form of our configuration.
 
+A value that is clamped to the range of its key keeps the original as `wanted`, so that the writer can note it.
+"""
+
+import math
 import re
 from typing import Any, Final
 
@@ -7,6 +11,30 @@ _SHORT: Final = {"us": 1e-6, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600}
 _SECONDS: Final = {**_SHORT, "d": 86400, "w": 604800, "M": 2592000, "y": 31536000}
 _FACTORS: Final = ("", "k", "m", "g", "t")  # powers of 1024
 _PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)([a-zA-Z]*)")
+
+
+class ClampedText(str):
+    wanted: str
+
+
+class ClampedNumber(int):
+    wanted: str
+
+
+def at_most(value: int, most: int) -> int:
+    if value <= most:
+        return value
+    made = ClampedNumber(most)
+    made.wanted = str(value)
+    return made
+
+
+def _clamped(text: str, wanted: str) -> str:
+    if text == wanted:
+        return text
+    made = ClampedText(text)
+    made.wanted = wanted
+    return made
 
 
 def present(**settings: Any) -> dict[str, Any]:
@@ -31,7 +59,12 @@ def seconds(text: str, unit: str = "s") -> float | None:
 
 def duration(value: float, least: float = 0.001, most: float = 86400) -> str:
     """Return a duration in the form of our configuration, limited to the range from `least` to `most`."""
-    value = min(max(value, least), most)
+    return _clamped(_duration(min(max(value, least), most)), _duration(value))
+
+
+def _duration(value: float) -> str:
+    if value == math.inf:
+        return "no limit"
     for size, unit in ((3600, "h"), (60, "m")):
         if value >= size and value % size == 0:
             return f"{int(value // size)}{unit}"
@@ -44,8 +77,10 @@ def size(text: str) -> int | None:
     return int(float(found[1]) * 1024 ** _FACTORS.index(found[2])) if found is not None else None
 
 
-def byte_size(value: int) -> str:
+def byte_size(value: int, most: int | None = None) -> str:
     """Return a number of bytes in the form of our configuration."""
+    if most is not None and value > most:
+        return _clamped(byte_size(most), byte_size(value))
     power = 0
     while value and value % 1024 == 0 and power < len(_FACTORS) - 1:
         value, power = value // 1024, power + 1

@@ -20,6 +20,7 @@ from balancer.migration.plan import Edits, Listener, Match, MigrationError, Part
 from balancer.migration.repairs import Sections, repair
 from balancer.migration.request_ids import replace_request_ids
 from balancer.migration.shared_fields import share_fields
+from balancer.migration.units import ClampedNumber, ClampedText
 from balancer.migration.variables import filled, readable
 from balancer.migration.yaml_text import entry, item
 
@@ -46,7 +47,21 @@ def write(plan: Plan, environ: Mapping[str, str]) -> str:
     if not sections["listeners"] or not (not plan.listeners or sections["routes"] or "containers" in plan.settings):
         reason = f" ({min(reversed(plan.omissions), key=lambda each: each.loss)})" if plan.omissions else ""
         raise MigrationError(f"{plan.source}: nothing is left to import{reason}")
+    parts = {f"{key}.{name}": part.settings for key in sections for name, part in sections[key].items()}
+    for path, value in (plan.settings | parts).items():
+        _note_clamped(path, value, plan)
     return _text(sections, plan, Comments(sections, plan))
+
+
+def _note_clamped(path: str, value: object, plan: Plan) -> None:
+    if isinstance(value, ClampedText | ClampedNumber):
+        plan.remark(f"`{path}` is {value}, the nearest possible value. {plan.product} has {value.wanted}.")
+    elif isinstance(value, dict):
+        for key, inner in value.items():
+            _note_clamped(f"{path}.{key}", inner, plan)
+    elif isinstance(value, list):
+        for index, inner in enumerate(value):
+            _note_clamped(f"{path}[{index}]", inner, plan)
 
 
 def _sections(plan: Plan) -> Sections:

@@ -12,7 +12,7 @@ from balancer.migration.http2 import NO_PROXY_HEADER
 from balancer.migration.names import of_backend, unique
 from balancer.migration.plan import Loss, Plan, Pool, Rule
 from balancer.migration.stickiness import of_caddy
-from balancer.migration.units import byte_size, duration, seconds
+from balancer.migration.units import at_most, byte_size, duration, seconds
 from balancer.migration.variables import REFERENCE, filled, has_reference, with_port
 from balancer.migration.words import flag, use
 
@@ -129,7 +129,7 @@ class Proxies:
             _setting(line, settings)
         elif name == "lb_retries" and (retries := _number(line)):
             settings["retry"] = {
-                "attempts": min(retries + 1, _ATTEMPTS_MAX),
+                "attempts": at_most(retries + 1, _ATTEMPTS_MAX),
                 "when": ["connect_failure", "reset", "timeout"],
             }
             self._plan.remark(_REPEATS)

@@ -6,7 +6,7 @@ from typing import Any, Final
 from balancer.migration.haproxy.options import Options, number
 from balancer.migration.haproxy.sections import Line, Section, milliseconds
 from balancer.migration.plan import Plan
-from balancer.migration.units import duration, present
+from balancer.migration.units import at_most, duration, present
 from balancer.migration.words import use
 
 OF_SERVERS: Final = ("inter", "fastinter", "rise", "fall", "on-marked-down")
@@ -35,7 +35,7 @@ def health_check(section: Section, server: Options, plan: Plan) -> dict[str, Any
     ours = {"healthy_after": 1 if "role" in made else 2, "unhealthy_after": 3}
     for word, key, usual in (("rise", "healthy_after", 2), ("fall", "unhealthy_after", 3)):
         if (count := server.parsed(word, number) or usual) != ours[key]:
-            made[key] = min(count, 100)
+            made[key] = at_most(count, 100)
     return made
 
 

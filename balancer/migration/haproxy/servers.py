@@ -1,5 +1,6 @@
 """Converts backends of HAProxy into pools (its manual, sections 4.2 and 5.2)."""
 
+import math
 import re
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from balancer.migration.http2 import NO_PROXY_HEADER
 from balancer.migration.names import clean
 from balancer.migration.plan import Loss, Plan, Pool
 from balancer.migration.stickiness import of_haproxy
-from balancer.migration.units import duration, present
+from balancer.migration.units import at_most, duration, present
 from balancer.migration.variables import filled, has_reference, with_port
 from balancer.migration.words import flag, use
 
@@ -218,7 +219,7 @@ def _connections(
         if time := words.parsed("slowstart", milliseconds):
             made["slow_start"] = duration(time)
         if (failures := words.parsed("error-limit", number)) and "observe" in words:
-            made["outlier_detection"] = {"consecutive_failures": min(failures, 1000)}
+            made["outlier_detection"] = {"consecutive_failures": at_most(failures, 1000)}
     if section.choice(["http-reuse"], "never", "safe", "aggressive", "always") == "never" and not tcp:
         made["keepalive"] = {"max_idle": "off"}
     return made
@@ -293,8 +294,8 @@ def _timeouts(section: Section, backends: list[dict[str, Any]], plan: Plan, *, t
         tunnel = max(answer, 3600)
         if tcp and answer < 3600:
             plan.remark("`timeout server` closes quiet TCP connections. Here they stay for an hour (`tunnel_idle`).")
-    queue = queue or connect  # as in HAProxy
-    waits = queue not in (0, 5) and any("max_connections" in each for each in backends)
+    queue = queue or connect or math.inf  # as in HAProxy
+    waits = queue != 5 and any("max_connections" in each for each in backends)
     return present(
         timeouts=present(connect=connect and duration(connect, most=600), first_byte=answers, body_idle=answers),
         tunnel_idle=tunnel != 3600 and duration(tunnel, most=2592000) if tunnel else "off",
@@ -312,4 +313,4 @@ def _retry(section: Section, plan: Plan, *, tcp: bool) -> dict[str, Any]:
     if set(when) - {"connect_failure"}:
         retries = retries or _RETRIES
         plan.remark("`retry-on` also repeats POST. Here only routes with `retry_non_idempotent: true` do.")
-    return present(retry=present(attempts=retries and min(retries + 1, 10), when=when))
+    return present(retry=present(attempts=retries and at_most(retries + 1, 10), when=when))

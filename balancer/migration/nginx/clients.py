@@ -52,8 +52,8 @@ def limit_clients(listener: Listener, servers: list[Scope], plan: Plan) -> None:
         if len(words) == 2 and (count := whole_number(words[0])) and (line := size(words[1])):
             use(*words)
             limits |= present(
-                uri_bytes=line > _URI_BYTES and byte_size(min(line, _BYTES_MAX)),
-                head_bytes=count * line > _HEAD_BYTES and byte_size(min(count * line, _BYTES_MAX)),
+                uri_bytes=line > _URI_BYTES and byte_size(line, _BYTES_MAX),
+                head_bytes=count * line > _HEAD_BYTES and byte_size(count * line, _BYTES_MAX),
             )
     listener.settings |= present(timeouts=timeouts, limits=limits)
 

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from balancer.migration.nginx.blocks import Directive, Scope, number, parsed_option, whole_number
 from balancer.migration.plan import Plan
-from balancer.migration.units import duration, present, seconds
+from balancer.migration.units import at_most, duration, present, seconds
 from balancer.migration.words import flag, option, use
 
 _FAILURES: Final = {"error": ("connect_failure", "reset"), "timeout": ("timeout",), "invalid_header": ("reset",)}
@@ -27,7 +27,7 @@ def retry(scope: Scope, prefix: str) -> dict[str, Any] | str:
             when.append(int(use(word).removeprefix("http_")))
     if flag(words, "off") or tries == 1:
         return "off"
-    return present(attempts=tries and min(tries, _ATTEMPTS_MAX), when=[*dict.fromkeys(when)])
+    return present(attempts=tries and at_most(tries, _ATTEMPTS_MAX), when=[*dict.fromkeys(when)])
 
 
 def once_per_server(written: dict[str, Any] | str, backends: list[Any], plan: Plan) -> dict[str, Any] | str:
@@ -47,7 +47,7 @@ def once_per_server(written: dict[str, Any] | str, backends: list[Any], plan: Pl
             "request again, unlike in nginx. `when: [connect_failure]` prevents this."
         )
     made = {**written, "when": written.get("when", [*_FAILURES["error"], *_FAILURES["timeout"]])}
-    return made | present(attempts=is_counted and min(made.get("attempts", 0), len(addresses)))
+    return made | present(attempts=is_counted and min(len(addresses), made.get("attempts", 0)))
 
 
 def repeats_all_methods(scope: Scope, prefix: str) -> bool:
@@ -72,7 +72,7 @@ def ejection(servers: list[Directive], plan: Plan) -> dict[str, Any]:
                 plan.omit(each.place, f"all backends of a pool get the `{name}` of the first one that has it")
     failures, time, start = (found.get(name) for name in ("max_fails", "fail_timeout", "slow_start"))
     detection = present(
-        consecutive_failures=failures and min(int(failures), 1000),
+        consecutive_failures=failures and at_most(int(failures), 1000),
         base_ejection=time and duration(time, least=0.01),
         max_ejection=time and time > _EJECTION_MAX and duration(time),
     )

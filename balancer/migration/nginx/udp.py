@@ -6,7 +6,7 @@ from balancer.config.schema.udp import RADIUS_PORTS
 from balancer.migration.nginx.blocks import Scope, whole_number
 from balancer.migration.nginx.failures import retry
 from balancer.migration.plan import Loss, Plan
-from balancer.migration.units import duration, present, seconds
+from balancer.migration.units import at_most, duration, present, seconds
 from balancer.migration.words import use
 
 _TIMEOUT: Final = 600  # the default of `proxy_timeout`, in seconds
@@ -51,7 +51,7 @@ def forwarding(pool: str, bind: list[str], scope: Scope, plan: Plan) -> dict[str
             plan.omit(scope.all("proxy_protocol")[0].place, advice, Loss.BROKEN)
     # Without `proxy_timeout`, a lost query would keep its socket for 10 minutes.
     idle = scope.parsed("proxy_timeout", seconds) or (0 if mode == "query" else _TIMEOUT)
-    answers = min(responses, _ANSWERS_MAX) if mode == "query" and responses and responses > 1 else 0
+    answers = at_most(responses, _ANSWERS_MAX) if mode == "query" and responses and responses > 1 else 0
     return present(pool=pool, mode=mode, answers=answers, idle=idle and duration(idle, least=1))
 
 

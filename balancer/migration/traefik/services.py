@@ -69,7 +69,7 @@ def _mirrors(settings: Settings) -> list[dict[str, Any]]:
     if settings.get("mirroring.mirrorbody", "").lower() == "false":
         shared["body"] = False
     if (size := settings.get("mirroring.maxbodysize", "")).isdecimal():
-        shared["max_body"] = byte_size(min(max(int(size), 1), _COPIED_MAX))
+        shared["max_body"] = byte_size(max(int(size), 1), _COPIED_MAX)
     mirrors = [each for each in _listed(settings, "mirroring.mirrors[") if each.get("percent", "0") != "0"]
     return [
         {"pool": each.get("name", "").removesuffix("@file"), "share": f"{each['percent']}%", **shared}

@@ -128,6 +128,7 @@ listen shop
 """
     )
     assert made.pools["shop"] == {
+        "queue_timeout": "1h",
         "sticky": {"cookie": "SRV"},
         "strategy": "least_connections",
         "backends": [
