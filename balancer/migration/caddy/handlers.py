@@ -40,6 +40,7 @@ from balancer.migration.caddy.logins import (
     leads_to_login,
 )
 from balancer.migration.caddy.proxy import Proxies
+from balancer.migration.caddy.rate_limits import limit_rates
 from balancer.migration.logins import UnsupportedLoginError, refusal
 from balancer.migration.matching import apart, both, change_when, covers, having
 from balancer.migration.path_changes import PathChange
@@ -165,6 +166,11 @@ class Handlers:
 
     def _apply(self, each: Directive, match: Match, rules: list[Rule], outer: Match, scope: Scope) -> None:
         """Apply the change of `each` to `rules`. `match` is the condition of `each`, and `outer` that of its block."""
+        if (
+            each.name == "rate_limit" and each.block and not _split(each)[1]
+        ):  # other modules of this name take arguments
+            limit_rates(each, match, rules, self._plan, secure=self._secure)
+            return
         page = "".join(each.args[-1:]).partition("?")[0] if each.name == "try_files" else ""
         if page.startswith("/") and any(guards_page(rule, page) for rule in rules):
             self._plan.omit(each.place, f"missing files get 404, because {page} is protected", Loss.BROKEN)

@@ -40,7 +40,7 @@ def ignore_case(rules: list[Rule], plan: Plan) -> None:
 
 def guards_page(rule: Rule, page: str) -> bool:
     """Whether the rule protects the path `page`, and applies only to certain paths."""
-    return bool(guard(rule).keys() - {"files"}) and at_path(rule.match, page) not in (None, rule.match)
+    return bool(guard(rule).keys() - {"files", "rate_limits"}) and at_path(rule.match, page) not in (None, rule.match)
 
 
 def guard(rule: Rule) -> dict[str, Any]:
@@ -51,7 +51,7 @@ def guard(rule: Rule) -> dict[str, Any]:
     if rule.to_https or answer.get("status", 200) >= 400 or leads_to_login(redirect.get("to", "")) or of_clients:
         return {"refused": True}
     only_files = {"files": True} if files and "pool" not in rule.action and "fallback_file" not in files else {}
-    return only_files | {key: rule.settings[key] for key in ACCESS if key in rule.settings}
+    return only_files | {key: rule.settings[key] for key in (*ACCESS, "rate_limits") if key in rule.settings}
 
 
 def _in_any_case(match: Match) -> Match:
