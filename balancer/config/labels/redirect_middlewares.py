@@ -52,7 +52,7 @@ def redirect_regex(draft: Draft, name: str, options: Options) -> None:
     if in_path:
         pattern, to = f"^(https?://[^/]+.*?){pattern}", "{1}" + to
     url = "{scheme}://{host}" + _target(draft, name)
-    unchanged = _unchanged(pattern, to, url)
+    unchanged = _unchanged(pattern, to, url) or _fixed_target(pattern, to, url)
     if to.startswith("{1}://") and re.match(r"\^?\((?:https\?|http\|https|https\|http)\)", pattern):
         to = to.replace("{1}", "{scheme}", 1)
     elif to.startswith("{1}"):
@@ -103,6 +103,15 @@ def _unchanged(pattern: str, to: str, url: str) -> list[Conditions]:
             found.append({"values_regex": {url: regex}, **others})
         earlier.append(regex)
     return found
+
+
+def _fixed_target(pattern: str, to: str, url: str) -> list[Conditions]:
+    """Return the condition for a target without groups, which the pattern may match, too.
+
+    The pattern is not tried on it, because it is not checked yet and could take very long.
+    """
+    takes_rest = re.search(r"(?:\$|\.[*+]\)?)$", pattern) is not None
+    return [{"values_regex": {url: re.escape(to)}}] if takes_rest and re.fullmatch(r"https?://[^{/]+/[^{]*", to) else []
 
 
 def _table(draft: Draft, name: str, table: Section) -> str:

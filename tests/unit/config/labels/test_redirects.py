@@ -29,6 +29,7 @@ def redirect(pattern: str, to: str) -> Draft:
         (r"^https?:\/\/(www\.)?(.+)", "https://www.${2}", "https://www.a.org/"),
         (r"^https?://(www.)?a.org/(.*)", "https://a.org/$2", "https://a.org/"),
         (r"^https?://(.*)", "https://b.$1", ""),
+        (r"^https?://[^/]+/.*", "https://a.org/", "https://a.org/"),
     ],
 )
 def test_a_url_is_not_redirected_to_itself(pattern: str, to: str, served: str) -> None:
