@@ -24,7 +24,15 @@ OTHER_DEFAULTS: Final = {
     "HAProxy": "Other defaults differ from HAProxy: clients can use HTTP/2 with TLS, and a request ends if its client "
     "leaves. Idle clients stay for 75 s, and quiet WebSockets for an hour. Conditions ignore the port and case of a "
     "host. Checks use HTTP/1.1 with Host. A failed connection is retried at another server. Logs are JSON on stdout.",
+    "Caddy": "Other defaults differ from Caddy: there is no HTTP/3, idle clients stay for 75 s, and backends get "
+    "requests in turn. A failed connection is retried.",
+    "Traefik": "Other defaults differ from Traefik: backends get `//` in a path and `;` in a query unchanged, and no "
+    "X-Forwarded-Server. Idle clients stay for 75 s. A failed connection is retried.",
 }
+_PAGES: Final = (
+    "A listing has at most 5,000 names or 1 MiB per page. Programs such as rclone and lftp read only the first page, "
+    "and miss the other files without an error."
+)
 _COMPRESSION: Final = (
     "`compress` also offers zstd and br, at fixed levels. By default it takes all usual types of text, from 1 KiB."
 )
@@ -38,8 +46,11 @@ def write_defaults(plan: Plan, routes: list[Rule]) -> None:
         plan.remark(STRICTER)
     if plan.listeners and plan.product in OTHER_DEFAULTS:
         plan.remark(OTHER_DEFAULTS[plan.product])
-        if any("compress" in each.settings for group in (plan.listeners, routes) for each in group):
-            plan.remark(_COMPRESSION)
+    if any("listing" in rule.action.get("files", ()) for rule in routes):
+        plan.remark(_PAGES)
+    compresses = any("compress" in each.settings for group in (plan.listeners, routes) for each in group)
+    if compresses and plan.product in ("nginx", "HAProxy"):
+        plan.remark(_COMPRESSION)
     if plan.product == "nginx" and any("files" in rule.action for rule in routes):
         plan.remark("A folder without an index counts as a missing file. One with an index is redirected to its slash.")
     if plan.product not in _BODY_IDLE:

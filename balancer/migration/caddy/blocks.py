@@ -184,8 +184,8 @@ def use_all(*directives: Directive) -> None:
 def with_values(text: str) -> tuple[str, list[str]]:
     """Return `text` with our placeholders, and the placeholders that have no counterpart."""
     text = text.replace("{query}", "{http.request.uri.query}")  # ours has the question mark
-    made, unknown = translated(text.replace("$", "$$"))  # for Caddy, $host is a text
-    made = made.replace("$$", "$")
+    made, unknown = translated(text.replace("$", "$$").replace("%[", "%[]"))  # for Caddy, $host and %[src] are texts
+    made = made.replace("%[]", "%[").replace("$$", "$")
     return made, unknown or [found[0] for found in _PLACEHOLDER.finditer(made) if not is_known(found[1])]
 
 

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from balancer.config.model.acme import public_names
 from balancer.migration.authorities import order_from
-from balancer.migration.caddy.blocks import Directive, note_fixed, read
+from balancer.migration.caddy.blocks import Directive, inside, note_fixed, read
 from balancer.migration.caddy.directives import ordered
 from balancer.migration.caddy.files import complete
 from balancer.migration.caddy.first_version import modernize
@@ -94,6 +94,10 @@ def _plan(global_options: list[Directive], blocks: list[Directive], folder: str)
         ignore_case(listener.rules, plan)
     if any(host.startswith("*.") for each in plan.listeners for rule in each.rules for host in rule.match.hosts):
         plan.remark("In Caddy, *.example.com is not a.b.example.com. Here it is both.")
+    if any(
+        re.search(r"\{(?:http\.request\.)?port\}", word) for each in inside(blocks) for word in (each.name, *each.args)
+    ):
+        plan.remark("In Caddy, {port} is empty if the Host field has no port. Here it is then 80 or 443.")
     join_listeners(plan)
     note_ipv6(plan)
     return plan

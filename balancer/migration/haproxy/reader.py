@@ -312,7 +312,8 @@ class _Reader:
         """
         section, listener = self._backends.get(name), self._others.listener
         if section is None or section.disabled or (section.value("mode") == "tcp" and not self._others.is_stream):
-            self.plan.omit(line.place, f"there is no backend {name} in use for it", Loss.BROKEN)
+            cause = "" if section is None or section.disabled else ": it has `mode tcp`, and the frontend `mode http`"
+            self.plan.omit(line.place, f"there is no backend {name} in use for it{cause}", Loss.BROKEN)
             return [Rule(match, {"respond": {"status": 503}}, place=line.place)]
         pool = self._pool(name, routed=True)
         made = [Rule(Match(), {"pool": pool}, present(fallback=self._spares.get(pool or "")), place=line.place)]

@@ -489,8 +489,12 @@ class Rules:
         use(*words)
         if rule.action == "replace-header":
             return lambda route: route.settings.update(rewrite_responses="https")
-        regsub = _REGSUB.match("".join(words))
-        pattern, to = words if len(words) == 2 else ("(.*)", "".join(words).replace("%[path]", r"\1"))
+        sets_query = rule.action in ("set-uri", "set-pathq")
+        text = "".join(words)
+        # A change of the prefix does the same with and without the query.
+        of_path = re.sub(r"%\[(?:url|pathq)\b", "%[path", text) if sets_query else text
+        regsub = _REGSUB.match(of_path)
+        pattern, to = words if len(words) == 2 else ("(.*)", of_path.replace("%[path]", r"\1"))
         if regsub is not None:
             pattern, to = (each.strip("\"'") for each in regsub.group(1, 2))
             pattern = "(?i)" * ("i" in (regsub[3] or "")) + pattern
@@ -505,6 +509,8 @@ class Rules:
         if rewrite is None:
             self.plan.omit(line.place, "its pattern or its new path has no counterpart", Loss.BROKEN)
             return None
+        if sets_query and of_path == text:
+            self.plan.omit(line.place, "backends still get the client's query")
         if found is not None:
             note_inexact_prefix(pattern, to, prefix, self.plan)
 

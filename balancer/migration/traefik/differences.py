@@ -12,6 +12,10 @@ _REMARKS: Final = {
     r"redirect(?:scheme|regex)\.|headers\.sslredirect=t": (
         "Redirects have the status 308 or 307. Traefik answers GET with 301 or 302, which mean the same for GET."
     ),
+    r"redirectregex\.replacement=.*\$": (
+        "`redirectRegex` sees the URL without its port, so groups do not bring a port into the target. Traefik serves "
+        "a URL that is its own target. Here it can loop, so request one target of each such redirect as a test."
+    ),
     r"headers\.sslredirect=t": "`sslRedirect` redirects as in Traefik 2. Traefik 3 ignores it.",
     r"ratelimit\.average": "Routers with the same `rateLimit` share its count. In Traefik, each has its own.",
     r"loadbalancer\.sticky": "The cookie of `sticky` is always HttpOnly, and with https also Secure.",
@@ -22,6 +26,9 @@ _REMARKS: Final = {
     r"proxyprotocol\.(?:trustedips|insecure=t)": "Peers in `proxy_protocol` must send its header, unlike in Traefik.",
 }
 _OMISSIONS: Final = {
+    r"redirectregex\.regex=.*(?<!\(\?):(?:\(\?:|[(\[])*(?:\d|\\d)": (
+        "the URL has no port here, so a pattern that needs one never redirects; remove the port from it"
+    ),
     r"loadbalancer\.healthcheck\.unhealthyinterval": "it applies only while a backend's state changes",
     r"headers\.sslforcehost=t": "requests with https are not redirected to `sslHost`",
     r"retry\.initialinterval": "retries do not wait this long",

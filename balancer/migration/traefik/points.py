@@ -200,6 +200,23 @@ def _names_in_labels(found: TraefikFiles) -> tuple[list[str], list[str]]:
     return ordered, [name.lower() for call in calls for name in re.findall(r"[\w.-]+", call)]
 
 
+def _note_further_orders(point: Point, found: TraefikFiles, hosts: list[str], plan: Plan) -> None:
+    """Name those of `hosts` for which only the result orders certificates."""
+    routers = [each for each in found["http.routers"].values() if point.serves(each)]
+    rules = [each.settings.get("rule", "") for each in routers if "certresolver" in (point.tls_of(each) or {})]
+    ordered = re.findall(r"[\w.-]+", " ".join(rules).lower())
+    further = [host for host in hosts if host in point.listener.hosts and host not in ordered]
+    if "containers" in plan.settings and (
+        "hosts" not in point.listener.tls["acme"] or set(hosts) - set(point.listener.hosts)
+    ):
+        further.append("any such router in labels")
+    if further:
+        plan.remark(
+            "Routers without `certResolver` also get certificates, so public logs list their hosts: "
+            f"{', '.join(further)}. To prevent this, write only the other names into `tls.acme.hosts`."
+        )
+
+
 def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     """Add Traefik's certificate files to a listener. If Traefik orders certificates, the listener does so too."""
     listener = point.listener
@@ -247,6 +264,8 @@ def _add_certificates(point: Point, found: TraefikFiles, plan: Plan) -> None:
     delays = [acme.get(f"dnschallenge.{key}", "") for key in ("propagation.delaybeforechecks", "delaybeforecheck")]
     dns.wait(names(acme, "dnschallenge.resolvers"), use(*filter(None, delays)))
     order_from(Authority(resolver.place, dns=dns, **known), listener, hosts, domains, plan)
+    if chosen:
+        _note_further_orders(point, found, [host for host in hosts if host not in domains], plan)
     if "containers" in plan.settings and "hosts" in listener.tls["acme"]:
         plan.remark("Only the names in `tls.acme.hosts` get certificates. Add the names of further containers there.")
     use(acme.get("httpchallenge.entrypoint", ""))  # each listener for http answers the challenge

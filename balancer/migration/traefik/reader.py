@@ -100,6 +100,9 @@ def read_traefik(files: SourceFiles, environment: Environment) -> Plan:
     plan.listeners = [point.listener for point in points.values()]
     if "containers" in plan.settings:
         _place_containers(found, points, plan)
+    for name, point in points.items():
+        if "containers" not in plan.settings and point.entry.settings and not point.listener.rules:
+            plan.skip(f"entry point {name}", "no router for HTTP uses it")
     if "containers" in plan.settings:
         routers.check_labels(files.name(files.main))
         _note_priorities(found, plan)
@@ -218,6 +221,8 @@ def _add_containers(found: TraefikFiles, files: SourceFiles, plan: Plan) -> None
         if users := _users(settings.get("basicauth.usersfile", ""), found, files):
             del settings["basicauth.usersfile"]  # labels cannot name such a file
             settings["basicauth.users"] = ",".join([*names(settings, "basicauth.users"), *users])
+        if plugins := [option for option in settings if option.startswith("plugin.")]:
+            settings = {".".join(plugins[0].split(".")[:2]): "true"}  # its options have no use here, and may be secret
         labels |= {f"traefik.http.middlewares.{name}.{option}": value for option, value in settings.items()}
         try:
             if _CHAIN not in settings:

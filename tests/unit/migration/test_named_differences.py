@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.samples.imported import imported
+from tests.support.samples.imported import Result, imported
 
 
 @pytest.mark.parametrize(
@@ -41,3 +41,64 @@ def test_the_differences_of_a_removed_prefix_are_named(tmp_path: Path, change: s
 def test_a_restored_prefix_is_named_for_caddy_too(tmp_path: Path) -> None:
     text = ":80 {\n  handle_path /api/* {\n    reverse_proxy 127.0.0.1:3000\n  }\n}\n"
     assert "gets the removed prefix back, unlike in Caddy" in imported(text, tmp_path, "Caddyfile").remarks
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("nginx.conf", "server { listen 80; root /srv; autoindex on; }"), ("Caddyfile", ":80 {\nfile_server browse\n}")],
+)
+def test_the_pages_of_a_listing_are_named(tmp_path: Path, name: str, text: str) -> None:
+    assert "read only the first page" in imported(text, tmp_path, name).remarks
+
+
+@pytest.mark.parametrize(("action", "sample"), [("set-uri", "url"), ("set-pathq", "pathq"), ("set-uri", "path")])
+def test_a_new_prefix_keeps_the_query(tmp_path: Path, action: str, sample: str) -> None:
+    text = f"listen web\n mode http\n bind :80\n http-request {action} %[{sample},regsub(^/api,/,)]\n server a a:80\n"
+    result = imported(text, tmp_path, "haproxy.cfg")
+    assert result.routes[0]["rewrite"] == {"strip_prefix": "/api"}
+    assert ("still get the client's query" in result.omissions) is (sample == "path")
+
+
+def test_a_backend_in_another_mode_is_named(tmp_path: Path) -> None:
+    text = "frontend web\n mode http\n bind :80\n default_backend b\nbackend b\n mode tcp\n server a a:80\n"
+    assert "it has `mode tcp`" in imported(text, tmp_path, "haproxy.cfg").omissions
+
+
+@pytest.mark.parametrize("value", ["%[src]", "%[other]-%[]-{host}", "{port}"])
+def test_values_of_caddy_keep_their_meaning_or_get_a_note(tmp_path: Path, value: str) -> None:
+    result = imported(f":80 {{\nheader X-A {value}\nrespond ok\n}}", tmp_path, "Caddyfile")
+    assert f"'X-A': '{value}'" in str(result.tree)
+    assert ("{port} is empty" in result.remarks) is (value == "{port}")
+
+
+def of_traefik(folder: Path, http: str, providers: str = "") -> Result:
+    (folder / "routes.yml").write_text(f"http: {{{http}}}\n")
+    own = "entryPoints: {web: {address: ':80'}, secure: {address: ':443'}}\n"
+    own += "certificatesResolvers: {le: {acme: {tlsChallenge: {}}}}\n"
+    return imported(f"{own}providers: {{file: {{filename: routes.yml}}, {providers}}}\n", folder, "traefik.yml")
+
+
+@pytest.mark.parametrize("tls", ["{}", "{certResolver: le}"])
+def test_hosts_that_newly_get_certificates_are_named(tmp_path: Path, tls: str) -> None:
+    routers = ", ".join(
+        f"{name}: {{rule: Host(`{name}.shop.org`), entryPoints: [secure], service: noop@internal, tls: {own}}}"
+        for name, own in (("www", "{certResolver: le}"), ("staff", tls))
+    )
+    result = of_traefik(tmp_path, f"routers: {{{routers}}}")
+    assert ("public logs list their hosts: staff.shop.org. " in result.remarks) is (tls == "{}")
+    assert result.imported.needless["no router for HTTP uses it"] == ["entry point web"]
+    assert "`//` in a path" in str(result.imported.remarks)
+
+
+@pytest.mark.parametrize("host", ["a:8080", r"a:\d+", "a:([0-9]+)", "a:(?:80|81)", "(?:1a|b)"])
+def test_the_limits_of_a_redirect_by_pattern_are_named(tmp_path: Path, host: str) -> None:
+    redirect = f"regex: '^http://{host}/(.*)', replacement: 'http://b/$1'"
+    result = of_traefik(tmp_path, f"middlewares: {{m: {{redirectRegex: {{{redirect}}}}}}}", "docker: {}")
+    assert "it can loop" in result.remarks
+    assert ("has no port here" in result.omissions) is host.startswith("a:")
+
+
+def test_the_secrets_of_a_plugin_are_not_copied(tmp_path: Path) -> None:
+    result = of_traefik(tmp_path, "middlewares: {m: {plugin: {bouncer: {key: hunter2}}}}", "docker: {}")
+    assert result.tree["containers"]["file_labels"] == {"traefik.http.middlewares.m.plugin.bouncer": "true"}
+    assert "answer with 403" in result.omissions
