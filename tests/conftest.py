@@ -121,11 +121,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Four processes where all tests run: many of them wait more than they compute.
+    """Default tests compute, and those of `ci` wait more than they compute. Each process collects all tests.
 
     None where the command line names tests, and in the full tier, whose loads need the machine for themselves.
     """
-    return 0 if _names_tests(config) or config.option.markexpr not in {_DEFAULT, "ci", "not full"} else 4
+    cores = min(len(os.sched_getaffinity(0)), 6)
+    return 0 if _names_tests(config) else {_DEFAULT: cores + 1, "ci": 4, "not full": 4}.get(config.option.markexpr, 0)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduling | None:
