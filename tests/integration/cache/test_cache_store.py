@@ -263,6 +263,7 @@ def test_upgrades_work_between_the_last_release_and_a_version_with_a_cache(origi
         assert len(bodies(daemon, page.path)) == 10
         daemon.write(settings(origin))
         assert upgrade(daemon)[0] == 200
+        assert wait_until(lambda: len(daemon.supervisors()) == 1, 6 * PATIENCE)  # the old workers have no cache
         assert bodies(daemon, page.path) == {b"11"}
         assert metric(daemon, "balancer_cache_entries") == 1
         installation.put_commit(RELEASED)

@@ -69,14 +69,18 @@ def configuration(origins: list[int], ws_origin: int = 1, **more: Any) -> dict[s
     }
 
 
-def run_under_load(daemon: Daemon, clients: Clients, upgrades: int, answers: int) -> LongLoad:
-    """Upgrade several times while clients of all kinds send requests."""
+def run_under_load(
+    daemon: Daemon, clients: Clients, upgrades: int, answers: int, *, has_http2: bool = True
+) -> LongLoad:
+    """Upgrade several times while clients of all kinds send requests. `has_http2` describes the old version."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     entries = [Entry(daemon.address("plain")), Entry(daemon.address("secure"), context)]
     with ExitStack() as stack:
         new = stack.enter_context(SteadyLoad(daemon.address("brief"), clients=4, target="/?size=100"))
-        http2 = stack.enter_context(Http2Load(daemon.address("secure"), clients=2, target="/?size=100", tls=True))
+        http2 = Http2Load(daemon.address("secure"), clients=2, target="/?size=100", tls=True)
+        if has_http2:
+            stack.enter_context(http2)
         long = stack.enter_context(LongLoad(entries, clients))
         for _ in range(upgrades):
             long.go_on()
@@ -84,6 +88,9 @@ def run_under_load(daemon: Daemon, clients: Clients, upgrades: int, answers: int
             assert upgrade(daemon)[0] == 200, daemon.stderr
             assert daemon.pid != before
             new.go_on(answers // upgrades)
+            if not has_http2:
+                stack.enter_context(http2)
+                has_http2 = True
             http2.go_on(10)
             long.go_on()
     assert new.failures == []
@@ -104,7 +111,8 @@ def test_clients_of_every_kind_do_not_notice_an_upgrade(tmp_path: Path, origins:
 @pytest.mark.full(small="test_the_installed_version_takes_over")
 @pytest.mark.timeout(1800)
 def test_ten_upgrades_under_load_fail_no_request(tmp_path: Path, origins: list[int], ws_origin: int) -> None:
-    clients = Clients(sockets=20, downloads=10, keepalive=8)
+    # At this rate, a download outlasts the test's timeout.
+    clients = Clients(sockets=20, downloads=10, keepalive=8, rate=64 << 10, download_bytes=128 << 20)
     with Daemon(configuration(origins, ws_origin, tunnel_grace="20m"), tmp_path) as daemon:
         run_under_load(daemon, clients, upgrades=10, answers=20_000)
 
@@ -219,7 +227,9 @@ def test_the_oldest_version_with_upgrades_can_upgrade_to_this_version(
     new = configuration(origins, ws_origin, tunnel_grace="5m")
     with Daemon(new, tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
         installation.put("2.0")
-        run_under_load(daemon, Clients(sockets=20, downloads=10, keepalive=8), upgrades=1, answers=2_000)
+        run_under_load(
+            daemon, Clients(sockets=20, downloads=10, keepalive=8), upgrades=1, answers=2_000, has_http2=False
+        )
         assert daemon.events("daemon.started")[-1]["version"] == "2.0"
 
 
