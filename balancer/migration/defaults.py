@@ -29,10 +29,6 @@ OTHER_DEFAULTS: Final = {
     "Traefik": "Other defaults differ from Traefik: backends get `//` in a path and `;` in a query unchanged, and no "
     "X-Forwarded-Server. Idle clients stay for 75 s. A failed connection is retried.",
 }
-_PAGES: Final = (
-    "A listing has at most 5,000 names or 1 MiB per page. Programs such as rclone and lftp read only the first page, "
-    "and miss the other files without an error."
-)
 _COMPRESSION: Final = (
     "`compress` also offers zstd and br, at fixed levels. By default it takes all usual types of text, from 1 KiB."
 )
@@ -46,8 +42,6 @@ def write_defaults(plan: Plan, routes: list[Rule]) -> None:
         plan.remark(STRICTER)
     if plan.listeners and plan.product in OTHER_DEFAULTS:
         plan.remark(OTHER_DEFAULTS[plan.product])
-    if any("listing" in rule.action.get("files", ()) for rule in routes):
-        plan.remark(_PAGES)
     compresses = any("compress" in each.settings for group in (plan.listeners, routes) for each in group)
     if compresses and plan.product in ("nginx", "HAProxy"):
         plan.remark(_COMPRESSION)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.errors import UPSTREAM_TRUNCATED
 from balancer.protocols.http1.ranges import Span
+from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX
 from balancer.proxy.files.disk.threads import FileThreads
 from balancer.proxy.upstream.local_stream import PIECE, LocalStream
 
@@ -56,13 +57,14 @@ class FileStream(LocalStream):
         part = self._parts.popleft()
         if isinstance(part, tuple):
             start, end = part
-            if self._file.content is None:
-                stop = min(start + PIECE, end)
-                if stop < end:
-                    self._parts.appendleft((stop, end))
-                self._read(start, stop)
+            content = self._file.content
+            if (content is None or len(content) > IN_MEMORY_MAX) and start + PIECE < end:
+                self._parts.appendleft((start + PIECE, end))
+                end = start + PIECE
+            if content is None:
+                self._read(start, end)
                 return
-            part = self._file.content[start:end]  # a slice of the whole content copies nothing
+            part = content[start:end]  # a slice of the whole content copies nothing
         self.deliver(part)
         self.produce()
 

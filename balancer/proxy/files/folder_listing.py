@@ -1,18 +1,17 @@
 """Answers a request for a folder without an index with a listing.
 
-Pages are kept in the cache of files until its next check. So all clients that ask within that second share one scan.
+Pages are kept in the cache of files until its next check. Clients that ask during a scan or until then share it.
 """
 
 import asyncio
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
-from urllib.parse import unquote_to_bytes
 
 from balancer.clock import monotonic
 from balancer.config.model.files import Listing
 from balancer.protocols.http1.answers import prefers_json
-from balancer.proxy.files.disk.file_cache import Entries, Entry
+from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
 from balancer.proxy.files.disk.file_lookup import Found, Lookup
 from balancer.proxy.files.disk.listing_pages import Pages, Wanted
 from balancer.proxy.files.file_responses import Refusal, respond
@@ -22,47 +21,58 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
 
 _ACCEPT: Final = re.compile(rb"\naccept:[ \t]*([^\r]*)", re.IGNORECASE)
-_AFTER: Final = re.compile(rb"(?:\A|&)after=([^&]*)")
 
 
 class FolderListing:
     """The listings of one route."""
 
-    __slots__ = ("_entries", "_format", "_pages")
+    __slots__ = ("_entries", "_format", "_pages", "_scans")
 
     def __init__(self, settings: Listing, lookup: Lookup) -> None:
         self._format = settings.format
         self._pages = Pages(lookup, settings.hide)
         self._entries: Entries = {}
+        self._scans: dict[bytes, asyncio.Future[Entry]] = {}
 
     async def load(self, exchange: "Exchange", path: bytes) -> Entry:
         """Return the page that a request wants of the folder at `path` below the root. Raises OSError."""
         head, files = exchange.head, exchange.server.files
-        after = _AFTER.search(head.query)
         as_json = self._format == "json" or (self._format == "auto" and prefers_json(_ACCEPT.findall(head.raw)))
-        wanted = Wanted(head.path_with_parameters, path, unquote_to_bytes(after[1]) if after else b"", as_json)
-        key = b"\0".join((b"%d" % as_json, wanted.shown, wanted.path, wanted.after))
-        if (entry := self._kept(key)) is not None:
-            return entry
-        await files.scans.acquire()
-        if (entry := self._kept(key)) is not None:
-            files.scans.release()
-            return entry
-        # The scan goes on if the client leaves. It must count until its end, or leaving clients could fill all threads.
-        scan = files.load(self._entries, key, partial(self._pages.make, wanted, files.private))
-        scan.add_done_callback(lambda _: files.scans.release())
-        return await asyncio.shield(scan)
+        wanted = Wanted(head.path_with_parameters, path, as_json)
+        key = b"\0".join((b"%d" % as_json, wanted.shown, wanted.path))
+        asked = monotonic()
+        known = self._known(key, asked)
+        if known is None:
+            await files.scans.acquire()
+            known = self._known(key, asked)
+            if known is None:
+                known = self._scan(files, key, wanted)
+            else:
+                files.scans.release()
+        return known if isinstance(known, Entry) else await asyncio.shield(known)
 
-    def _kept(self, key: bytes) -> Entry | None:
+    def _known(self, key: bytes, asked: float) -> "Entry | asyncio.Future[Entry] | None":
         entry = self._entries.get(key)
-        return entry if entry is not None and entry.is_fresh(monotonic()) else None
+        return entry if entry is not None and entry.is_fresh(asked) else self._scans.get(key)
+
+    def _scan(self, files: FileCache, key: bytes, wanted: Wanted) -> "asyncio.Future[Entry]":
+        """A scan goes on if its client leaves. It counts until its end, or leaving clients could fill all threads."""
+
+        def ended(_: object) -> None:
+            del self._scans[key]
+            files.scans.release()
+
+        make = partial(self._pages.make, wanted, files.private, files.large_pages)
+        scan = self._scans[key] = files.load(self._entries, key, make)
+        scan.add_done_callback(ended)
+        return scan
 
     def send(self, exchange: "Exchange", entry: Entry) -> None:
         page = entry.result
         if not isinstance(page, Found):
             exchange.reply_with(404)
             return
-        more = page.fields + (b"\r\nVary: Accept" if self._format == "auto" else b"")
+        more = b"\r\nVary: Accept" if self._format == "auto" else b""
         response = respond(exchange.head, page, exchange.server.rng, more)
         if isinstance(response, Refusal):
             exchange.reply_with(response.status, response.fields)

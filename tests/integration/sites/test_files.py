@@ -378,7 +378,7 @@ def test_internal_paths_are_hidden_from_clients_and_shown_to_trusted_proxies(sce
 
 def test_a_listing_has_the_settings_of_its_route(scene: Scene, site: Path) -> None:
     (site / "many").mkdir()
-    names = [f"{number:0100}" for number in range(400)]  # more than one write sends
+    names = [f"{number:0100}" for number in range(5100)]  # so large that it is sent in pieces
     for name in names:
         (site / "many" / name).touch()
     answer = scene.ask("web", "/listed/many/", "Accept: application/json")

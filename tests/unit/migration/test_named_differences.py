@@ -43,14 +43,6 @@ def test_a_restored_prefix_is_named_for_caddy_too(tmp_path: Path) -> None:
     assert "gets the removed prefix back, unlike in Caddy" in imported(text, tmp_path, "Caddyfile").remarks
 
 
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [("nginx.conf", "server { listen 80; root /srv; autoindex on; }"), ("Caddyfile", ":80 {\nfile_server browse\n}")],
-)
-def test_the_pages_of_a_listing_are_named(tmp_path: Path, name: str, text: str) -> None:
-    assert "read only the first page" in imported(text, tmp_path, name).remarks
-
-
 @pytest.mark.parametrize(("action", "sample"), [("set-uri", "url"), ("set-pathq", "pathq"), ("set-uri", "path")])
 def test_a_new_prefix_keeps_the_query(tmp_path: Path, action: str, sample: str) -> None:
     text = f"listen web\n mode http\n bind :80\n http-request {action} %[{sample},regsub(^/api,/,)]\n server a a:80\n"

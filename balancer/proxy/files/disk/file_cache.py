@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from balancer.clock import monotonic
 from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Result, changed, without_private
+from balancer.proxy.files.disk.listing_pages import LargePages
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import JOINED_MAX
 from balancer.proxy.files.disk.threads import FileThreads
@@ -97,6 +98,7 @@ class FileCache:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.threads = FileThreads(loop)
         self.scans = asyncio.Semaphore(SCANS_MAX)
+        self.large_pages = LargePages()
         self._loop = loop
         self.private = PrivateFiles()
         self._all: dict[Entry, None] = {}  # in the order in which they were added or kept, the oldest first

@@ -57,14 +57,11 @@ class Nothing(Enum):
 
 
 class Found(NamedTuple):
-    """A file, and its precompressed forms by content coding. A listing may have more header `fields`, each after a
-    CRLF.
-    """
+    """A file, and its precompressed forms by content coding."""
 
     file: StoredFile
     media_type: bytes
     compressed: dict[bytes, StoredFile]
-    fields: bytes = b""
 
     def all_files(self) -> Iterable[StoredFile]:
         return (self.file, *self.compressed.values())

@@ -1,8 +1,8 @@
 """Makes the pages that list a folder, in HTML or JSON. All functions here block, so they run in threads.
 
 Invariants:
-- A page names only what `Lookup` would find, and no private file. This also holds for its link to the next page.
-- Memory does not grow with the folder. A page reads all names, but keeps only those that may belong to it.
+- A page names only what `Lookup` would find, and no private file.
+- A page is complete, or there is none. Programs that copy a folder take a missing name for a deleted file.
 - Links are relative, so they work behind each rewrite and each proxy in front.
 """
 
@@ -13,10 +13,12 @@ import html
 import os
 import re
 import stat
-from collections.abc import Generator, Iterator, Sequence
-from contextlib import closing
+import threading
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -25,10 +27,10 @@ from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, 
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX, StoredFile, entity_tag
 
-NAMES_MAX: Final = 5000
-"""Names per page. Python sorts them without a pause for the event loop, which takes a few milliseconds."""
-ROWS_BYTES_MAX: Final = IN_MEMORY_MAX
-"""The size of the rows of a page. So a slow client holds as much memory as for a file that is kept in memory."""
+NAMES_MAX: Final = 250_000  # a scan holds all names, and takes seconds for so many
+ROWS_BYTES_MAX: Final = 32 * 1024 * 1024  # enough for NAMES_MAX names of usual length
+LARGE_BYTES_MAX: Final = 4 * ROWS_BYTES_MAX  # of all large pages that clients of a worker are reading
+_RUN: Final = 5000  # names that Python sorts without a pause for the event loop, which takes a few milliseconds
 _UNREACHABLE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP, errno.EACCES, errno.EPERM)
 _LAST_DATE: Final = 253_402_300_799  # the end of the year 9999; programs can give a file any date
 # These characters would let `cod<RLO>fdp.exe` look like `codexe.pdf`.
@@ -44,19 +46,29 @@ a{{white-space:pre-wrap}}tr>:last-child{{text-align:right}}</style></head>
 <table><tr><th>Name<th>Modified<th>Bytes
 """
 
-_Key = tuple[bool, bytes]
-"""The order of a listing: whether the name is no folder, and the name. So folders come first."""
-
 
 class Wanted(NamedTuple):
-    """One page. `shown` is the path of the request, and `path` the decoded path below the root. Both end with a slash.
-    `after` is the last name of the page before, with a slash if it is a folder, or b"" for the first page.
-    """
+    """`shown` is the path of the request, and `path` the decoded path below the root. Both end with a slash."""
 
     shown: bytes
     path: bytes
-    after: bytes
     as_json: bool
+
+
+class LargePages:
+    """Bounds the memory of the pages above IN_MEMORY_MAX that are in use. Equal pages exist once."""
+
+    def __init__(self) -> None:
+        self._by_tag: WeakValueDictionary[bytes, StoredFile] = WeakValueDictionary()
+        self._lock = threading.Lock()
+
+    def shared(self, page: StoredFile) -> StoredFile:
+        """Return `page` or an equal one. Raises OSError if there is no room."""
+        with self._lock:
+            used = dict(self._by_tag.items())
+            if page.etag not in used and page.size + sum(each.size for each in used.values()) > LARGE_BYTES_MAX:
+                raise OSError(f"clients are still reading other large listings, of up to {LARGE_BYTES_MAX >> 20} MiB")
+            return self._by_tag.setdefault(page.etag, page)
 
 
 class _Item(NamedTuple):
@@ -83,7 +95,7 @@ class Pages:
         self._lookup = lookup
         self._hides = re.compile("|".join(map(fnmatch.translate, hide))).match if hide else None
 
-    def make(self, wanted: Wanted, private: PrivateFiles) -> Look:
+    def make(self, wanted: Wanted, private: PrivateFiles, large: LargePages) -> Look:
         """Return a page as if it were a file. Raises OSError."""
         whole = self._lookup.root.rstrip(b"/") + wanted.path
         # A file can grow without a change of its folder. So this fact never holds, and the next check drops the page.
@@ -97,34 +109,34 @@ class Pages:
             is_private = (status.st_dev, status.st_ino) in private.inodes(renew=True)
             if is_private or is_withheld(wanted.path) or self._lookup.outside(whole, status, folder):
                 return Look(Nothing.MISSING, facts, b"")
-            with closing(self._items(folder, wanted, private)) as items:
-                return Look(_page(items, wanted), facts, b"")
+            content = _content(self._items(folder, wanted.path, private), wanted)
         finally:
             os.close(folder)
+        page = StoredFile(len(content), 0, entity_tag(content), reliable=False, content=content)
+        media_type = b"application/json" if wanted.as_json else b"text/html; charset=utf-8"
+        return Look(Found(large.shared(page) if page.size > IN_MEMORY_MAX else page, media_type, {}), facts, b"")
 
-    def _items(self, folder: int, wanted: Wanted, private: PrivateFiles) -> Generator[_Item, None, None]:
+    def _items(self, folder: int, path: bytes, private: PrivateFiles) -> Iterator[_Item]:
         """Yield in order what clients may see of the open `folder`."""
-        after: _Key = (bool(wanted.after) and not wanted.after.endswith(b"/"), wanted.after.removesuffix(b"/"))
-        while True:
-            # Some names turn out to be private or refused links. The surplus usually saves a second scan.
-            count = NAMES_MAX + 100
-            keys = heapq.nsmallest(count, self._keys(folder, wanted.path, after))
-            for _, name in keys:
-                if (status := self._status(folder, wanted.path, name, private)) is not None:
-                    yield _Item(name, status)
-            if len(keys) < count:
-                return
-            after = keys[-1]
+        keys, runs = self._keys(folder, path), []
+        while run := sorted(islice(keys, _RUN)):
+            runs.append(run)
+        for key in heapq.merge(*runs):
+            if (status := self._status(folder, path, key[1:], private)) is not None:
+                yield _Item(key[1:], status)
 
-    def _keys(self, folder: int, path: bytes, after: _Key) -> Iterator[_Key]:
+    def _keys(self, folder: int, path: bytes) -> Iterator[bytes]:
+        """Yield each name behind a byte that sorts folders first."""
         with os.scandir(folder) as entries:
-            for entry in entries:
+            for count, entry in enumerate(entries):
+                if count == NAMES_MAX:
+                    raise OSError(f"a listing can have at most {NAMES_MAX:,} names; use subfolders")
                 try:
-                    key = not entry.is_dir(), os.fsencode(entry.name)
+                    kind, name = b"d" if entry.is_dir() else b"f", os.fsencode(entry.name)
                 except OSError:  # a link that cannot be followed is not served either
                     continue
-                if key > after and not is_withheld(path + key[1]) and not (self._hides and self._hides(entry.name)):
-                    yield key
+                if not is_withheld(path + name) and not (self._hides and self._hides(entry.name)):
+                    yield kind + name
 
     def _status(self, folder: int, path: bytes, name: bytes, private: PrivateFiles) -> os.stat_result | None:
         """Return the status of a file or folder, or None if it counts as missing."""
@@ -148,23 +160,24 @@ class Pages:
         return None if private.include(whole, (status.st_dev, status.st_ino), is_new=False) else status
 
 
-def _page(items: Iterator[_Item], wanted: Wanted) -> Found:
-    rows: list[bytes] = []
-    size, last, following = 0, "", ""
-    for item in items:
-        row = _json_row(item) if wanted.as_json else _html_row(item)
-        size += len(row)
-        if len(rows) == NAMES_MAX or size > ROWS_BYTES_MAX:
-            following = f"?after={last}"
-            break
-        rows.append(row)
-        last = item.link
+def _content(items: Iterator[_Item], wanted: Wanted) -> bytes:
+    pieces: list[bytes] = []
+    rows, between = (map(_json_row, items), b",\n") if wanted.as_json else (map(_html_row, items), b"")
+    size = 0
+    while piece := between.join(islice(rows, _RUN)):
+        pieces += [between, piece] if pieces else [piece]
+        size += len(piece)
+        if size > ROWS_BYTES_MAX:
+            raise OSError(f"a listing can have at most {ROWS_BYTES_MAX >> 20} MiB; use subfolders")
     if wanted.as_json:
-        content, media_type = b"[%b]\n" % b",\n".join(rows), b"application/json"
-    else:
-        content, media_type = _html(rows, wanted, following), b"text/html; charset=utf-8"
-    file = StoredFile(len(content), 0, entity_tag(content), reliable=False, content=content)
-    return Found(file, media_type, {}, b'\r\nLink: <%b>; rel="next"' % following.encode() if following else b"")
+        return b"".join((b"[", *pieces, b"]\n"))
+    # A client can spell a path in many ways. Each would be another large page, and use up the room of other clients.
+    head = _HEAD.format(_text(unquote_to_bytes(wanted.shown)))
+    if len(head) + size > IN_MEMORY_MAX // 2:
+        head = _HEAD.format(_text(os.path.basename(wanted.path[:-1]) + b"/"))
+    if b"/" not in (wanted.path, wanted.shown):
+        head += '<tr><td><a href="../">../</a><td><td>\n'
+    return b"".join((head.encode(), *pieces, b"</table></body></html>\n"))
 
 
 def _json_row(item: _Item) -> bytes:
@@ -177,14 +190,6 @@ def _json_row(item: _Item) -> bytes:
 def _html_row(item: _Item) -> bytes:
     name, size = _text(item.name) + "/" * item.is_folder, "" if item.is_folder else item.status.st_size
     return f'<tr><td><a href="{item.link}">{name}</a><td>{item.date[5:]}<td>{size}\n'.encode()
-
-
-def _html(rows: Sequence[bytes], wanted: Wanted, following: str) -> bytes:
-    head = _HEAD.format(_text(unquote_to_bytes(wanted.shown)))
-    if b"/" not in (wanted.path, wanted.shown):
-        head += '<tr><td><a href="../">../</a><td><td>\n'
-    link = f'<p><a rel="next" href="{following}">Next page</a></p>' if following else ""
-    return b"".join((head.encode(), *rows, f"</table>{link}</body></html>\n".encode()))
 
 
 def _text(name: bytes) -> str:

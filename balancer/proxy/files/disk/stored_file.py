@@ -30,7 +30,7 @@ _DIGITS: Final = 16
 _FIRST_DATE: Final = 631_152_000  # 1990, before the first web page; reproducible builds use 1970 and 1980
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class StoredFile:
     """A file with its content, or with an open descriptor if it is large.
 

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import threading
-import tracemalloc
 from collections.abc import Awaitable, Callable
 from html import unescape
 from pathlib import Path
@@ -20,13 +19,14 @@ from balancer.clock import monotonic
 from balancer.config.model import FilesAction, ListenerLimits
 from balancer.config.model.files import Listing
 from balancer.protocols.http1.request import parse_request_head
-from balancer.proxy.files.disk import listing_pages
+from balancer.proxy.files.disk import file_cache, listing_pages
 from balancer.proxy.files.disk.file_cache import SCANS_MAX, FileCache
 from balancer.proxy.files.disk.file_lookup import Look, Lookup
-from balancer.proxy.files.disk.listing_pages import Pages, Wanted
+from balancer.proxy.files.disk.listing_pages import LargePages, Pages, Wanted
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.threads import THREADS_MAX
 from balancer.proxy.files.folder import Folder
+from balancer.proxy.files.folder_listing import FolderListing
 
 JSON = "Accept: application/json\r\n"
 
@@ -161,59 +161,75 @@ async def test_hide_leaves_out_names(tmp_path: Path) -> None:
     assert (await site.ask("/")).links == ["a.log.txt"]
 
 
-@pytest.mark.parametrize(("bound", "value"), [("NAMES_MAX", 3), ("ROWS_BYTES_MAX", 250)])
-async def test_the_pages_have_each_name_once_and_reveal_no_private_name(
+async def test_a_listing_of_several_runs_has_each_name_in_order(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing_pages, "_RUN", 3)
+    private = [f"b-secret-{number}" for number in range(10)]
+    site = Site(fill(tmp_path, *(f"z{number}/x" for number in range(4)), "a1", "a2", "c", "d", *private))
+    site.files.withhold([str(tmp_path / "b-secret-*")])
+    expected = ["z0/", "z1/", "z2/", "z3/", "a1", "a2", "c", "d"]
+    assert (await site.ask("/")).links == expected
+    assert [item["url"] for item in json.loads((await site.ask("/", JSON)).body)] == expected
+
+
+@pytest.mark.parametrize(("bound", "value"), [("NAMES_MAX", 3), ("ROWS_BYTES_MAX", 200)])
+async def test_a_folder_above_a_bound_gets_an_error_and_not_a_part_of_its_names(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str, value: int
 ) -> None:
     monkeypatch.setattr(listing_pages, bound, value)
-    private = [f"b-secret-{number}" for number in range(120)]  # more than one scan keeps
-    fill(tmp_path, *(f"z&{number}/x" for number in range(4)), "a 1", "a+2", "c", "d", *private)
-    site = Site(tmp_path)
-    site.files.withhold([str(tmp_path / "b-secret-*")])
-    following, pages = [""], []
-    while following:
-        answer = await site.ask(f"/{following[0]}")
-        assert "secret" not in answer.head + answer.body.decode()
-        pages.append(answer.links)
-        following = re.findall(r'Link: <(.*)>; rel="next"', answer.head)
-        assert following == re.findall(r'rel="next" href="(.*?)"', answer.body.decode())
-    assert pages == [["z%260/", "z%261/", "z%262/"], ["z%263/", "a%201", "a%2B2"], ["c", "d"]]
+    assert (await Site(fill(tmp_path, "a", "b", "c")).ask("/")).links == ["a", "b", "c"]
+    assert (await Site(fill(tmp_path, "d")).ask("/")).status == 500
 
 
-def test_the_memory_of_a_scan_does_not_grow_with_the_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing_pages, "NAMES_MAX", 10)
-    for number in range(3000):
-        (tmp_path / f"{number:0200}").touch()
-    pages = Pages(Lookup(str(tmp_path), (), scripts=False), ())
-    tracemalloc.start()
-    try:
-        pages.make(Wanted(b"/", b"/", b"", True), PrivateFiles())
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    assert peak < 3000 * 200
+def test_large_pages_are_shared_and_bounded_while_in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listing_pages, "IN_MEMORY_MAX", 100)
+    pages, large = Pages(Lookup(str(fill(tmp_path, "a/x", "b/x")), (), scripts=False), ()), LargePages()
+
+    def page(shown: bytes, path: bytes) -> Any:
+        return pages.make(Wanted(shown, path, False), PrivateFiles(), large).result.file
+
+    first = page(b"/a/", b"/a/")
+    monkeypatch.setattr(listing_pages, "LARGE_BYTES_MAX", first.size)
+    assert page(b"/a;other/", b"/a/") is first
+    with pytest.raises(OSError, match="still reading"):
+        page(b"/b/", b"/b/")
+    del first
+    assert b"Index of b/" in page(b"/b/", b"/b/").content
+
+
+async def test_clients_share_a_scan_that_ends_too_late_for_the_cache(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_cache, "FRESH_SECONDS", 0.0)
+    site, scans, make = Site(fill(tmp_path, "a.txt")), [], Pages.make
+    monkeypatch.setattr(Pages, "make", lambda *given: scans.append(given) or make(*given))
+    listing = FolderListing(Listing(), Lookup(str(tmp_path), (), scripts=False))
+    entries = await asyncio.gather(*(listing.load(Exchange(site, "GET /", ""), b"/") for _ in range(10)))
+    assert len(set(entries)) == len(scans) == 1
 
 
 async def test_files_are_served_while_scans_hang_and_their_clients_leave(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    site = Site(fill(tmp_path, "a.txt"))
-    await site.ask("/")
+    site = Site(fill(tmp_path, "a.txt", *(f"{number}/x" for number in range(2 * THREADS_MAX))))
+    for number in range(2 * THREADS_MAX):
+        await site.ask(f"/{number}/", JSON)  # so the scans begin without a search for an index
     disk, scans, make = threading.Event(), [], Pages.make
 
-    def slowly(self: Pages, wanted: Wanted, private: PrivateFiles) -> Look:
+    def slowly(self: Pages, wanted: Wanted, *more: Any) -> Look:
         scans.append(wanted)
         disk.wait(120)
-        return make(self, wanted, private)
+        return make(self, wanted, *more)
 
     monkeypatch.setattr(Pages, "make", slowly)
     try:
         for number in range(2 * THREADS_MAX):
-            leaving = site.begin(f"/?after={number}")
+            leaving = site.begin(f"/{number}/")
             await site.ask(f"/missing-{number}")
             leaving.task.cancel()
         assert (await site.ask("/a.txt")).body == b"a.txt"
         assert len(scans) <= SCANS_MAX
     finally:
         disk.set()
-    assert (await site.ask("/?after=a")).links == ["a.txt"]
+    assert (await site.ask("/0/")).links == ["../", "x"]
