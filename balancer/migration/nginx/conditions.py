@@ -36,6 +36,8 @@ _PARTS: Final = {"http": "headers", "arg": "query", "cookie": "cookies"}
 _CHANGES_MAX: Final = 12
 # A pattern that gives the same result for a path with and without its query.
 _PREFIX: Final = re.compile(r"\^[\w/|()-]+")
+# A colon that belongs neither to `(?:`, nor to a class or an IPv6 address in brackets.
+_PORT: Final = re.compile(r"(?<!\(\?):(?![^\[]*\])")
 _FILE_TESTS: Final = ("-f", "!-f", "-d", "!-d", "-e", "!-e", "-x", "!-x")
 
 
@@ -219,7 +221,13 @@ def _of_request(name: str, method: str, value: str, scope: Scope, context: Conte
     if kind == "arg" and method != "reg":  # in nginx, the case of parameter names does not matter
         text = escaped(value) if method == "str" else "[^&]+"
         return having("values_regex", "{query}", rf"\?(?:.*&)?(?i:{part})={text}(?:&.*)?")
-    if name in _SUBJECTS:
+    if name == "host" and method == "str" and _PORT.search(value):
+        return False  # $host never has a port
+    if name == "http_host" and _PORT.search(value):
+        subject = "values", "{header.Host}"
+    elif name in _SUBJECTS:
+        if name == "http_host":
+            context.plan.remark("A test of $http_host that names no port ignores the port and case of the host.")
         subject = _SUBJECTS[name], ""
     elif kind in _PARTS and part:
         subject = _PARTS[kind], part.replace("_", "-") if kind == "http" else part
