@@ -327,7 +327,7 @@ _STREAM_TRANSLATED: Final = names(
     proxy_ssl_certificate_key proxy_ssl_name proxy_ssl_trusted_certificate proxy_ssl_verify proxy_timeout server
     set_real_ip_from ssl_alpn ssl_certificate ssl_certificate_key ssl_client_certificate ssl_preread
     stream upstream health_check limit_conn proxy_next_upstream proxy_next_upstream_tries resolver ssl_protocols
-    proxy_requests proxy_responses"""
+    proxy_requests proxy_responses health_check_timeout"""
 )
 _STREAM_GUARDS: Final = {
     **_GUARDS,
@@ -353,7 +353,7 @@ _STREAM_NEEDLESS: Final = {
         "the balancer does this by itself",
     ),
     **with_one_reason(
-        f"""health_check_timeout js_load_stream_native_module mqtt_buffers mqtt_rewrite_buffer_size mqtt_set_connect
+        f"""js_load_stream_native_module mqtt_buffers mqtt_rewrite_buffer_size mqtt_set_connect
         {
             _each(
                 "zone_sync",

@@ -91,6 +91,7 @@ def health_check(scope: Scope, plan: Plan, *, tcp: bool) -> dict[str, Any]:
         if kind == "grpc" and option(each.args, "grpc_status"):
             plan.omit(each.place, "a check of gRPC needs the health service, so this one only opens a connection")
             kind = "tcp"
+        timeout = scope.parsed("health_check_timeout" if tcp else "proxy_read_timeout", seconds)
         return present(
             type=kind,
             service=kind == "grpc" and option(each.args, "grpc_service"),
@@ -98,7 +99,7 @@ def health_check(scope: Scope, plan: Plan, *, tcp: bool) -> dict[str, Any]:
             port=number(each.args, "port"),
             interval=interval and duration(interval, least=0.01),
             fast_interval=duration(interval or 5, least=0.01),
-            timeout=duration(scope.parsed("proxy_read_timeout", seconds) or (5 if tcp else 60), most=600),
+            timeout=duration(timeout or (5 if tcp else 60), most=600),
             unhealthy_after=number(each.args, "fails") or 1,
             healthy_after=number(each.args, "passes") or 1,
         )

@@ -59,7 +59,7 @@ _LEFTOVERS: Final = Leftovers(
             """access_log add_header brotli default_type fastcgi_index gzip hash health_check http2
             http2_max_concurrent_streams index ip_hash keepalive_time least_conn least_time limit_req limit_req_dry_run
             limit_req_zone log_format more_set_headers proxy_timeout queue random resolver return server server_name
-            set ssl_alpn sticky user zstd proxy_requests proxy_responses""",
+            set ssl_alpn sticky user zstd proxy_requests proxy_responses health_check_timeout""",
             "*",
             "",
         ),
@@ -90,7 +90,7 @@ _SETTINGS: Final = names(
     proxy_ssl_trusted_certificate proxy_ssl_verify resolver root satisfy ssl_alpn ssl_certificate ssl_certificate_key
     ssl_client_certificate ssl_protocols ssl_reject_handshake underscores_in_headers upstream valid_referers
     grpc_set_header grpc_ssl_certificate grpc_ssl_certificate_key grpc_ssl_name grpc_ssl_trusted_certificate
-    grpc_ssl_verify proxy_requests proxy_responses {_OF_BACKENDS} {_OF_COMPRESSION}"""
+    grpc_ssl_verify health_check_timeout proxy_requests proxy_responses {_OF_BACKENDS} {_OF_COMPRESSION}"""
 )
 """These directives have an effect only where another directive needs them."""
 _INHERITED: Final = names("allow auth_basic auth_request deny limit_req set_real_ip_from try_files")

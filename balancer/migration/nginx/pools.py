@@ -116,6 +116,7 @@ class Upstreams:
             self._defaults.setdefault(name, {"buffer_requests": _BUFFER} if _collects(scope, prefix, plan) else {})
         if check := health_check(scope, plan, tcp=tcp):
             settings["health_check"] = check
+            settings["panic_threshold"] = "off"  # nginx never uses a server whose check fails
 
     def write_defaults(self, plan: Plan) -> None:
         """Complete the pools for HTTP with the defaults of nginx, after all locations have set their own values."""
