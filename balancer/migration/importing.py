@@ -74,6 +74,8 @@ def import_file(path: str, product: str, environ: Mapping[str, str]) -> Imported
     for name, value in environment.unset.items():
         if value in text:  # skip variables that occur only in omitted parts
             plan.remark(f"The variable {name} is not set here, so the file has `{value}` in its place. {advice}")
+    for name in sorted(environment.copied):
+        plan.remark(f"The file has the present value of the variable {name}. Import again if it changes.")
     needless: dict[str, list[str]] = {}
     for directive, reason in sorted(plan.needless.items()):
         needless.setdefault(reason, []).append(directive)

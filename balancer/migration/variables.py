@@ -29,6 +29,7 @@ class Environment:
         self._values = values
         self._secret = secret
         self.unset: dict[str, str] = {}
+        self.copied: set[str] = set()
 
     def is_set(self, name: str) -> bool:
         return name in self._values
@@ -36,6 +37,11 @@ class Environment:
     def value(self, name: str) -> str:
         """Return the present value of a variable, or "" if it is not set."""
         return self._values.get(name, "")
+
+    def copy(self, name: str, default: str) -> str:
+        """Return the value for a place where no reference can stand, and record this for a note."""
+        self.copied.add(name)
+        return self.value(name) or default
 
     def reference(self, name: str, default: str = "", stand_in: str = "") -> str:
         """Return a reference to the variable `name`.

@@ -158,14 +158,16 @@ class _Reader:
     def _variable(self, found: re.Match[str]) -> str:
         """Convert a variable of Caddy into a variable reference for our configuration.
 
-        If the value has several words, or if the variable is alone on its line, return the value itself.
+        If the value or the default has several words, or if the variable is alone on its line, return the value itself.
         """
         start, name, default, end = (part or "" for part in found.groups())
         value = self._environment.value(name)
         if found[1] is not None and found[4] is not None and found.string[: found.start()].strip():
-            return value or default
-        own = value if re.search(r"\s", value) else self._environment.reference(name, default, stand_in(name))
-        return start + own + end
+            return self._environment.copy(name, default)
+        is_quoted = found.string.count('"', found.string.rfind("\n", 0, found.start()) + 1, found.start()) % 2 == 1
+        if re.search(r"\s", value if is_quoted else value + default):
+            return start + self._environment.copy(name, default) + end
+        return start + self._environment.reference(name, default, stand_in(name)) + end
 
 
 def inside(directives: Iterable[Directive]) -> Iterable[Directive]:

@@ -9,7 +9,7 @@ from balancer.migration.haproxy.sections import Line, Section
 from balancer.migration.logins import close
 from balancer.migration.plan import Listener, Place, Plan
 from balancer.migration.source_files import SourceFiles
-from balancer.migration.variables import has_reference
+from balancer.migration.variables import REFERENCE, filled, has_reference
 from balancer.migration.words import use
 
 _ENDINGS: Final = (".pem", ".crt", ".cert")  # the endings of certificate files in a folder
@@ -84,11 +84,12 @@ class TlsReader:
         """Add the certificates in a file or folder. Each file has the certificate, its chain and its key."""
         full = self.located(path, "crt-base")
         files = [full]
-        if os.path.isdir(full):
-            files = [os.path.join(full, name) for name in sorted(os.listdir(full)) if name.endswith(_ENDINGS)]
-        elif not re.search(r"\.\w+$", full) and not os.path.exists(full):
+        actual = filled(full)
+        if os.path.isdir(actual):
+            files = [os.path.join(full, name) for name in sorted(os.listdir(actual)) if name.endswith(_ENDINGS)]
+        elif not re.search(rf"(?:\.\w+|{REFERENCE})$", full) and not os.path.exists(actual):
             self._plan.omit(line.place, f"there is no folder {path} here; list its files in `tls.certificates`")
             return
         for file in files:
-            made = {"cert": file, "key": f"{file}.key" if os.path.exists(f"{file}.key") else file}
+            made = {"cert": file, "key": f"{file}.key" if os.path.exists(f"{filled(file)}.key") else file}
             listener.certificates += [made] if made not in listener.certificates else []
