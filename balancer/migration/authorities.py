@@ -28,6 +28,7 @@ class Authority(Struct):
     key_type: str = ""
     dns_provider: str = ""
     dns: DnsProvider = field(default_factory=DnsProvider)
+    challenge: str = ""  # http or tls, if the original allows only one of them
 
 
 def order_from(authority: Authority, listener: Listener, hosts: list[str], more: list[str], plan: Plan) -> None:
@@ -50,6 +51,8 @@ def order_from(authority: Authority, listener: Listener, hosts: list[str], more:
     elif provider:
         settings |= {"challenge": "dns", "dns_program": f"/usr/local/bin/{provider}-record"}
         listener.notes.append(f"`dns_program`: write your program that creates and removes DNS records at {provider}.")
+    elif authority.challenge:
+        settings["challenge"] = authority.challenge
     if EMAIL.fullmatch(filled(authority.email)):
         settings["email"] = authority.email
     elif authority.email:

@@ -15,6 +15,7 @@ from balancer.migration.words import flag, use
 _AUTHORITY: Final = ("acme_ca", "ca", "dir")
 _ISSUERS: Final = ("cert_issuer", "issuer")
 _OPTIONS: Final = ("acme_", "cert_issuer", "dns", "email", "key_type")
+_REMAINING_CHALLENGE: Final = {"disable_http_challenge": "tls", "disable_tlsalpn_challenge": "http"}
 _OF_ORDERS: Final = (*_OPTIONS, "ca", "issuer", "propagation_delay", "resolvers")
 
 
@@ -52,7 +53,18 @@ def authority(options: list[Directive], tls: list[Directive], plan: Plan) -> Aut
         advice = f"all names of the listener now use the DNS challenge, so {provider} must have their zones"
         plan.omit(next(each.place for each in lines if each.name == "dns"), advice, Loss.BROKEN)
     roots = value("acme_ca_root", "ca_root", "trusted_roots")
-    return Authority(place, url, roots, email, value("key_type"), provider, _dns(provider, lines))
+    challenge = _challenge(options, tls)
+    return Authority(place, url, roots, email, value("key_type"), provider, _dns(provider, lines), challenge)
+
+
+def _challenge(options: list[Directive], tls: list[Directive]) -> str:
+    """Return the challenge that remains if all sites disable the same one, or ""."""
+    common, *sites = (
+        [each.name for each in inside(lines) if each.name in _REMAINING_CHALLENGE]
+        for lines in (options, *(site.block for site in tls))
+    )
+    disabled = [name for names in (common, *sites) for name in names] if common or all(sites) else []
+    return _REMAINING_CHALLENGE[use(*disabled)] if len(set(disabled)) == 1 else ""
 
 
 def _dns(provider: str, lines: list[Directive]) -> DnsProvider:
