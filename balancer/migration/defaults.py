@@ -32,6 +32,15 @@ OTHER_DEFAULTS: Final = {
 _COMPRESSION: Final = (
     "`compress` also offers zstd and br, at fixed levels. By default it takes all usual types of text, from 1 KiB."
 )
+_MEDIA_TYPES: Final = (
+    "`mime.types` is not read. Files get nginx's usual media types, and most text gets `charset=utf-8`. If you added "
+    "or changed a type, set Content-Type in a route for these files."
+)
+_HASHING: Final = (
+    "`consistent_hash` assigns values to other backends than the original did. If a backend is much busier than the "
+    "others, some requests for its values go to a second one. For sessions in memory, write `sticky` instead."
+)
+_SNI_SETTINGS: Final = {"nginx": "proxy_ssl_server_name on", "HAProxy": "sni"}
 _BODY_IDLE: Final = {"Caddy": LONGEST_PAUSE, "Traefik": "60s"}
 _URI_BYTES: Final = "64KiB"  # the default of `head_bytes`, which includes the target
 
@@ -47,6 +56,8 @@ def write_defaults(plan: Plan, routes: list[Rule]) -> None:
         plan.remark(_COMPRESSION)
     if plan.product == "nginx" and any("files" in rule.action for rule in routes):
         plan.remark("A folder without an index counts as a missing file. One with an index is redirected to its slash.")
+        plan.remark(_MEDIA_TYPES)
+    _note_pools(plan)
     if plan.product not in _BODY_IDLE:
         return
     for settings in [
@@ -61,3 +72,14 @@ def write_defaults(plan: Plan, routes: list[Rule]) -> None:
         pool.settings = with_traefik_defaults(pool.settings)
     if "containers" in plan.settings:
         plan.settings["containers"]["defaults"] = "traefik"
+
+
+def _note_pools(plan: Plan) -> None:
+    pools = [pool.settings for pool in plan.pools.values()]
+    if any(each.get("strategy") == "consistent_hash" for each in pools):
+        plan.remark(_HASHING)
+    if plan.product in _SNI_SETTINGS and any("tls" in each for each in pools):
+        plan.remark(
+            f"Backends with TLS get a server name (SNI), even without `{_SNI_SETTINGS[plan.product]}`. "
+            "If a backend chooses its site or certificate by it, check `tls.server_name` of the pool."
+        )

@@ -94,3 +94,31 @@ def test_the_secrets_of_a_plugin_are_not_copied(tmp_path: Path) -> None:
     result = of_traefik(tmp_path, "middlewares: {m: {plugin: {bouncer: {key: hunter2}}}}", "docker: {}")
     assert result.tree["containers"]["file_labels"] == {"traefik.http.middlewares.m.plugin.bouncer": "true"}
     assert "answer with 403" in result.omissions
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "word", "other", "note"),
+    [
+        ("nginx.conf", "server { location / { proxy_pass %s://a; } }", "https", "http", "(SNI)"),
+        ("haproxy.cfg", "listen web\n bind :80\n server a a:443 %s\n", "ssl verify none", "", "(SNI)"),
+        ("nginx.conf", "server { include mime.types; location / { %s; } }", "root /srv", "return 204", "mime.types"),
+        ("Caddyfile", ":80 {\n reverse_proxy a:1 b:1 {\n lb_policy %s\n }\n}\n", "uri_hash", "ip_hash", "much busier"),
+        (
+            "haproxy.cfg",
+            "listen w\n mode http\n bind :80\n balance %s\n server a a:1\n",
+            "uri",
+            "source",
+            "much busier",
+        ),
+    ],
+)
+def test_a_difference_is_named_only_where_it_applies(
+    tmp_path: Path, *, name: str, text: str, word: str, other: str, note: str
+) -> None:
+    assert note in imported(text % word, tmp_path, name).remarks
+    assert note not in imported(text % other, tmp_path, name).remarks
+
+
+def test_the_missing_http3_of_caddy_is_named(tmp_path: Path) -> None:
+    result = imported("example.com {\n respond 204\n}\n", tmp_path, "Caddyfile")
+    assert any("no HTTP/3" in each for each in result.imported.remarks)
