@@ -57,21 +57,14 @@ EXCEPTIONS = {
         "simulation/test_published_prequal.py": 2,
         "simulation/test_published_two_choices.py": 1,
     },
-    # The remaining ones are debts. They belong to `ci`.
-    "depends on real time, so it can fail on a busy machine": {
-        "integration/coordination/test_duties.py": 5,
-        "integration/http2/test_http2_life.py": 1,
-        "integration/zookeeper/test_locks.py": 2,
+    "limits real time, so it needs a quiet machine": {
+        "integration/coordination/test_duties.py": 4,
+        "integration/coordination/test_registered_backends.py": 1,
+        "integration/tls/test_automatic_certificates.py": 1,
     },
-    "costs CPU time that CI lacks, or is not known to pass on a busy machine": {
-        "integration/balancing/test_sticky_clients.py": 3,
-        "integration/coordination/test_cluster_changes.py": 4,
-        "integration/coordination/test_registered_backends.py": 5,
-        "integration/discovery/test_containers.py": 1,
+    "needs npm, or Chromium with no aborted request: it aborts them when other tests add network interfaces": {
+        "integration/balancing/test_sticky_clients.py": 2,
         "integration/http2/test_http2_programs.py": 1,
-        "integration/tcp/test_proxy_protocol_peers.py": 1,
-        "integration/tcp/test_stream_servers.py": 1,
-        "integration/tls/test_automatic_certificates.py": 7,
     },
 }
 

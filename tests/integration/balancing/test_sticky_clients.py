@@ -15,7 +15,6 @@ from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import Message, Origin, Talk, eventually, ok
 from tests.support.real_parts.browser import title_of
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 CLIENTS = 24
 
 SERVER = """
@@ -83,6 +82,7 @@ def node(folder: Path) -> Iterator[int]:
         process.communicate()
 
 
+@pytest.mark.full
 @pytest.mark.real_part("node", "npm")
 def test_socket_io_works_with_four_servers_behind_the_balancer(tmp_path: Path) -> None:
     install = ["npm", "install", "--no-audit", "--no-fund", "socket.io@4", "socket.io-client@4"]
@@ -107,6 +107,7 @@ def test_socket_io_works_with_four_servers_behind_the_balancer(tmp_path: Path) -
         assert sum("error" in one for one in connected("plain")) > CLIENTS / 2, "without `sticky` it fails"
 
 
+@pytest.mark.full
 @pytest.mark.real_part("chromium")
 def test_all_requests_of_a_browser_for_a_page_reach_the_same_server(tmp_path: Path) -> None:
     def named(origin: Origin, name: str) -> None:

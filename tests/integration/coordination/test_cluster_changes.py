@@ -26,9 +26,6 @@ from tests.support.daemons.upgrades import upgrade
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
-"""The most seconds from the end of a command until all balancers use its change. An idle machine needs a millisecond.
-"""
-
 
 class Origins:
     """Backends that answer with their own name. `seen` returns how many requests a backend got."""
@@ -160,7 +157,6 @@ def follows_an_operator(three: Three, origins: Origins) -> None:
         assert served(daemon, 40) == {"a": 30, "b": 10}
 
 
-@pytest.mark.full
 def test_a_change_at_one_balancer_applies_to_all_and_no_request_fails(three: Three, origins: Origins) -> None:
     follows_an_operator(three, origins)
     assert "weight of the file again" in done(three.daemons["n2"], "weight", "web", "a", "file", "--cluster")
@@ -266,7 +262,6 @@ def test_changes_for_all_balancers_survive_reloads(three: Three) -> None:
     assert served(daemon) == {"b": 20}, "it came back, and is drained"
 
 
-@pytest.mark.full
 def test_a_restarted_balancer_applies_saved_changes_before_the_cluster_answers(three: Three) -> None:
     for daemon in three.daemons.values():
         assert served(daemon)["a"]
@@ -290,7 +285,6 @@ def test_a_restarted_balancer_applies_saved_changes_before_the_cluster_answers(t
     assert wait_until(lambda: not any(path.exists() for path in saved), PATIENCE)
 
 
-@pytest.mark.full
 def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(three: Three) -> None:
     done(three.daemons["n1"], "drain", "web", "a", "--cluster")
     assert everywhere(three, drained=True), three.said()
@@ -331,7 +325,6 @@ def test_a_balancer_without_coordination_refuses_changes_for_all_balancers(origi
         assert set(served(daemon)) == {"a", "b"}
 
 
-@pytest.mark.full
 def test_shared_changes_work_with_an_etcd_too(origins: Origins, tmp_path: Path) -> None:
     (tmp_path / "etcd").mkdir()
     with (

@@ -3,7 +3,7 @@
 import base64
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -65,12 +65,36 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
         yield made
 
 
-@pytest.mark.full
-def test_one_of_several_running_balancers_has_the_duty(three: Three) -> None:
-    found = settled(three)
-    assert {led_at(port) for port in three.clients.values()} == {found}
-    for daemon in three.daemons.values():
-        assert {event["node"] for event in daemon.events("node.joined")} == set(NAMES)
+def agreed_owner(three: Three, names: Sequence[str]) -> str:
+    """Wait until exactly these balancers are alive, and they and their members name one owner of the duty."""
+    owners: list[str] = []
+
+    def agree() -> bool:
+        owners[:] = doing({name: three.daemons[name] for name in names})
+        ports = [three.clients[name] for name in names]
+        return all(nodes_at(port) == list(names) and [led_at(port)] == owners for port in ports)
+
+    assert wait_until(agree, PATIENCE), three.said()
+    return owners[0]
+
+
+def saw_all_join(daemon: Daemon) -> bool:
+    return {event["node"] for event in daemon.events("node.joined")} == set(NAMES)
+
+
+def test_one_balancer_has_the_duty_and_another_after_its_death(tmp_path: Path) -> None:
+    """The other tests of this file also limit the times, so they need a quiet machine."""
+    with Three(tmp_path) as three:
+        assert wait_until(lambda: all(map(saw_all_join, three.daemons.values())), PATIENCE), three.said()
+        dead = agreed_owner(three, NAMES)
+        three.daemons[dead].kill()
+        others = [name for name in NAMES if name != dead]
+        agreed_owner(three, others)
+        for name in others:
+            assert wait_until(partial(saw_leave, three.daemons[name], dead), PATIENCE), three.said()
+        for name in others:  # the second has no quorum
+            assert get(three.daemons[name].address("web"), "/")[0] == 200
+            assert three.daemons[name].stop() == 0
 
 
 @pytest.mark.full

@@ -239,9 +239,7 @@ def frozen(three: Three, *names: str) -> Iterator[None]:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(
-    "in_order", [pytest.param(True, marks=pytest.mark.full), False], ids=["gives its lease back", "stops renewing"]
-)
+@pytest.mark.parametrize("in_order", [True, False], ids=["gives its lease back", "stops renewing"])
 def test_a_program_can_register_and_leave_without_a_failed_request(
     three: Three, program: Start, *, in_order: bool
 ) -> None:
@@ -369,7 +367,6 @@ def test_a_reload_keeps_registered_backends(three: Three, program: Start) -> Non
 # ---- members that fail
 
 
-@pytest.mark.full
 def test_registrations_continue_when_members_die(three: Three, program: Start) -> None:
     daemons = [*three.daemons.values()]
     program(urls(three), "a")
@@ -388,12 +385,12 @@ def test_registrations_continue_when_members_die(three: Three, program: Start) -
             go_on(10)
 
 
-@pytest.mark.full
 def test_no_registration_is_lost_when_workers_die(three: Three) -> None:
     daemon = three.daemons["n1"]
     for number in range(10):
         for pid in daemon.workers().values():
-            os.kill(pid, signal.SIGKILL)
+            with suppress(ProcessLookupError):  # the last round has killed it
+                os.kill(pid, signal.SIGKILL)
         put(urls(three), f"n{number}", "127.0.0.1:1")
     wanted = {f"n{number}" for number in range(10)}
     assert wait_until(lambda: set(backends(daemon)) == wanted, PATIENCE), daemon.stderr
@@ -404,7 +401,6 @@ def test_no_registration_is_lost_when_workers_die(three: Three) -> None:
         assert serve([daemon], "n0"), daemon.stderr
 
 
-@pytest.mark.full
 def test_a_hanging_member_delays_registrations_only_at_its_own_balancer(three: Three, program: Start) -> None:
     daemons = [*three.daemons.values()]
     serves = program(urls(three), "a")
@@ -443,8 +439,7 @@ def test_registered_backends_serve_without_a_quorum_and_after_a_restart(three: T
 # ---- the same with an etcd
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("version", ["3.4", "3.5"])
+@pytest.mark.parametrize("version", [pytest.param("3.4", marks=pytest.mark.full), "3.5"])
 def test_registrations_work_with_an_etcd_too(tmp_path: Path, program: Start, version: str) -> None:
     (tmp_path / "etcd").mkdir()
     with (

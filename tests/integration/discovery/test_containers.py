@@ -194,7 +194,6 @@ def test_scaling_under_load_fails_no_request(tmp_path: Path) -> None:
             assert load.failures == []
 
 
-@pytest.mark.full
 def test_a_container_that_stops_during_an_upgrade_gets_no_more_requests(
     api: ContainerApi, port: int, tmp_path: Path
 ) -> None:

@@ -269,7 +269,6 @@ def test_a_stop_serves_streams_under_way(tmp_path: Path) -> None:
         assert daemon.stop(timeout=10) == 0
 
 
-@pytest.mark.full
 def test_at_the_end_of_the_grace_period_streams_are_reset_but_connections_are_not(tmp_path: Path) -> None:
     """So the client knows which requests it can repeat."""
     with SlowOrigin() as origin, ExitStack() as stack:

@@ -14,6 +14,7 @@ import pytest
 from loadtest.harness.origin import nginx_user
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.queries import get
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import PATIENCE, Scene, Talk, eventually, request
 from tests.support.daemons.upgrades import upgrade
@@ -128,9 +129,9 @@ def is_open(port: int) -> bool:
         return sock.connect_ex(("127.0.0.1", port)) == 0
 
 
-@pytest.fixture(scope="module")
-def scene(ports: dict[str, int], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
-    scene = Scene(configuration(ports), tmp_path_factory.mktemp("balancer"))
+@pytest.fixture
+def scene(ports: dict[str, int], tmp_path: Path) -> Iterator[Scene]:
+    scene = Scene(configuration(ports), tmp_path)
     yield scene
     scene.close()
 
@@ -155,14 +156,23 @@ def test_the_client_address_passes_through_every_peer_and_version(scene: Scene, 
     assert not scene.daemon.events("listener.proxy_header_refused")
 
 
-@pytest.mark.full
-def test_clients_notice_neither_a_reload_nor_an_upgrade(ports: dict[str, int], tmp_path: Path) -> None:
+def serves(address: tuple[str, int], target: str) -> bool:
+    """HAProxy closes connections until its checks have found the balancer."""
+    try:
+        return get(address, target)[0] == 200
+    except ConnectionError:
+        return False
+
+
+@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.full)])
+def test_clients_notice_neither_a_reload_nor_an_upgrade(ports: dict[str, int], tmp_path: Path, rounds: int) -> None:
     new = configuration(ports)
     with Daemon(new, tmp_path) as daemon, ExitStack() as stack:
         addresses = [("127.0.0.1", ports[f"{front}_web"]) for front in FRONTS]
         target, body = "/nginx-v2-tls", b"nginx 127.0.0.1"
+        assert eventually(lambda: all(serves(each, target) for each in addresses)), daemon.stderr
         loads = [stack.enter_context(SteadyLoad(each, clients=4, target=target, body=body)) for each in addresses]
-        for number in range(3):
+        for number in range(rounds):
             for load in loads:
                 load.go_on(50)
             new["pools"]["nginx-v2-tls"]["timeouts"] = {"connect": f"{number + 3}s"}

@@ -17,8 +17,6 @@ from tests.support.real_parts.ssh_server import SshServer
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
-ROWS = 200_000
-
 
 @pytest.fixture(scope="module")
 def database() -> Iterator[Postgres]:
@@ -67,13 +65,13 @@ def test_an_open_login_session_survives_an_upgrade(tmp_path: Path) -> None:
         assert wait_until(lambda: len(daemon.supervisors()) == 1, PATIENCE)
 
 
-@pytest.mark.full
-def test_a_database_dump_and_many_clients_get_all_their_data(tmp_path: Path, database: Postgres) -> None:
+@pytest.mark.parametrize("rows", [2_000, pytest.param(200_000, marks=pytest.mark.full)])
+def test_a_database_dump_and_many_clients_get_all_their_data(tmp_path: Path, database: Postgres, rows: int) -> None:
     with Daemon(configuration(db=database.port), tmp_path) as daemon:
         address = daemon.address("db")
         loader = Session(address)
         loader.ask(
-            f"create table large as select n, repeat(md5(n::text), 5) as text from generate_series(1, {ROWS}) n;"
+            f"create table large as select n, repeat(md5(n::text), 5) as text from generate_series(1, {rows}) n;"
         )
 
         def dump(to: tuple[str, int]) -> list[bytes]:
@@ -90,6 +88,7 @@ def test_a_database_dump_and_many_clients_get_all_their_data(tmp_path: Path, dat
         with ThreadPoolExecutor(20) as threads:
             through = threads.submit(dump, address)
             counts = list(threads.map(count, range(20)))
-        assert counts == [[str(ROWS)] * 20] * 20
+        assert counts == [[str(rows)] * 20] * 20
         assert through.result() == dump(("127.0.0.1", database.port))
+        loader.ask("drop table large;")
         loader.close()

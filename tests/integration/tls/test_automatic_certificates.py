@@ -71,7 +71,6 @@ def is_trusted(daemon: Daemon, pebble: Pebble, host: str = "site.test") -> bool:
     return wait_until(lambda: bool(shown(daemon, host, root=root)), PATIENCE)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("key_type", ["ecdsa", "rsa"])
 def test_a_certificate_can_be_ordered_with_port_443_alone(tmp_path: Path, key_type: str) -> None:
     (https,) = free_ports(1)
@@ -101,7 +100,6 @@ def test_a_wildcard_certificate_is_issued_through_signed_dns_updates(tmp_path: P
             assert KEY not in daemon.stderr + "".join(body.decode() for _, body in told)
 
 
-@pytest.mark.full
 def test_an_external_program_creates_the_dns_records_for_a_wildcard_certificate(tmp_path: Path) -> None:
     records = tmp_path / "records"
     program = tmp_path / "dns"
@@ -146,7 +144,6 @@ def test_certificates_are_renewed_in_time_even_if_the_authority_misbehaves(
             assert is_trusted(daemon, pebble)
 
 
-@pytest.mark.full
 def test_a_failed_check_of_a_host_name_is_reported_and_repeated_after_a_reload(tmp_path: Path) -> None:
     http, https = free_ports(2)
     with Pebble(tmp_path, http=http, tls=https, hosts=()) as pebble:  # the second order uses the other challenge
@@ -161,7 +158,6 @@ def test_a_failed_check_of_a_host_name_is_reported_and_repeated_after_a_reload(t
             assert is_trusted(daemon, pebble), daemon.stderr + pebble.said
 
 
-@pytest.mark.full
 def test_an_authority_can_demand_an_external_account(tmp_path: Path) -> None:
     (http,) = free_ports(1)
     key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
@@ -174,7 +170,6 @@ def test_an_authority_can_demand_an_external_account(tmp_path: Path) -> None:
             assert is_trusted(daemon, pebble), daemon.stderr + pebble.said
 
 
-@pytest.mark.full
 def test_three_balancers_order_one_certificate_and_answer_each_others_challenges(tmp_path: Path) -> None:
     """The authority reaches only one of the balancers, and any of them may order the certificate."""
     (http,) = free_ports(1)
@@ -195,7 +190,6 @@ def test_three_balancers_order_one_certificate_and_answer_each_others_challenges
     assert pebble.said.count("Issued certificate") == 1
 
 
-@pytest.mark.full
 def test_upgrades_and_restarts_do_not_order_existing_certificates_again(tmp_path: Path) -> None:
     (http,) = free_ports(1)
     with Pebble(tmp_path, http=http, hosts=("site.test", "new.test")) as pebble:

@@ -27,10 +27,9 @@ from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.daemon import wait_until
 
-pytestmark = pytest.mark.full
-
 KILL_EVERY = 6.0  # seconds; a daemon delays the start of a member that dies often
 SESSIONS = 3  # of each program
+KAZOO = (sys.executable, str(Path(__file__).with_name("kazoo_lockers.py")))
 
 
 class Hold(NamedTuple):
@@ -93,13 +92,23 @@ def running(command: Sequence[str], output: Path) -> Iterator[Lockers]:
             process.kill()
 
 
+def test_a_lock_has_one_holder_when_the_leader_is_killed(tmp_path: Path) -> None:
+    with ThreeMembers(tmp_path) as three:
+        assert three.serving(), three.said()
+        with running([*KAZOO, three.hosts], tmp_path / "kazoo.out") as kazoo:
+            kazoo.await_each_session()
+            three.kill_member(three.await_leader())
+            kazoo.await_each_session()
+            kazoo.check()
+
+
+@pytest.mark.full(small="test_a_lock_has_one_holder_when_the_leader_is_killed")
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("seconds", [pytest.param(60, id="short"), pytest.param(600, id="long")])
 def test_locks_have_one_holder_while_leaders_are_killed(tmp_path: Path, seconds: int) -> None:
-    kazoo_program = [sys.executable, str(Path(__file__).with_name("kazoo_lockers.py"))]
     with (
         ThreeMembers(tmp_path) as three,
-        running([*kazoo_program, three.hosts], tmp_path / "kazoo.out") as kazoo,
+        running([*KAZOO, three.hosts], tmp_path / "kazoo.out") as kazoo,
         running(java_program("CuratorLockers.java", three.hosts), tmp_path / "curator.out") as curator,
     ):
         kazoo.await_each_session()
