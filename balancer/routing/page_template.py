@@ -25,7 +25,7 @@ _PLACEHOLDER: Final = re.compile(PLACEHOLDER.pattern.encode("ascii"))
 # A comment or a tag. A `>` in the value of an attribute does not end its tag. The quantifiers are possessive, so the
 # search takes linear time.
 _TAG: Final = re.compile(
-    rb"<(?:!--|(?:(script|style)\b|/?[a-z])(?:[^>=]|=\s*+(?:\"[^\"]*+(?:\"|\Z)|'[^']*+(?:'|\Z))?+)*+)"
+    rb"<(?:!--|(?:(script|style)\b|/?[a-z])(?>(?:[^>=]|=\s*+(?:\"[^\"]*+(?:\"|\Z)|'[^']*+(?:'|\Z))?)*))"
 )
 # Matches attributes in which HTML escaping does not make a value safe. Event handlers and `javascript:` links contain
 # scripts, and `srcdoc` contains a whole page.

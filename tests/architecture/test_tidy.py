@@ -44,6 +44,7 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
 ASSERTS: set[str] = set()
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
+POSSESSIVE_GROUP = re.compile(r"\)(?<![(\\]\))(?:[*+?]|\{[\d,]+\})\+")
 # docs/concepts/cluster.md is one that a reader has.
 UNKNOWN_SOURCES = re.compile(
     r"""\bDESIGN\b|(?<!docs/)(?<!"docs" / ")\b(peers|algorithms|coordination|style)\.md\b|/work/"""
@@ -184,6 +185,13 @@ def unknown_sources(path: Path, source: str) -> Iterator[str]:
                 yield f"{where(path)}:{number}"
 
 
+def possessive_groups(path: Path, source: str) -> Iterator[str]:
+    """Patterns that Debian 12's Python 3.11.2 matches wrongly (CPython's issue 106052). Write `(?>(?:...)*)`."""
+    if path != Path(__file__):
+        for found in POSSESSIVE_GROUP.finditer(source):
+            yield f"{where(path)}:{len(source[: found.end()].splitlines())}"
+
+
 def defined_names(tree: ast.AST) -> Iterator[tuple[int, str]]:
     """Every name that the code defines, with its line."""
     for node in ast.walk(tree):
@@ -240,6 +248,7 @@ LISTED: list[tuple[str, Check, set[str]]] = [
     ("no assert on input", asserts_on_values, ASSERTS),
     ("nothing put off", unfinished, set()),
     ("sources that a reader has", unknown_sources, set()),
+    ("atomic groups instead of possessive ones", possessive_groups, set()),
     ("one word for one thing", banned_names, set()),
 ]
 
@@ -265,6 +274,7 @@ BREACHES = [
     (blind_excepts, "def f():\n    try:\n        g()\n    except (OSError, Exception):\n        return\n"),
     (unfinished, "x = 1  # TODO later\n"),
     (unknown_sources, "# as DESIGN 5 says\n"),
+    (possessive_groups, "pattern = '(?:ab)*+'\n"),
     (banned_names, "def pick_endpoint(): ...\n"),
     (banned_names, "class ConnectionManager: ...\n"),
     (banned_names, "self.upstream_pool = 1\n"),

@@ -17,14 +17,14 @@ _TIMES: Final = (b"max-age", b"s-maxage", b"stale-while-revalidate", b"stale-if-
 _PROHIBITION: Final = re.compile(rb"\b(?:private|no-store|no-cache)\b")
 
 # The quantifiers are possessive, so that matching takes linear time for any input.
-_QUOTED: Final = rb'"(?:[^"\\]|\\.)*+"'
+_QUOTED: Final = rb'"(?>(?:[^"\\]|\\.)*)"'
 _DIRECTIVE: Final = re.compile(rb"[ \t,]*+(%b+)(?:=(%b+|%b))?[ \t]*+(?:,|\Z)" % (TOKEN, TOKEN, _QUOTED))
 
 # A member of a dictionary in a structured field (RFC 8941 section 3.2). No directive has a list as its value.
 _KEY: Final = rb"[a-z*][a-z0-9_.*-]*+"
 _ITEM: Final = rb"(?:-?[0-9]{1,15}(?:\.[0-9]{1,3})?|%b|[A-Za-z*][\w!#$%%&'*+.^`|~:/-]*+|:[\w+/=]*+:|\?[01])" % _QUOTED
 _MEMBER: Final = re.compile(
-    rb"(%b)(?:=(%b))?(?:; *+%b(?:=%b)?)*+[ \t]*+(?:,[ \t]*+(?!\Z)|\Z)" % (_KEY, _ITEM, _KEY, _ITEM)
+    rb"(%b)(?:=(%b))?(?>(?:; *+%b(?:=%b)?)*)[ \t]*+(?:,[ \t]*+(?!\Z)|\Z)" % (_KEY, _ITEM, _KEY, _ITEM)
 )
 
 

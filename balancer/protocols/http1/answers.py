@@ -137,12 +137,13 @@ def json_error(status: int, request_id: bytes = b"") -> bytes:
 
 
 _TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]++"
-_QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*+"'
+_QUOTED = rb'"(?>(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*)"'
 _PARAMETER = rb"(?:[qQ]=(?P<weight>" + _TOKEN + rb")|(?![qQ]=)" + _TOKEN + rb"=(?:" + _TOKEN + rb"|" + _QUOTED + rb"))"
 # One member of an Accept field, and the comma or the end after it (RFC 9110 section 12.5.1). The quantifiers are
 # possessive, so that matching takes linear time for any input.
 _member = re.compile(
-    rb"[ \t]*+(?:(?P<type>" + _TOKEN + rb")/(?P<subtype>" + _TOKEN + rb")(?:[ \t]*+;[ \t]*+" + _PARAMETER + rb")*+)?+"
+    rb"[ \t]*+(?>(?:(?P<type>" + _TOKEN + rb")/(?P<subtype>" + _TOKEN + rb")"
+    rb"(?:[ \t]*+;[ \t]*+" + _PARAMETER + rb")*)?)"
     rb"[ \t]*+(?:,|\Z)"
 ).match
 _qvalue = re.compile(rb"0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?").fullmatch

@@ -120,7 +120,7 @@ def _host_escape(match: re.Match[bytes]) -> bytes:
 # Matches a path that is already normalised: no escapes, no `\` or `#`, and no segment that is empty or begins with a
 # dot. Such a path skips the steps of `normalise_path`, which halves the time. A few normalised paths, such as
 # `/.well-known`, do not match and take the slow way.
-_plain_path = re.compile(rb"(?:/[^%\\#/.][^%\\#/]*+)*+/?|\*").fullmatch
+_plain_path = re.compile(rb"(?>(?:/[^%\\#/.][^%\\#/]*+)*)/?|\*").fullmatch
 _slashes = re.compile(rb"//+")
 
 

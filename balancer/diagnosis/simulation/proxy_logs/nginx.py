@@ -48,8 +48,8 @@ _NAMES: Final = {
     "method": ("request_method", "method"),
     "target": ("request_uri", "uri", "path"),
 }
-_QUOTED = r'"((?:[^"\\]|\\.)*+)"'
-_LIST = r"\S++(?:(?:(?<=,) | : )\S++)*+"
+_QUOTED = r'"((?>(?:[^"\\]|\\.)*))"'
+_LIST = r"\S++(?>(?:(?:(?<=,) | : )\S++)*)"
 # nginx does not always write valid JSON: a list or a `-` may stand without quotes.
 _json_pairs = re.compile(rf'"([\w@]{{1,64}})" ?: ?(?:{_QUOTED}|([^"{{}}]*))').findall
 _words = re.compile(rf"(?:(\w{{1,64}})=)?(?:{_QUOTED}|({_LIST}))").findall
