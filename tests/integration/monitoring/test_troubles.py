@@ -157,7 +157,10 @@ def flood(folder: Path) -> Staged:
 
 
 def hanging(folder: Path) -> Staged:
-    with Application(PATIENCE) as backend, shop(folder, [backend.address], shutdown_grace="100ms") as daemon:
+    with Application() as backend, shop(folder, [backend.address], shutdown_grace="100ms") as daemon:
+        with load(daemon) as clients:
+            clients.go_on(100)  # without a usual time, the waiting requests could be long polls
+        backend.delay = PATIENCE
         with ExitStack() as stack:
             for _ in range(6):
                 stack.enter_context(closing(http.client.HTTPConnection(*daemon.address("front")))).request("GET", "/")
