@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import IO
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.bare_system import BareSystem, network_of
@@ -104,6 +105,9 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
 
         shell(f"apt-get install -y {package}")
         assert "(compiled" in shell("balancer --version")
+        python = shell("python3 --version").split()[-1]
+        needs = shell("grep -m1 ^Requires-Python: /usr/lib/balancer/lib/*/site-packages/*/METADATA").splitlines()
+        assert [line for line in needs if python not in SpecifierSet(line.rpartition(":")[2])] == []
         shell("systemctl is-enabled balancer")
         with network_of(systemd.process):
             assert get(("127.0.0.1", 8080), "/")[1].startswith(b"The balancer works.")
@@ -134,10 +138,11 @@ def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> s
 
 
 @pytest.fixture(scope="module")
-def packages(folder: Path, files: Path) -> Path:
-    """The packages that an installation downloads from the index."""
+def packages(folder: Path, files: Path, with_python: BareSystem) -> Path:
+    """The packages that an installation with the system's Python downloads from the index."""
     path = folder / "packages"
-    pip = [sys.executable, "-m", "pip", "wheel", "-q", "--wheel-dir", str(path)]
+    for_system = ["--python-version", with_python.run("python3 --version").split()[-1], "--only-binary", ":all:"]
+    pip = [sys.executable, "-m", "pip", "download", "-q", *for_system, "--dest", str(path)]
     subprocess.run([*pip, str(only(files, "*.whl")), "setuptools", "msgspec", "mypy"], check=True, timeout=600)
     for wheel in path.glob("balancer-*"):
         wheel.unlink()
