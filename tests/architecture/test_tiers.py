@@ -62,7 +62,7 @@ EXCEPTIONS = {
         "integration/coordination/test_registered_backends.py": 1,
         "integration/tls/test_automatic_certificates.py": 1,
     },
-    "needs npm, or Chromium with no aborted request: it aborts them when other tests add network interfaces": {
+    "needs socket.io, or Chromium with no aborted request: it aborts them when other tests add network interfaces": {
         "integration/balancing/test_sticky_clients.py": 2,
         "integration/http2/test_http2_programs.py": 1,
     },

@@ -25,6 +25,7 @@ from balancer.migration.plan import ACCESS, Edits, Loss, Match, Place, Plan, Rul
 
 _JUMPS_MAX: Final = 10  # nginx has the same limit
 _MISSING: Final = {"respond": {"status": 404}}
+_WITH_INDEX: Final = Match(methods=["GET", "HEAD", "POST"])  # for other methods, nginx looks for no index file
 _TWO_LOCATIONS: Final = "two locations protect it"
 _PATH_INFO: Final = Match(path_regex=r"(?i).*\.php/.*", excluded=[Match(path_prefix=["/index.php/"])])
 
@@ -270,6 +271,8 @@ class _Jumps:
                 made.action, made.settings = rule.action, {**rule.settings, **_access(other)}
             elif "files" not in other.action:
                 made = at_page(made, page, self._plan, other.match.path_regex)
+                if "jump" not in rule.settings and not refuses(other) and not made.match.methods:
+                    made.match = both(made.match, _WITH_INDEX)
             # nginx jumps only if the index file exists. A route cannot test that, so the protection always applies.
             serves_others = "jump" in rule.settings or "listing" in files
             if serves_others and not other.needs_login and (refuses(other) or not adds_no_check(rule, other)):

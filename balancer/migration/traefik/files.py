@@ -195,6 +195,8 @@ def _tree(files: SourceFiles, path: str, environment: Environment) -> Node:
 
     def value(found: re.Match[str]) -> str:
         default, quote = found["before"] or found["after"] or "", '"' * bool(found["quoted"])
+        if environment.value(found["name"]):
+            return quote + environment.copy(found["name"], default) + quote
         return quote + filled(environment.reference(found["name"], default, stand_in(found["name"]))) + quote
 
     text = _VARIABLE.sub(value, chosen_branches(text, name, environment))

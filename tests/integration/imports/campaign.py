@@ -65,7 +65,8 @@ class Verdict:
         remarks = " ".join(self.remarks)
         return bool(self.notes) or all(
             ("longer names" in remarks and _is_longer(each.asked.target))
-            or ("upper and lower case" in remarks and each.asked.target.isupper())
+            or ("upper and lower case" in remarks and each.asked.target.partition("?")[0].isupper())
+            or ("Listings answer only GET" in remarks and _is_refused_listing(each))
             for each in self.differences
         )
 
@@ -77,6 +78,10 @@ class Verdict:
         self.same += result is Result.SAME
         if result not in (Result.SAME, Result.REFUSED):
             self.differences.append(Difference(asked, result, original, ours))
+
+
+def _is_refused_listing(found: Difference) -> bool:
+    return found.asked.method not in ("GET", "HEAD") and (found.original.body, found.ours.status) == (b"listing", 405)
 
 
 def _is_longer(target: str) -> bool:

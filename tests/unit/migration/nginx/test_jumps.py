@@ -349,7 +349,7 @@ def test_a_pattern_location_can_answer_the_request_for_an_index_file(server, tmp
     made: Result = server(f"root {tmp_path}; location / {{ }} location ~ [.]html$ {{ return 200 open; }}")
     assert [route.get("match") for route in made.routes if "respond" in route] == [
         {"path_regex": ".*[.]html"},
-        {"path": "/"},
+        {"path": "/", "methods": ["GET", "HEAD", "POST"]},
     ]
 
 
@@ -429,3 +429,10 @@ def test_a_listing_in_xml_becomes_json_with_a_note(server) -> None:  # type: ign
     made: Result = server("root /srv; location / { autoindex on; autoindex_format xml; }")
     assert made.routes[0]["files"]["listing"] == {"format": "json"}
     assert "folders are listed in JSON" in made.omissions
+
+
+def test_a_delete_does_not_reach_the_location_of_an_index_file(server, tmp_path: Path) -> None:
+    (tmp_path / "index.html").touch()
+    made: Result = server(f"root {tmp_path}; location = / {{ }} location / {{ proxy_pass http://app:1; }}")
+    assert (made.routes[0]["match"]["methods"], made.routes[0]["pool"]) == (["GET", "HEAD", "POST"], "app")
+    assert "files" in made.routes[1]

@@ -52,3 +52,10 @@ def test_a_condition_can_add_a_host_to_a_rule(tmp_path: Path, value: str) -> Non
 def test_the_variable_of_a_condition_is_never_guessed(tmp_path: Path) -> None:
     with pytest.raises(MigrationError, match=r"routes.yml:4: .* set WWW as it is for Traefik"):
         imported(ROUTES, tmp_path, "routes.yml")
+
+
+def test_a_variable_whose_value_is_copied_has_a_note(tmp_path: Path) -> None:
+    made = imported(
+        ROUTES.replace("`a.example`", '`{{ env "SITE" }}`'), tmp_path, "routes.yml", WWW="", SITE="b.example"
+    )
+    assert "the present value of the variable SITE" in made.remarks
