@@ -7,6 +7,7 @@ import pytest
 from balancer.config.load import load
 from balancer.daemon.loading.file_checks import check_named_files
 from tests.support.network.certificates import issued
+from tests.support.running.users import KNOWN_OWNER
 
 HEAD = "listeners: {web: {bind: 127.0.0.1:8080}}\nroutes: [{name: all, respond: {status: 200}}]\n"
 
@@ -106,7 +107,7 @@ def test_a_response_body_that_looks_like_a_file_path_causes_a_warning(
         (".", "{folder} contains {folder}/secrets/token, which clients never get"),
         ("secrets", "{folder}/secrets contains {folder}/secrets/token, which clients never get"),
         ("site", "/a/users is not sent: a link leads to {folder}/shared.txt, which is outside"),
-        ("{root: site, links: owner}", ""),
+        pytest.param("{root: site, links: owner}", "", marks=KNOWN_OWNER),
     ],
 )
 def test_files_of_a_folder_that_are_never_sent_are_reported(tmp_path: Path, files: str, words: str) -> None:

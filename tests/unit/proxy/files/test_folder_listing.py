@@ -27,6 +27,7 @@ from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.threads import THREADS_MAX
 from balancer.proxy.files.folder import Folder
 from balancer.proxy.files.folder_listing import FolderListing
+from tests.support.running.users import KNOWN_OWNER
 
 JSON = "Accept: application/json\r\n"
 
@@ -137,7 +138,7 @@ async def test_names_stay_text_and_their_links_work_behind_a_rewrite(tmp_path: P
     assert [item["url"] for item in json.loads((await site.ask(base, JSON)).body)] == page.links[1:]
 
 
-@pytest.mark.parametrize("links", ["inside", "owner"])
+@pytest.mark.parametrize("links", ["inside", pytest.param("owner", marks=KNOWN_OWNER)])
 async def test_a_listing_has_exactly_the_names_that_are_served(tmp_path: Path, links: str) -> None:
     names = (".env", ".git/config", ".well-known/a", "a.php", "a.php.bak", "new%0Aline", "ok.txt", "keys/site.key")
     root = fill(tmp_path / "root", *names, "balancer.yaml", "balancer.yaml~", "new\nline")

@@ -12,6 +12,7 @@ from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Lookup, Not
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import HASHED_MAX, IN_MEMORY_MAX
 from tests.support.running.rows import failing
+from tests.support.running.users import KNOWN_OWNER
 
 
 @pytest.fixture
@@ -107,9 +108,6 @@ def test_files_that_must_not_be_sent_are_reported_as_missing(root: Path) -> None
 )
 def test_scripts_are_run_and_never_sent(root: Path, path: str, result: object) -> None:
     assert find(root, path, scripts=True).result == result
-
-
-KNOWN_OWNER = pytest.mark.skipif(os.geteuid() == 65534, reason="files of `nobody` count as having an unknown owner")
 
 
 def give(*paths: Path) -> None:
