@@ -166,9 +166,8 @@ class Handlers:
 
     def _apply(self, each: Directive, match: Match, rules: list[Rule], outer: Match, scope: Scope) -> None:
         """Apply the change of `each` to `rules`. `match` is the condition of `each`, and `outer` that of its block."""
-        if (
-            each.name == "rate_limit" and each.block and not _split(each)[1]
-        ):  # other modules of this name take arguments
+        # Other modules with this name take arguments.
+        if each.name == "rate_limit" and each.block and not _split(each)[1]:
             limit_rates(each, match, rules, self._plan, secure=self._secure)
             return
         page = "".join(each.args[-1:]).partition("?")[0] if each.name == "try_files" else ""
