@@ -10,6 +10,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import BinaryIO
 
@@ -54,8 +55,9 @@ def _answer(question: Question, publish: Callable[[Challenge], None]) -> Answer:
 
 
 def _read(questions: BinaryIO, lines: "SimpleQueue[bytes]") -> None:
-    for line in questions:
-        lines.put(line)
+    with suppress(OSError):  # the input is a socket, which is reset if the supervisor ends with an unread answer
+        for line in questions:
+            lines.put(line)
     os._exit(0)
 
 
