@@ -6,6 +6,7 @@ import pytest
 
 from balancer.transport.scheduling import turns as module
 from balancer.transport.scheduling.turns import Turns
+from tests.support.running.virtual_loop import run_virtually
 
 
 class Worker:
@@ -69,13 +70,14 @@ async def test_the_careful_mode_does_one_part_per_iteration_while_the_loop_is_bu
     assert log == ["a", "b", "c"]
 
 
-async def test_a_pause_between_parts_of_the_work_leaves_time_for_other_tasks() -> None:
-    log: list[str] = []
-    turns = Turns(asyncio.get_running_loop(), Worker.work, 1, pause=0.001)
-    turns.enter(Worker("a", 2, log))
-    await asyncio.sleep(0)
-    assert not log
-    async with asyncio.timeout(30):
-        while turns.busy:
-            await asyncio.sleep(0)
-    assert log == ["a", "a"]
+def test_a_pause_between_parts_of_the_work_leaves_time_for_other_tasks() -> None:
+    async def scenario() -> None:
+        log: list[str] = []
+        turns = Turns(asyncio.get_running_loop(), Worker.work, 1, pause=1.0)
+        turns.enter(Worker("a", 2, log))
+        for expected in ([], ["a"], ["a", "a"]):
+            await asyncio.sleep(0.9)
+            assert log == expected
+        assert not turns.busy
+
+    run_virtually(scenario())
