@@ -1,7 +1,8 @@
 """`python -m tests.fuzz.socket_layer`: random operations on transports of the socket layer, and on their peers.
 
 An input has a few connections on one poller, with and without TLS. Their protocols also act from inside their
-callbacks, on any connection. Peers split the wire anywhere, update keys, damage records and reset. The model:
+callbacks, on any connection, and splice to any. Peers split the wire anywhere, update keys, damage records and reset.
+The model:
 
 - Content arrives in order, and completely unless one side has broken the connection. What the kernel had before a
   reset arrives too.
@@ -54,7 +55,7 @@ class Connection:
 
     def __init__(self, world: "World", ours: socket.socket, theirs: socket.socket) -> None:
         self.world, self.random = world, world.random
-        self.tls = self.random.choice(("", "1.2", "1.3"))
+        self.tls = self.random.choice(("", "", "1.2", "1.3"))
         self.sent, self.written = bytearray(), bytearray()  # by the peer, and by the protocol
         self.got = self.losses = self.arrived = 0  # `arrived`: what the kernel had for certain at a reset
         self.paused = self.congested = self.closed = self.wrote_eof = self.got_eof = self.raised = False
@@ -117,6 +118,19 @@ class Connection:
         self.got += len(data)
         self._react()
 
+    def splice_input(self) -> bool:
+        self._called("splice_input", not (self.tls or self.paused or self.closed))
+        target, most = self.random.choice(self.world.connections), self.random.choice(SIZES)
+        if not self.world.is_wild:
+            return False
+        at = len(target.written)  # its `pause_writing` may write more
+        size = self.transport.splice_to(target.transport, most)
+        check(size <= min(most, len(self.sent) - self.got), "too much is spliced")
+        target.written[at:at] = self.sent[self.got : self.got + size]
+        self.got += size
+        self._react()
+        return size > 0 and self.random.random() < 0.7
+
     def eof_received(self) -> bool:
         ended = self.peer_end == "in order" or (self.half_closes and self.peer_end)
         self._called("eof_received", ended and not (self.paused or self.closed))
@@ -150,9 +164,10 @@ class Connection:
 
     def act(self) -> None:
         actions = (self._write, self._pause, self.resume, self._limit, self._write_eof, self.close, self._abort)
+        actions += (self.transport.pause_until_writable,)
         self.world.depth += 1
         try:
-            self.random.choices(actions, (30, 12, 20, 4, 1, 1.5, 0.7))[0]()
+            self.random.choices(actions, (30, 12, 20, 4, 1, 1.5, 0.7, 2))[0]()
         finally:
             self.world.depth -= 1
 

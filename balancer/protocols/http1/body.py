@@ -9,25 +9,39 @@ from balancer.protocols.http1.framing import ChunkedDecoder, forwardable_trailer
 from balancer.protocols.http1.message import CHUNKED, UNTIL_CLOSE, ResponseHead
 
 
-class RequestBody:
+class Body:
+    __slots__ = ("_decoder", "_left")
+
+    def __init__(self, length: int) -> None:
+        """`length` is a number of bytes, or negative: CHUNKED or UNTIL_CLOSE."""
+        self._left = length
+        self._decoder = ChunkedDecoder() if length == CHUNKED else None
+
+    @property
+    def chunked(self) -> bool:
+        return self._decoder is not None
+
+    def spliceable(self) -> int:
+        """Return how many of the next bytes need no decoding and do not end the body."""
+        return max(self._left - 1, 0)
+
+    def skip(self, size: int) -> None:
+        self._left -= size
+
+
+class RequestBody(Body):
     """The body of a client's request.
 
     `first` holds the bytes that arrived together with the head, until they are decoded. `end` is the offset in `first`
     where the body ends, or -1 if the body is longer.
     """
 
-    __slots__ = ("_decoder", "_left", "end", "first")
+    __slots__ = ("end", "first")
 
     def __init__(self, length: int, first: bytes) -> None:
-        """`length` is CHUNKED or a number of bytes."""
-        self._left = length
-        self._decoder = ChunkedDecoder() if length == CHUNKED else None
+        super().__init__(length)
         self.first = first
         self.end = -1
-
-    @property
-    def chunked(self) -> bool:
-        return self._decoder is not None
 
     @property
     def trailers(self) -> bytes:
@@ -60,18 +74,15 @@ class RequestBody:
         return data[:left], left
 
 
-class ResponseBody:
+class ResponseBody(Body):
     """The body of a backend's response."""
 
-    __slots__ = ("_decoder", "_left", "chunked", "head", "until_close")
+    __slots__ = ("head", "until_close")
 
     def __init__(self, head: ResponseHead) -> None:
-        length = head.length
+        super().__init__(head.length)
         self.head = head
-        self._left = length
-        self.chunked = length == CHUNKED
-        self._decoder = ChunkedDecoder() if self.chunked else None
-        self.until_close = length == UNTIL_CLOSE
+        self.until_close = head.length == UNTIL_CLOSE
 
     @property
     def trailers(self) -> bytes:

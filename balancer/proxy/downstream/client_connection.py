@@ -281,6 +281,12 @@ class ClientConnection(ClientSide):
             return 0.0
         return min(now + seconds / STALL_CHECKS, self._stalled_until)
 
+    def _count_spliced(self, size: int) -> int:
+        """Count input that `data_received` has not seen. Return `size`."""
+        self.bytes_in += size
+        self.listener.bytes_in[0] += size
+        return size
+
     def _count_end(self, outcome: "Outcome") -> None:
         """Count the end of the connection in the metrics. Use this if there is no exchange that would count it."""
         count_termination(self.context.registry, self.listener.name, outcome)

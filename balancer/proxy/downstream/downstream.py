@@ -1,7 +1,8 @@
 """One HTTP/1.1 connection of a client. It finds the requests, gives each one to an exchange, writes the responses, and
 closes the connection as RFC 9112 section 9.6 recommends.
 
-Hot path. Invariants: no other code writes to the client's transport, and `state` determines what the next bytes mean.
+Hot path. Invariants: other code writes to the client's transport only through `splice_target`, and `state` determines
+what the next bytes mean.
 
     AWAITING_HEAD -> BUSY (request complete) | IN_BODY -> BUSY -> AWAITING_HEAD ...
     BUSY -> IN_TUNNEL; any state -> LINGERING (the answer is sent, further input is dropped) -> closed
@@ -151,6 +152,20 @@ class Downstream(ClientConnection):
             elif self._stalled_size < 0:
                 self._watch_until(min(now + LINGER_SECONDS, self._linger_until))
 
+    def splice_input(self) -> bool:
+        exchange, body = self.exchange, self._body
+        if exchange is None:
+            return False
+        if self.state == IN_TUNNEL and exchange.tunnel is not None:
+            return self._count_spliced(exchange.tunnel.splice_from_client(self.transport)) > 0
+        if self.state != IN_BODY or body is None:
+            return False
+        size = self._count_spliced(exchange.splice_request(self.transport, body.spliceable()))
+        body.skip(size)
+        if size and not self._paused:
+            self._watch_until(monotonic() + self.listener.timeouts.body_idle)
+        return size > 0 and body.spliceable() > 0
+
     def eof_received(self) -> bool:
         """Handle a FIN of the client. The client then counts as gone, except in a tunnel or with `half_close`."""
         if self.state == BUSY and self._serves_half_closed():
@@ -243,13 +258,14 @@ class Downstream(ClientConnection):
         if check:
             self._watch_until(check)
             return
-        if self._active():
+        is_cut = self._active()
+        if is_cut:
             assert self.exchange is not None
             self.exchange.cancel(CLIENT_STALLED)
         elif unsent(self.transport):
             self._count_end(CLIENT_STALLED)
         self.state = LINGERING
-        self._abort()
+        self._abort(whole=not is_cut)
 
     # Request heads.
 
@@ -431,7 +447,7 @@ class Downstream(ClientConnection):
         date = b"" if head.has_date else self.server.date.refresh()
         out = response_head(head, minor, self.closes, date, edit, body=content)
         self.head_out = len(out) - len(content)
-        self._count_out(len(out))
+        self.count_out(len(out))
         if last and self.closes:
             write_last(self.transport, out)
         else:
@@ -440,6 +456,9 @@ class Downstream(ClientConnection):
     def send_body(self, content: bytes) -> None:
         """Send more content of the response. In a tunnel, send any bytes."""
         self._write(encode_chunk([content]) if self._chunked else content)
+
+    def splice_target(self) -> asyncio.Transport | None:
+        return None if self._chunked or self.closed else self.transport
 
     def end_body(self, content: bytes, trailers: bytes) -> None:
         out = self._framed(content, True, trailers)
@@ -482,11 +501,11 @@ class Downstream(ClientConnection):
         self.transport.write(refuse(self, outcome, detail, begun, seconds, close=True))
 
     def _write(self, out: bytes) -> None:
-        self._count_out(len(out))
+        self.count_out(len(out))
         if not self.closed:
             self.transport.write(out)
 
-    def _count_out(self, size: int) -> None:
+    def count_out(self, size: int) -> None:
         self.bytes_out += size
         add(self.listener.bytes_out, 0, size)
 

@@ -134,6 +134,10 @@ class TcpConnection(ClientConnection):
             if len(self._ahead) > AHEAD_BYTES and self._hello is None:
                 self.pause_reading()
 
+    def splice_input(self) -> bool:
+        tunnel = self.exchange.tunnel
+        return tunnel is not None and self._count_spliced(tunnel.splice_from_client(self.transport)) > 0
+
     def eof_received(self) -> bool:
         """Called when the client has sent a FIN or a close_notify."""
         tunnel, can_answer = self.exchange.tunnel, self.transport.can_write_eof()
@@ -274,12 +278,17 @@ class TcpConnection(ClientConnection):
             self._gone(broken=self._broken)
 
     def send_body(self, content: bytes) -> None:
-        size = len(content)
+        self.count_out(len(content))
+        self.transport.write(content)
+
+    def splice_target(self) -> asyncio.Transport | None:
+        return None if self.closed else self.transport
+
+    def count_out(self, size: int) -> None:
         if not self.bytes_out:
             self.first_out = monotonic()
         self.bytes_out += size
         self.listener.bytes_out[0] += size
-        self.transport.write(content)
 
     def before_report(self) -> None:
         self._over = True

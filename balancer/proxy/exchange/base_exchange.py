@@ -263,6 +263,12 @@ class BaseExchange(Requester):
     def socket_ends(self) -> tuple[str, str]:
         return self.downstream.ends
 
+    def splice_target(self) -> asyncio.Transport | None:
+        return self.downstream.splice_target()
+
+    def on_spliced(self, size: int) -> None:
+        self.downstream.count_out(size)
+
     def bytes_passed_on(self) -> int:
         return self.downstream.bytes_out
 

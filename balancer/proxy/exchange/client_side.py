@@ -1,13 +1,14 @@
 """The client's side of one exchange, as the exchange sees it.
 
 An exchange gets the request from a `ClientSide`, and gives it the response. The client side belongs to a client
-connection, and only this connection writes to the client's transport. An HTTP/1.1 connection has one exchange at a
+connection, and only this connection decides what goes to its transport. An HTTP/1.1 connection has one exchange at a
 time, so one `Downstream` is the client side of all its exchanges. An HTTP/2 connection has no exchanges itself:
 it passes its attributes on to its streams.
 
 `ClientSide` is a class and no Protocol, because compiled code uses the attributes and methods of classes directly.
 """
 
+import asyncio
 from typing import TYPE_CHECKING, Final
 
 from balancer.proxy.upstream.stream import NO_OWNER
@@ -112,6 +113,14 @@ class ClientSide(Watched):
 
     def send_body(self, content: bytes) -> None:
         """Send more content of the response. In a tunnel, send any bytes."""
+        raise NotImplementedError
+
+    def splice_target(self) -> asyncio.Transport | None:
+        """Return the transport if `send_body` would now write to it without framing."""
+        return None
+
+    def count_out(self, size: int) -> None:
+        """Count bytes that were sent to `splice_target`."""
         raise NotImplementedError
 
     def end_sending(self) -> bool:

@@ -13,6 +13,7 @@ The code follows the life of an exchange:
 An exchange knows neither the protocol of its client (`ClientSide`) nor that of its backend (`BackendStream`).
 """
 
+import asyncio
 import math
 from typing import TYPE_CHECKING, Final
 
@@ -424,6 +425,10 @@ class Exchange(BaseExchange):
         elif content or last:
             self.attempt.send_body(content, last, self._trailers)
 
+    def splice_request(self, source: asyncio.Transport, most: int) -> int:
+        """Like `request_data` with at most `most` bytes of `source`. Return their number, or 0 if they must be read."""
+        return self.attempt.splice_body(source, most) if self._wait is None and self._copies is None else 0
+
     def _note_content(self, content: bytes, last: bool) -> None:
         if self.head.length == CHUNKED:
             self._chunked_bytes += len(content)
@@ -578,6 +583,10 @@ class Exchange(BaseExchange):
             self._relay.on_data(content)
         elif content:
             self.downstream.send_body(content if self._web is None else self._web.body(content))
+
+    def splice_target(self) -> asyncio.Transport | None:
+        is_unchanged = self.tunnel is not None or (self._relay is None and self._web is None)
+        return self.downstream.splice_target() if is_unchanged else None
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
         if self._relay is not None:

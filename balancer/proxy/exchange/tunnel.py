@@ -7,6 +7,7 @@ TLS, a close_notify counts as a FIN. Only the event loop's transports end both d
 Invariant: an end or a reset reaches the other side behind all data that came before it.
 """
 
+import asyncio
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar, Final
@@ -15,6 +16,7 @@ from balancer.clock import monotonic
 from balancer.errors import RESET_BY_BACKEND, ROLE_LOST_IN_TUNNEL, TUNNEL_CLOSED, Outcome
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.stream import ResponseReceiver
+from balancer.transport.sockets.splicing import ALL
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.client_side import ClientSide
@@ -56,6 +58,12 @@ class Tunnel(ResponseReceiver):
         if not self._stream.closed:
             self._stream.send_data(data)
             self._attempt.reset_idle_timer()
+
+    def splice_from_client(self, source: asyncio.Transport) -> int:
+        size = 0 if self._stream.closed else self._stream.splice_from(source, ALL)
+        if size:
+            self._attempt.reset_idle_timer()
+        return size
 
     def client_ended(self) -> bool:
         """Called when the client has sent a FIN. Return whether its connection stays open for data of the backend."""

@@ -1,7 +1,9 @@
 """Sends the content of a file as the body of a response.
 
-Threads read large files, one piece after the other. So each client needs memory for only one piece. All clients share
-the file's descriptor.
+A large file goes through `Sendfile` if nothing needs to see its bytes. Otherwise it is read one piece after the other,
+so each client needs memory for only one piece. All clients share the file's descriptor.
+
+Invariant: the last byte of each range is read, so a file that has become shorter cuts the response.
 """
 
 import asyncio
@@ -14,6 +16,7 @@ from balancer.errors import UPSTREAM_TRUNCATED
 from balancer.protocols.http1.ranges import Span
 from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX
 from balancer.proxy.files.disk.threads import FileThreads
+from balancer.proxy.files.sendfile import Sendfile, sendfile_to
 from balancer.proxy.upstream.local_stream import PIECE, LocalStream
 
 if TYPE_CHECKING:
@@ -28,7 +31,7 @@ FIRST_MAX: Final = 64 * 1024
 class FileStream(LocalStream):
     """`_parts` are the literal bytes and the ranges of the file that are still to be sent."""
 
-    __slots__ = ("_busy", "_file", "_parts", "_threads")
+    __slots__ = ("_busy", "_file", "_parts", "_sendfile", "_threads")
 
     def __init__(self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse") -> None:
         super().__init__(wheel)
@@ -40,10 +43,13 @@ class FileStream(LocalStream):
             first = b"".join([content[slice(*part)] if isinstance(part, tuple) else part for part in self._parts])
             self._parts.clear()
         self.prepare(response.head, first)
-        self._busy = False  # whether a thread is reading
+        self._busy = False  # whether a thread has the file
+        self._sendfile: Sendfile | None = None
         threads.hold(file)
 
     def free(self) -> None:
+        if self._sendfile is not None:
+            self._sendfile.cancel()
         if not self._busy:  # otherwise the thread still needs the file
             self._threads.release(self._file)
 
@@ -58,6 +64,8 @@ class FileStream(LocalStream):
         if isinstance(part, tuple):
             start, end = part
             content = self._file.content
+            if content is None and self._send_directly(start, end):
+                return
             if (content is None or len(content) > IN_MEMORY_MAX) and start + PIECE < end:
                 self._parts.appendleft((start + PIECE, end))
                 end = start + PIECE
@@ -67,6 +75,23 @@ class FileStream(LocalStream):
             part = content[start:end]  # a slice of the whole content copies nothing
         self.deliver(part)
         self.produce()
+
+    def _send_directly(self, start: int, end: int) -> bool:
+        if self._sendfile is None and end - start > PIECE and self.receiver is not None:
+            self._sendfile = sendfile_to(self.receiver.splice_target(), self._threads)
+        if self._sendfile is not None:
+            done = partial(self._was_sent, start, end)
+            self._busy = self._sendfile.begin(self._file.descriptor, start, end - 1, done)
+        return self._busy
+
+    def _was_sent(self, start: int, end: int, size: int) -> None:
+        self._busy = False
+        if self.closed:
+            self._threads.release(self._file)
+            return
+        self._parts.appendleft((start + size, end))
+        self.note_spliced(size)
+        self._send_next()
 
     def _read(self, start: int, stop: int) -> None:
         self._busy = True

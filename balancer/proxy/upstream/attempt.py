@@ -606,6 +606,13 @@ class Attempt(ResponseReceiver):
         else:
             stream.send_data(content)
 
+    def splice_body(self, source: asyncio.Transport, most: int) -> int:
+        """See `BackendStream.splice_from`. A body that is stored, or kept for a retry, must be read."""
+        stream = self.stream
+        if stream is None or stream.closed or self.request is not None or self._upload is not None:
+            return 0
+        return stream.splice_from(source, most)
+
     def _request_sent(self) -> None:
         if self.requester.status == 0:
             self.asked = monotonic()
@@ -678,6 +685,13 @@ class Attempt(ResponseReceiver):
     def on_data(self, content: bytes) -> None:
         self.reset_idle_timer()
         self.requester.on_data(content)
+
+    def splice_target(self) -> asyncio.Transport | None:
+        return self.requester.splice_target()
+
+    def on_spliced(self, size: int) -> None:
+        self.reset_idle_timer()
+        self.requester.on_spliced(size)
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
         requester = self.requester

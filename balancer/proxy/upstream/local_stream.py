@@ -59,6 +59,12 @@ class LocalStream(BackendStream):
             self._left -= len(content)
         receiver.on_data(content)
 
+    def note_spliced(self, size: int) -> None:
+        """`size` bytes, but not the last one, went to the receiver's `splice_target`."""
+        assert self.receiver is not None
+        self._left -= size
+        self.receiver.on_spliced(size)
+
     def finish(self) -> None:
         """There is no more content."""
         if self._left > 0:

@@ -5,6 +5,7 @@ A `BackendStream` carries one request and its response. It reports to a `Respons
     on_interim* -> on_head(last)
                 -> on_head -> on_data* -> on_end
                 -> on_tunnel -> on_data* -> on_end (the backend's FIN; the other direction goes on)
+    in place of on_data: on_spliced
     at any point: on_error
 
 Invariants:
@@ -18,6 +19,7 @@ Invariants:
 Both are classes and no Protocols, because compiled code calls the methods of classes directly.
 """
 
+import asyncio
 import math
 from typing import Final
 
@@ -50,6 +52,14 @@ class ResponseReceiver:
 
     def on_data(self, content: bytes) -> None:
         """More of the body has arrived. `content` is empty if the backend only showed that it is alive."""
+        raise NotImplementedError
+
+    def splice_target(self) -> asyncio.Transport | None:
+        """Return the transport to which `on_data` would now write its content, unseen and unchanged, if any."""
+        return None
+
+    def on_spliced(self, size: int) -> None:
+        """The stream itself has sent `size` bytes to `splice_target`."""
         raise NotImplementedError
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
@@ -119,6 +129,10 @@ class BackendStream(Watched):
 
     def send_data(self, content: bytes) -> None:
         raise NotImplementedError
+
+    def splice_from(self, source: asyncio.Transport, most: int) -> int:
+        """Like `send_data` with at most `most` bytes from `source`. Return their number, or 0 if they must be read."""
+        return 0
 
     def send_end(self, content: bytes, trailers: bytes) -> None:
         """Send the end of the body. In a tunnel, a FIN follows `content` if `can_half_close`."""

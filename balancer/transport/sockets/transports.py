@@ -13,7 +13,7 @@ _layers: WeakValueDictionary[asyncio.AbstractEventLoop, LoopTransports] = WeakVa
 
 
 def transports() -> LoopTransports:
-    """Return the transports of the running event loop. The first call takes a descriptor."""
+    """Return the transports of the running event loop. The first call takes three descriptors."""
     loop = asyncio.get_running_loop()
     if MISSING or not isinstance(loop, uvloop.Loop):  # a simulated loop has no sockets
         return LoopTransports(loop)

@@ -2,6 +2,7 @@
 connection can be reused (RFC 9112 sections 6, 7 and 9.3). Hot path.
 """
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from balancer.errors import BAD_RESPONSE, TLS_TRUNCATED, ProtocolError
@@ -77,6 +78,9 @@ class Http1Upstream(Upstream):
     def send_data(self, content: bytes) -> None:
         self._write(encode_chunk([content]) if self._length == CHUNKED else content)
 
+    def splice_from(self, source: asyncio.Transport, most: int) -> int:
+        return 0 if self._length == CHUNKED else self._splice_request(source, most)
+
     def send_end(self, content: bytes, trailers: bytes) -> None:
         if self.state == IN_TUNNEL:
             self._send_fin(content)
@@ -104,6 +108,14 @@ class Http1Upstream(Upstream):
         else:
             self._may_be_stale = False
             self._find_head(receiver, data)
+
+    def splice_input(self) -> bool:
+        body = self._body
+        if body is None:
+            return super().splice_input()
+        size = self._splice_response(body.spliceable())
+        body.skip(size)
+        return size > 0 and body.spliceable() > 0
 
     def _find_head(self, receiver: ResponseReceiver, data: bytes) -> None:
         while True:

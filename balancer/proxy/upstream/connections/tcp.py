@@ -82,5 +82,8 @@ class TcpUpstream(Upstream):
     def send_data(self, content: bytes) -> None:
         self._write(content)
 
+    def splice_from(self, source: "asyncio.Transport", most: int) -> int:
+        return self._splice_request(source, most)
+
     def send_end(self, content: bytes, trailers: bytes) -> None:
         self._send_fin(content)

@@ -33,6 +33,7 @@ from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseRe
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, readable, unsent
+from balancer.transport.sockets.splicing import ALL, splice
 from balancer.transport.sockets.transports import allow_half_close, yield_to_others
 from balancer.transport.tls.contexts import hold_unread
 
@@ -130,6 +131,9 @@ class Upstream(BackendStream):
     def data_received(self, data: bytes) -> None:
         raise NotImplementedError
 
+    def splice_input(self) -> bool:
+        return self.state == IN_TUNNEL and self._splice_response(ALL) > 0
+
     def eof_received(self) -> bool:
         """Return whether the connection stays open for sending. That is only so in a tunnel."""
         receiver = self.receiver
@@ -224,6 +228,22 @@ class Upstream(BackendStream):
         if self._sent > LARGE_REQUEST and self._salvage is None:
             self._prepare_salvage()
         self.transport.write(data)
+
+    def _splice_request(self, source: asyncio.Transport, most: int) -> int:
+        size = splice(source, self.transport, most)
+        self._sent += size
+        self.connections.bytes_in += size
+        return size
+
+    def _splice_response(self, most: int) -> int:
+        receiver = self.receiver
+        if receiver is None:
+            return 0
+        size = splice(self.transport, receiver.splice_target(), most)
+        if size:
+            self.connections.bytes_out += size
+            receiver.on_spliced(size)
+        return size
 
     def _prepare_salvage(self) -> None:
         if self.connections.tls is not None and self.state != IN_TUNNEL and not self.closed:

@@ -2,6 +2,10 @@
  * peer does not hold up the others.
  */
 #define NOTHING (-2)
+#define BULK (16 * 1024) /* bytes; fewer are cheaper to copy than to splice */
+/* Bytes of a plain read behind a small one, so that most of a large body is left to `splice`. A head and a body of
+ * 64 KiB still arrive together. */
+#define FIRST_READ (72 * 1024)
 
 /* Ends the connection when all is sent. With TLS, it also waits for the peer's close_notify or FIN: closing with unread
  * data would reset the connection, and could destroy the last response. */
@@ -50,10 +54,16 @@ static int deliver_end(Transport *self) {
 }
 
 static int read_plain(Transport *self) {
-    ssize_t size = receive(self, incoming.data, READ);
-    if (size > 0)
-        return deliver(self, names.data_received, PyBytes_FromStringAndSize(incoming.data, size));
-    return size == 0 ? deliver_end(self) : size == NOTHING ? 0 : -1;
+    if (self->is_bulk && PyObject_HasAttr(self->protocol, names.splice_input)) {
+        int skips = notify(self, names.splice_input, NULL);
+        if (skips != 0 || !self->reading || !self->readable || self->is_buffered)
+            return skips < 0 ? -1 : 0;
+    }
+    ssize_t size = receive(self, incoming.data, self->is_bulk ? READ : FIRST_READ);
+    if (size <= 0)
+        return size == 0 ? deliver_end(self) : size == NOTHING ? 0 : -1;
+    self->is_bulk = size >= BULK;
+    return deliver(self, names.data_received, PyBytes_FromStringAndSize(incoming.data, size));
 }
 
 static int read_into_buffer(Transport *self) {

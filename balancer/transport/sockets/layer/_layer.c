@@ -9,6 +9,7 @@
  *     _output.h       sending, and back-pressure
  *     _tls.h          encryption
  *     _input.h        receiving, and the end of a connection
+ *     _splice.h       from socket to socket without copies
  *     _transport.h    the methods of `Transport`
  *
  * No system call blocks, so none releases the GIL, and none is interrupted by a signal.
@@ -16,6 +17,7 @@
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <arpa/inet.h>
+#include <fcntl.h>
 #include <netinet/in.h>
 #include <stdbool.h>
 #include <structmember.h>
@@ -27,6 +29,7 @@
 #include "_output.h"
 #include "_tls.h"
 #include "_input.h"
+#include "_splice.h"
 #include "_transport.h"
 
 #define EVENTS 512             /* in one turn; the kernel reports the others in the next one, before newer ones */
@@ -59,7 +62,8 @@ static int serve(Transport *self) {
         return -1;
     if (writable && self->unsent > 0 && flush(self) < 0)
         return -1;
-    if (self->write_failed && lift_back_pressure(self) < 0) /* a writer that waits might never read */
+    /* After a failed write, a writer that waits might never read. */
+    if ((writable || self->write_failed) && lift_back_pressure(self) < 0)
         return -1;
     return self->readable && wants_input(self) ? read_once(self) : 0;
 }
@@ -181,8 +185,10 @@ static PyObject *new_poller(PyTypeObject *type, PyObject *arguments, PyObject *P
     self->failed = Py_NewRef(failed);
     if ((self->fd = epoll_create1(EPOLL_CLOEXEC)) < 0)
         PyErr_SetFromErrno(PyExc_OSError);
-    else if ((self->table = PyList_New(0)) && (self->ready = PyList_New(0)) && (self->ended = PyList_New(0)))
+    else if ((self->table = PyList_New(0)) && (self->ready = PyList_New(0)) && (self->ended = PyList_New(0))) {
+        open_pipe(self);
         return (PyObject *)self;
+    }
     Py_DECREF(self);
     return NULL;
 }
@@ -200,6 +206,7 @@ static void free_poller(Poller *self) {
     PyObject_GC_UnTrack(self);
     if (self->fd >= 0)
         close(self->fd);
+    close_pipe(self);
     Py_XDECREF(self->table);
     Py_XDECREF(self->ready);
     Py_XDECREF(self->ended);
@@ -262,7 +269,7 @@ static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_layer", .m_s
 PyMODINIT_FUNC PyInit__layer(void) {
     if (!(INTERN(buffer_updated) && INTERN(connection_lost) && INTERN(connection_made) && INTERN(data_received) &&
           INTERN(eof_received) && INTERN(get_buffer) && INTERN(needs_last_input) && INTERN(pause_writing) &&
-          INTERN(resume) && INTERN(resume_writing)))
+          INTERN(resume) && INTERN(resume_writing) && INTERN(splice_input)))
         return NULL;
     PyObject *module = PyModule_Create(&definition);
     if (module != NULL && (PyModule_AddType(module, &PollerType) < 0 || PyModule_AddType(module, &TransportType) < 0))

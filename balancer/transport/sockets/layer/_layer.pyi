@@ -32,6 +32,17 @@ class Transport(asyncio.Transport):
     def write_last(self, data: bytes, /) -> None:
         """`write`, and without TLS `write_eof`."""
 
+    def splice_to(self, target: asyncio.BaseTransport, most: int, /) -> int:
+        """Like a read of at most `most` bytes and a `write` to `target`. Return their number, or 0 if only a read can
+        go on. See `splicing.py`.
+        """
+
+    def takes_direct_output(self) -> bool:
+        """Whether the caller may write to the descriptor itself: it is open, without TLS, and nothing is queued."""
+
+    def pause_until_writable(self) -> None:
+        """After direct output, call `pause_writing` now, and `resume_writing` when the socket takes more."""
+
     def allow_half_close(self) -> None:
         """Let each direction of TLS end alone, as without TLS. `write_eof` sends a close_notify and a FIN, and either
         of them from the peer causes `eof_received`.

@@ -128,7 +128,7 @@ static int flush(Transport *self) {
         if (consume(self, (size_t)taken) < 0)
             return -1;
     }
-    return self->unsent == 0 && drained(self) < 0 ? -1 : lift_back_pressure(self);
+    return self->unsent == 0 ? drained(self) : 0;
 }
 
 static int apply_back_pressure(Transport *self) {

@@ -14,6 +14,8 @@ typedef struct {
     PyObject_HEAD
     int fd;              /* of epoll */
     uint32_t serial;     /* of the newest transport */
+    int pipe[2];         /* for `splice` */
+    bool has_pipe;
     bool in_turn;
     bool planned;        /* the event loop will call `resume` */
     PyObject *table;     /* a list: the transport of each descriptor, or None */
@@ -51,6 +53,7 @@ typedef struct {
     bool queued : 1;         /* in `ready` */
     bool watches_output : 1;
     bool is_buffered : 1;    /* the protocol has `get_buffer` */
+    bool is_bulk : 1;        /* the last read was large, so more is likely to follow */
     bool reading : 1;
     bool writing_paused : 1;
     bool fin_follows : 1;    /* in `write_last` */
@@ -67,7 +70,7 @@ typedef struct {
 
 static struct {
     PyObject *buffer_updated, *connection_lost, *connection_made, *data_received, *eof_received, *get_buffer;
-    PyObject *needs_last_input, *pause_writing, *resume, *resume_writing;
+    PyObject *needs_last_input, *pause_writing, *resume, *resume_writing, *splice_input;
 } names;
 
 /* A function of this extension that returns `int` gives -1 if it has set an exception, unless it says otherwise. */

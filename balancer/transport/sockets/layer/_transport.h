@@ -117,6 +117,28 @@ static PyObject *write_last(Transport *self, PyObject *data) {
     return result;
 }
 
+static PyObject *splice_to(Transport *self, PyObject *arguments) {
+    PyObject *target;
+    Py_ssize_t most;
+    if (!PyArg_ParseTuple(arguments, "On", &target, &most))
+        return NULL;
+    ssize_t size = Py_IS_TYPE(target, Py_TYPE(self)) && most > 0 ? move_input(self, (Transport *)target, most) : 0;
+    return size < 0 ? NULL : PyLong_FromSsize_t(size);
+}
+
+static PyObject *is_direct(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    return PyBool_FromLong(takes_direct_output(self));
+}
+
+/* After EPOLL_CTL_MOD, the kernel also reports a socket that is writable already. */
+static PyObject *pause_until_writable(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    if (self->writing_paused || !takes_direct_output(self))
+        Py_RETURN_NONE;
+    self->watches_output = self->writing_paused = true;
+    self->writable = false;
+    return none_unless(watch(self, EPOLL_CTL_MOD) < 0 ? lose_by_errno(self, errno) : notify(self, names.pause_writing, NULL));
+}
+
 static PyObject *pause_reading(Transport *self, PyObject *Py_UNUSED(nothing)) {
     self->reading = false;
     Py_RETURN_NONE;
@@ -252,13 +274,16 @@ static PyMethodDef transport_methods[] = {
     METHOD("is_closing", is_closing, METH_NOARGS),
     METHOD("is_reading", is_reading, METH_NOARGS),
     METHOD("pause_reading", pause_reading, METH_NOARGS),
+    METHOD("pause_until_writable", pause_until_writable, METH_NOARGS),
     METHOD("resume_reading", resume_reading, METH_NOARGS),
     METHOD("set_protocol", set_protocol, METH_O),
     METHOD("set_write_buffer_limits", set_write_buffer_limits, METH_O),
     METHOD("setsockopt", set_option, METH_VARARGS),
+    METHOD("splice_to", splice_to, METH_VARARGS),
     METHOD("start", start, METH_O),
     METHOD("start_tls", start_tls, METH_VARARGS),
     METHOD("start_when_connected", start_when_connected, METH_O),
+    METHOD("takes_direct_output", is_direct, METH_NOARGS),
     METHOD("write", write_data, METH_O),
     METHOD("write_eof", write_eof, METH_NOARGS),
     METHOD("write_last", write_last, METH_O),
