@@ -38,8 +38,9 @@ balancing: adaptive backend failover least_connections load_reader pool queue_bo
        round_robin strategy track_record unary_methods waiters weighted weighted_random
 balancing/overload: limiter long_pages places waste
 proxy: server worker_context
-proxy/downstream: client_connection client_connections connection_server downstream http2_connection http2_ending
-       http2_stream listeners protocol_choice request_turns tcp_connection tcp_exchange unread_responses
+proxy/downstream: client_connection client_connections client_handshake connection_server downstream handshake_failures
+       handshakes http2_connection http2_ending http2_stream listeners protocol_choice request_turns tcp_connection
+       tcp_exchange unread_responses
 proxy/udp: choice plan port session session_report udp_attempt
 proxy/files: file_stream
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results

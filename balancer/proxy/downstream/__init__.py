@@ -3,7 +3,7 @@
 Only this folder knows the protocols of clients. All other folders work in the same way for HTTP/1.1, HTTP/2 and TCP.
 
 - `listeners` accepts connections, and `connection_server` counts them for the limits.
-- `handshakes`, `proxy_headers` and `protocol_choice` are the steps before the first request.
+- `handshakes`, `client_handshake`, `proxy_headers` and `protocol_choice` are the steps before the first request.
 - `client_connection` is the part of a connection that does not depend on its protocol.
 - `downstream` is a connection of HTTP/1.1.
 - `http2_connection` is a connection of HTTP/2, `http2_stream` one request on it, and `http2_ending` its end. The frames

@@ -6,6 +6,7 @@ failures since the last line. There is also a limit for all kinds together.
 """
 
 import ssl
+from typing import Final
 
 from balancer.clock import monotonic
 from balancer.errors import (
@@ -26,11 +27,11 @@ from balancer.transport.sockets.proxy_protocol import SIGNATURE
 
 log = get_logger()
 
-LINES_PER_MINUTE = 20  # per worker, which is at most 8 MB a day
+LINES_PER_MINUTE: Final = 20  # per worker, which is at most 8 MB a day
 
-PROXY_HEADER = "the client sends the PROXY protocol: add its address to `proxy_protocol` of the listener"
-_CIPHER = "the client shares no cipher, key exchange or signature with us that fits the certificate"
-_REASONS = {
+PROXY_HEADER: Final = "the client sends the PROXY protocol: add its address to `proxy_protocol` of the listener"
+_CIPHER: Final = "the client shares no cipher, key exchange or signature with us that fits the certificate"
+_REASONS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (TLS_CERTIFICATE_MISSING, "the client must send a certificate, but sent none"),
     "UNSUPPORTED_PROTOCOL": (TLS_NO_SHARED_VERSION, "the client speaks only older versions of TLS than `min_version`"),
     "VERSION_TOO_LOW": (TLS_NO_SHARED_VERSION, "the client speaks only older versions of TLS than `min_version`"),
@@ -43,7 +44,7 @@ _REASONS = {
     "HTTP_REQUEST": (TLS_NOT_SPOKEN, "the client speaks plain HTTP"),
 }
 """For each reason that OpenSSL gives: the outcome, and the text for the log."""
-_PROTOCOLS = {
+_PROTOCOLS: Final = {
     b"PROXY ": PROXY_HEADER,
     SIGNATURE: PROXY_HEADER,
     b"SSH-": "the client speaks SSH",

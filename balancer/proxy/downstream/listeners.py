@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
 from balancer.proxy.downstream.downstream import Downstream
-from balancer.proxy.downstream.handshakes import Handshakes
+from balancer.proxy.downstream.handshakes import Handshakes, address_of
 from balancer.proxy.downstream.protocol_choice import PriorKnowledge, ProtocolChoice
 from balancer.proxy.downstream.tcp_connection import TcpConnection
 from balancer.proxy.downstream.tcp_exchange import head_for
@@ -57,9 +57,10 @@ class WorkerListeners:
         """Accept one connection. Return False if none waits."""
         plan = self._plan(listener, tls)
         accept, handover = self._server.transports.accept, self._server.handover
-        if plan is not None and plan.outdated:  # another worker would take the newer plan
+        # In place of an outdated plan, another worker would take the newer one.
+        if handover is not None and (not handover.giving or (plan is not None and plan.outdated)):
             handover = None
-        if accept is None or plan is None or plan.tls is not None or plan.proxy_protocol is not None:
+        if accept is None or plan is None or self._needs_socket(plan):
             greet = partial(self._greet, plan) if handover is None else partial(handover.arrived, listener)
             return accept_socket(sock, greet)
         transport = accept(sock.fileno())
@@ -67,9 +68,19 @@ class WorkerListeners:
             return False
         if handover is not None and handover.passes(listener, transport.fileno()):
             transport.abort()
-        else:
+        elif plan.tls is None:
             transport.start(self._downstream(plan))
+        elif handover is None:
+            self._handshakes.start(plan, transport, partial(self._downstream, plan), None)
+        elif self._handshakes.start(plan, transport, partial(self._downstream, plan), handover.handshake_ended):
+            handover.handshake_began()
         return True
+
+    def _needs_socket(self, plan: ListenerPlan) -> bool:
+        """Whether a task must look at the first bytes of a connection, before it can get a transport."""
+        if plan.proxy_protocol is not None:
+            return True
+        return plan.tls is not None and (plan.passthrough is not None or self._handshakes.layer is None)
 
     def _plan(self, listener: str, tls: bool | None = None) -> ListenerPlan | None:
         """Return the plan for a connection of `listener`, even if a reload has removed the listener meanwhile. `tls`
@@ -113,13 +124,14 @@ class WorkerListeners:
         if plan.tls is None:
             await self._server.transports.serve(connection, partial(self._downstream, plan, ends))
             return
-        client = "" if ends is None else ends.client
-        if not self._handshakes.may_open(plan, connection, client):
+        reported = "" if ends is None else ends.client
+        client = reported or address_of(connection)
+        if not self._handshakes.may_open(plan, client):
             connection.close()  # no answer is possible before the handshake, and a handshake would cost much
             return
         if plan.passthrough is not None:
             name = await self._handshakes.server_name(plan, connection, client)
-            route = plan.passthrough.find(head_for(name), client)
+            route = plan.passthrough.find(head_for(name), reported)
             if route is not None:
                 passed = partial(TcpConnection, self._server, plan, ends, passed=(name, route))
                 await self._server.transports.serve(connection, cast("Factory", passed))
@@ -142,11 +154,15 @@ class WorkerListeners:
         queued for a handshake, this can take `grace` seconds longer.
         """
         give_up = monotonic() + grace
-        while self._greetings:
-            late = self._server.is_busy()
-            await asyncio.wait(set(self._greetings), timeout=GREETING_SECONDS)
+        while self._is_greeting():
+            late, until = self._server.is_busy(), monotonic() + GREETING_SECONDS
+            while self._is_greeting() and monotonic() < until:
+                await asyncio.sleep(QUEUE_POLL)
             if not late or monotonic() >= give_up:
                 break
+
+    def _is_greeting(self) -> bool:
+        return bool(self._greetings) or self._handshakes.under_way > 0
 
     async def unlisten(self, key: int) -> None:
         """Stop accepting on one socket.

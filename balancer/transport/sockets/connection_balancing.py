@@ -177,9 +177,15 @@ class ConnectionBalancing:
         if self.passes(listener, connection.fileno()):
             connection.close()
             return
-        # Until `take` ends, which includes a TLS handshake, count the connection as on its way to this worker.
-        self._loads.given[self._own][self._own] += 1
+        self.handshake_began()  # it ends with `take`
         self._accept(_Message(self._own, listener, connection))
+
+    def handshake_began(self) -> None:
+        """Count a connection that stays here, but is not open yet, as on its way to this worker."""
+        self._loads.given[self._own][self._own] += 1
+
+    def handshake_ended(self) -> None:
+        self._count(self._own)
 
     def ring(self, worker: int) -> None:
         """Wake another worker with a message that has no connection. If the inbox is full, the message is not needed,

@@ -12,6 +12,7 @@ from balancer.transport.tls.listener_context import HandshakeError
 
 if TYPE_CHECKING:
     from balancer.transport.sockets.layer._layer import Transport
+    from balancer.transport.sockets.layer.transports import LayerTransports
 
 Factory = Callable[[], asyncio.Protocol]
 Patience = tuple[float, Callable[[], bool]]
@@ -28,6 +29,10 @@ class LoopTransports:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+
+    def tls_layer(self) -> "LayerTransports | None":
+        """Return the socket layer if it can encrypt. Otherwise, clients with TLS need `serve_tls`."""
+        return None
 
     async def serve(self, connection: socket.socket, factory: Factory) -> None:
         """Give an accepted connection to a protocol from `factory`. Raises OSError."""

@@ -8,6 +8,9 @@ for seconds. With this queue, the event loop makes only a few handshakes in each
 
 import asyncio
 import socket
+from collections.abc import Callable
+from functools import partial
+from operator import call
 
 from balancer.transport.scheduling.turns import Turns
 from balancer.transport.sockets.socket_state import readable
@@ -19,11 +22,15 @@ _PEEKED = 16  # bytes, which are enough to recognise a protocol
 class TlsHandshakeQueue:
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
-        self._turns = Turns(loop, _wake, HANDSHAKES_PER_TURN)  # the clients that have sent data
+        self._turns: Turns[Callable[[], bool]] = Turns(loop, call, HANDSHAKES_PER_TURN)
 
     @property
     def busy(self) -> bool:
         return self._turns.busy
+
+    def enter(self, begin: Callable[[], bool]) -> None:
+        """Queue a client that has sent data. `begin` is called in its turn, and must return False."""
+        self._turns.enter(begin)
 
     async def first_bytes(self, connection: socket.socket, seconds: float) -> bytes:
         """Wait until the handshake of a client may begin. Return its first bytes without consuming them, or b"" if the
@@ -35,7 +42,7 @@ class TlsHandshakeQueue:
         if not await _data(connection, seconds) and not (self.busy and await _data(connection, seconds)):
             raise TimeoutError
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._turns.enter(turn)
+        self.enter(partial(_wake, turn))
         await turn
         return connection.recv(_PEEKED, socket.MSG_PEEK)
 

@@ -7,10 +7,14 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any, cast
 
+from balancer.proxy.downstream.client_handshake import ClientHandshake
+from balancer.transport.scheduling.timers import TimerWheel
 from balancer.transport.sockets.loop_transports import LoopTransports, Target
 from balancer.transport.tls.contexts import hold_unread
+from balancer.transport.tls.handshake_queue import TlsHandshakeQueue
 from balancer.transport.tls.listener_context import HandshakeError
 from tests.support.network.wire_peer import NAME, WirePeer, own_context, peer_context
 
@@ -92,7 +96,7 @@ def open_sockets() -> set[str]:
 
 
 class Link:
-    """`reported` has the exceptions that the event loop was told of, and `refusals` those of `serve_tls`."""
+    """`reported` has the exceptions that the event loop was told of, and `refusals` those of a handshake."""
 
     peer: WirePeer
     opening: "asyncio.Task[Any]"
@@ -136,13 +140,34 @@ class Link:
             sock = self._stack.enter_context(await self.accepted())
         else:
             sock, ours = self.dial(), await self.accepted()
-            if self.case.tls:
+            if self.case.tls and self.transports.tls_layer():
+                serving = self._shake_with_layer(ours, patience)
+            elif self.case.tls:
                 context, limit = own_context(server_side=True), (patience, lambda: False)
                 serving = self.transports.serve_tls(ours, lambda: self.user, context, limit, self.refusals.append)
             else:
                 serving = self.transports.serve(ours, lambda: self.user)
             self.opening = asyncio.create_task(serving)
         self.meet(sock, greeting, ca)
+
+    async def _shake_with_layer(self, ours: socket.socket, patience: float) -> None:
+        """Run a `ClientHandshake`, and report its end as `serve_tls` does."""
+        done, failures = asyncio.Event(), list[type[OSError]]()
+        plan: Any = SimpleNamespace(tls=own_context(server_side=True), timeouts=SimpleNamespace(head=patience))
+        owner: Any = SimpleNamespace(
+            layer=self.transports,
+            wheel=TimerWheel(),
+            hellos=TlsHandshakeQueue(),
+            began=lambda: owner.wheel.start(asyncio.get_running_loop()),
+            ended=lambda: owner.wheel.stop(),
+            late=lambda *_, silent: failures.append(TimeoutError),
+            gone=lambda *_: failures.append(ConnectionError),
+            refused=lambda _plan, _client, error: self.refusals.append(error),
+        )
+        owner.layer.adopt(ours).start(ClientHandshake(owner, plan, lambda: self.user, "-", done=done.set))
+        await done.wait()
+        if failures:
+            raise failures[0]
 
     def meet(self, sock: socket.socket, greeting: bytes = b"", ca: str = "test authority") -> None:
         """Make `peer` for this socket."""

@@ -8,7 +8,6 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
-from balancer.transport.sockets.last_answer import LINGER
 from balancer.transport.sockets.layer import _layer
 from balancer.transport.tls.listener_context import HandshakeError
 
@@ -23,13 +22,30 @@ class Handshake:
         self.tls = context.wrap_bio(self.incoming, self.outgoing, server_side=server_side, server_hostname=name)
         self.address = _layer.take_newest()
 
+    def advance(self, transport: _layer.Transport, data: bytes) -> bool:
+        """Answer the peer's `data`. Return True if the handshake is complete, and `transport` encrypts from now on.
+        Raises ssl.SSLError after it has sent the alert.
+        """
+        self.incoming.write(data)
+        try:
+            self.tls.do_handshake()
+        except ssl.SSLWantReadError:
+            transport.write(self.outgoing.read())
+            return False
+        except ssl.SSLError as error:
+            transport.write(error.alert if isinstance(error, HandshakeError) else self.outgoing.read())
+            raise
+        transport.write(self.outgoing.read())
+        transport.start_tls(self.tls, self.address, self.incoming.read())
+        return True
+
 
 class Opening(asyncio.Protocol):
-    """The first protocol of a transport. It sends `header`, makes the `handshake`, and then gives the transport to a
-    protocol from `factory`. `protocol` waits for that.
+    """The first protocol of a connection to a backend. It sends `header`, makes the `handshake`, and then gives the
+    transport to a protocol from `factory`. `protocol` waits for that.
     """
 
-    __slots__ = ("_done", "_factory", "_handshake", "_header", "_lost", "_transport")
+    __slots__ = ("_done", "_factory", "_handshake", "_header", "_transport")
 
     def __init__(
         self,
@@ -42,7 +58,6 @@ class Opening(asyncio.Protocol):
         self._factory = factory
         self._handshake = handshake
         self._header = header
-        self._lost: asyncio.Future[None] | None = None
         self._done: asyncio.Future[asyncio.Protocol] = asyncio.get_running_loop().create_future()
 
     async def protocol(self) -> asyncio.Protocol:
@@ -59,24 +74,19 @@ class Opening(asyncio.Protocol):
         self._transport.write(self._header)
         if self._handshake is None:
             self._hand_over()
-        elif not self._handshake.tls.server_side:
+        else:
             self.data_received(b"")
 
     def data_received(self, data: bytes) -> None:
         handshake = self._handshake
         if handshake is None or self._done.done():
             return
-        handshake.incoming.write(data)
         try:
-            handshake.tls.do_handshake()
-        except ssl.SSLWantReadError:
-            self._transport.write(handshake.outgoing.read())
+            is_complete = handshake.advance(self._transport, data)
         except ssl.SSLError as error:
-            self._transport.write(error.alert if isinstance(error, HandshakeError) else handshake.outgoing.read())
             self._done.set_exception(error)
-        else:
-            self._transport.write(handshake.outgoing.read())
-            self._transport.start_tls(handshake.tls, handshake.address, handshake.incoming.read())
+            return
+        if is_complete:
             self._hand_over()
 
     def _hand_over(self) -> None:
@@ -89,12 +99,3 @@ class Opening(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if not self._done.done():
             self._done.set_exception(exc or ConnectionResetError("the peer closed the connection"))
-        if self._lost is not None:
-            self._lost.set_result(None)
-
-    async def linger(self) -> None:
-        """After a failed handshake, give the peer time to read the alert, as `send_last` does."""
-        if not self._transport.is_closing():
-            self._lost = asyncio.get_running_loop().create_future()
-            self._transport.write_eof()
-            await asyncio.wait([self._lost], timeout=LINGER)

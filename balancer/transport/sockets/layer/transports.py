@@ -5,14 +5,11 @@ import errno
 import os
 import socket
 import ssl
-from collections.abc import Callable
 
-from balancer.transport.scheduling.client_time import answering_within
 from balancer.transport.sockets.layer import _layer
 from balancer.transport.sockets.layer.extension import TLS_MISSING
 from balancer.transport.sockets.layer.opening import Handshake, Opening
-from balancer.transport.sockets.loop_transports import Factory, LoopTransports, Patience, Target, new_socket
-from balancer.transport.tls.listener_context import HandshakeError
+from balancer.transport.sockets.loop_transports import Factory, LoopTransports, Target, new_socket
 
 
 class LayerTransports(LoopTransports):
@@ -30,39 +27,18 @@ class LayerTransports(LoopTransports):
         if not isinstance(error, OSError):  # as in the event loop's transports
             self._loop.call_exception_handler({"message": "Fatal error on transport", "exception": error})
 
-    def _adopt(self, connection: socket.socket) -> _layer.Transport:
+    def adopt(self, connection: socket.socket) -> _layer.Transport:
         family = connection.family
         return self._poller.adopt(connection.detach(), family)
 
     async def serve(self, connection: socket.socket, factory: Factory) -> None:
-        self._adopt(connection).start(factory())
+        self.adopt(connection).start(factory())
 
-    async def serve_tls(
-        self,
-        connection: socket.socket,
-        factory: Factory,
-        context: ssl.SSLContext,
-        patience: Patience,
-        refused: Callable[[HandshakeError], None],
-    ) -> None:
-        if TLS_MISSING:
-            await super().serve_tls(connection, factory, context, patience, refused)
-            return
-        transport = self._adopt(connection)
-        served = False
-        try:
-            opening = Opening(transport, factory, Handshake(context, server_side=True))
-            transport.start(opening)
-            try:
-                async with answering_within(transport.fileno, *patience):
-                    await opening.protocol()
-                served = True
-            except HandshakeError as error:
-                refused(error)
-                await opening.linger()
-        finally:
-            if not served:
-                transport.abort()
+    def tls_layer(self) -> "LayerTransports | None":
+        return None if TLS_MISSING else self
+
+    def server_handshake(self, context: ssl.SSLContext) -> Handshake:
+        return Handshake(context, server_side=True)
 
     async def connect(
         self, target: Target, factory: Factory, tls: ssl.SSLContext | None, name: str | None, header: bytes = b""
@@ -74,7 +50,7 @@ class LayerTransports(LoopTransports):
             number = connection.connect_ex(address)
             if number not in (0, errno.EINPROGRESS):
                 raise OSError(number, os.strerror(number))
-            transport = self._adopt(connection)
+            transport = self.adopt(connection)
         try:
             handshake = None if tls is None else Handshake(tls, server_side=False, name=name or target[0] or None)
             opening = Opening(transport, factory, handshake, header)

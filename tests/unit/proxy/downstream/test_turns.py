@@ -11,6 +11,7 @@ import pytest
 from balancer.proxy.downstream import listeners
 from balancer.proxy.downstream.downstream import REQUESTS_PER_TURN
 from balancer.telemetry.registry import Registry
+from balancer.transport.sockets.transports import transports
 from balancer.transport.tls.handshake_queue import HANDSHAKES_PER_TURN, TlsHandshakeQueue
 from tests.fuzz.in_memory import InMemoryLoop, Proxy, end_wire, wire_of
 
@@ -106,7 +107,9 @@ def test_a_stopping_worker_serves_its_waiting_clients_before_it_ends(
     monkeypatch.setattr(listeners, "GREETING_SECONDS", 0.01)
 
     async def story() -> None:
-        server: Any = SimpleNamespace(registry=Registry(), hellos=None, is_busy=lambda: waiting)
+        server: Any = SimpleNamespace(
+            registry=Registry(), hellos=None, wheel=None, transports=transports(), is_busy=lambda: waiting
+        )
         made = listeners.WorkerListeners(server)
         served = asyncio.create_task(asyncio.sleep(0.05 if waiting else 20.0))
         made._greetings.add(served)
