@@ -6,8 +6,23 @@ from balancer.config.model.tcp_routes import UNNAMED
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.routing.networks import access_list
 from balancer.telemetry import metrics
+from balancer.telemetry.cells import Cells
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.telemetry.registry import Registry
+
+
+class BackendCells:
+    """The metrics of one backend. `unanswered` is None for queries, whose silence is a failure."""
+
+    __slots__ = ("bytes_in", "bytes_out", "datagrams_in", "datagrams_out", "unanswered")
+
+    def __init__(self, registry: Registry, backend: BackendState, *, has_queries: bool) -> None:
+        cells, pool, name = registry.cells, backend.pool, backend.name
+        self.bytes_in = cells(metrics.BACKEND_BYTES, pool, name, "in")
+        self.bytes_out = cells(metrics.BACKEND_BYTES, pool, name, "out")
+        self.datagrams_in = cells(metrics.UDP_DATAGRAMS, pool, name, "in")
+        self.datagrams_out = cells(metrics.UDP_DATAGRAMS, pool, name, "out")
+        self.unanswered: Cells | None = None if has_queries else cells(metrics.UDP_UNANSWERED, pool, name)
 
 
 class UdpPlan:
@@ -15,6 +30,7 @@ class UdpPlan:
 
     __slots__ = (
         "_by_address",
+        "_cells",
         "_members",
         "_registry",
         "answers",
@@ -48,6 +64,7 @@ class UdpPlan:
         self.max_sessions = udp.max_sessions
         self.gauge = registry.cells(metrics.UDP_SESSIONS, listener.name)
         self._registry = registry
+        self._cells: dict[BackendState, BackendCells] = {}
         self._members = frozenset(self.pool.state.backends)
         self._by_address = {backend.address: backend for backend in self.pool.state.backends}
 
@@ -60,6 +77,12 @@ class UdpPlan:
     def successor_of(self, backend: BackendState) -> BackendState | None:
         """Return the same server in this plan, even if it or its pool was renamed."""
         return backend if backend in self._members else self.backend_at(backend.address)
+
+    def cells_of(self, backend: BackendState) -> BackendCells:
+        cells = self._cells.get(backend)
+        if cells is None:
+            cells = self._cells[backend] = BackendCells(self._registry, backend, has_queries=self.has_queries)
+        return cells
 
     def count_drop(self, reason: Drop, count: int = 1) -> None:
         self._registry.cells(metrics.UDP_DROPPED, self.listener.name, reason.value)[0] += count

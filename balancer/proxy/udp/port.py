@@ -20,6 +20,7 @@ from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.udp.session import Query, Session
 from balancer.proxy.udp.udp_attempt import UdpAttempt
 from balancer.telemetry import events
+from balancer.telemetry.cells import add
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets import datagrams
@@ -88,7 +89,7 @@ class UdpPort:
                     datagram, client = sock.recvfrom(DATAGRAM_MAX)
             except BlockingIOError:
                 return False
-            self.plan.listener.bytes_in[0] += len(datagram)
+            add(self.plan.listener.bytes_in, 0, len(datagram))
             session = self.sessions.get(key_of(client, own)) or self._admit(client, own, now)
             if session is not None:
                 session.send(datagram, now)
@@ -107,7 +108,7 @@ class UdpPort:
         except OSError as error:
             self.plan.count_drop(Drop.TOO_LARGE if error.errno == errno.EMSGSIZE else Drop.SEND_FAILED)
         else:
-            self.plan.listener.bytes_out[0] += sent
+            add(self.plan.listener.bytes_out, 0, sent)
 
     def header_for(self, client: Peer, own: bytes) -> bytes:
         if not self.plan.pool.reports_clients:
@@ -115,7 +116,7 @@ class UdpPort:
         asked = str(ip_address(own)) if own else self.address[0]
         return header_for("v2", ConnectionEnds(client[0], client[1], asked, self.address[1]), udp=True)
 
-    def would_get(self, connected: socket.socket, backend: Address) -> bool:
+    def would_get(self, connected: socket.SocketType, backend: Address) -> bool:
         """Whether a backend is this port, so that a datagram would circle forever. A name can resolve to it."""
         if backend.port != self.address[1] or connected.family != self.sock.family:
             return False
@@ -186,11 +187,11 @@ class UdpPort:
         return False
 
     def watch(self, attempt: UdpAttempt) -> None:
-        self._poller.add(attempt.sock, attempt)
+        self._poller.add(attempt.sock.fileno(), attempt)
         self._count_sockets(1)
 
     def unwatch(self, attempt: UdpAttempt) -> None:
-        self._poller.remove(attempt.sock)
+        self._poller.remove(attempt.sock.fileno())
         self._count_sockets(-1)
 
     def _count_sockets(self, more: int) -> None:

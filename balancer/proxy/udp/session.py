@@ -18,7 +18,7 @@ from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.udp.udp_attempt import SHORTAGES, UdpAttempt
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.scheduling.timers import Watched
-from balancer.transport.sockets.datagrams import Ancillary, Peer, enlarge_buffers, new_socket, peer_of, sent_from
+from balancer.transport.sockets.datagrams import Ancillary, Peer, enlarge_buffers, new_bare_socket, peer_of, sent_from
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.port import UdpPort
@@ -131,7 +131,7 @@ class Session(Watched):
         if not self.port.make_room(self, now):
             return None
         try:
-            attempt = self.attach(backend, new_socket(backend.address.host), now)
+            attempt = self.attach(backend, new_bare_socket(backend.address.host), now)
         except OSError:
             self.plan.count_drop(Drop.NO_SOCKET)
             return None
@@ -152,7 +152,7 @@ class Session(Watched):
         self.close(attempt, CONNECT_FAILED, now)
         return CONNECT_FAILED
 
-    def attach(self, backend: BackendState, sock: socket.socket, now: float) -> UdpAttempt:
+    def attach(self, backend: BackendState, sock: socket.SocketType, now: float) -> UdpAttempt:
         """Raises OSError if the kernel cannot watch the socket, which is then closed."""
         attempt = UdpAttempt(self, backend, sock, now)
         try:

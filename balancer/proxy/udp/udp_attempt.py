@@ -14,11 +14,10 @@ from typing import TYPE_CHECKING, Final
 from balancer.balancing.backend import BackendState
 from balancer.errors import COMPLETED, CONNECT_FAILED, NOT_CONNECTED, OVERTAKEN, Outcome
 from balancer.proxy.udp.choice import METHOD, TARGET, Choice
-from balancer.proxy.udp.plan import UdpPlan
+from balancer.proxy.udp.plan import BackendCells, UdpPlan
 from balancer.proxy.upstream.accounting import TUNNEL, Account
 from balancer.proxy.upstream.backend_counters import UNTIMED
-from balancer.telemetry import metrics
-from balancer.telemetry.cells import Cells
+from balancer.telemetry.cells import add
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, ReceiveQueue, enlarge_buffers, kernel_drops
 
@@ -42,16 +41,11 @@ class UdpAttempt(Reader):
 
     __slots__ = (
         "_account",
-        "_bytes_in",
-        "_bytes_out",
-        "_context",
-        "_datagrams_in",
-        "_datagrams_out",
+        "_cells",
         "_drops",
         "_is_untimed",
         "_plan",
         "_queue",
-        "_unanswered",
         "backend",
         "choice",
         "has_sent",
@@ -64,13 +58,9 @@ class UdpAttempt(Reader):
 
     _plan: UdpPlan
     backend: BackendState
-    _bytes_in: Cells
-    _bytes_out: Cells
-    _datagrams_in: Cells
-    _datagrams_out: Cells
-    _unanswered: Cells | None  # None for a query, whose silence is a failure
+    _cells: BackendCells
 
-    def __init__(self, session: "Session", backend: BackendState, sock: socket.socket, now: float) -> None:
+    def __init__(self, session: "Session", backend: BackendState, sock: socket.SocketType, now: float) -> None:
         self.session = session
         self.sock = sock
         self.started = now
@@ -79,20 +69,14 @@ class UdpAttempt(Reader):
         self.is_open = self.has_sent = self._is_untimed = False
         self._drops = 0
         self._queue: ReceiveQueue | None = None  # most queries never need it
-        self._context = session.port.server.upstream
-        self._account = Account(self._context.reports)
+        self._account = Account(session.port.server.upstream.reports)
         self._account.describe(METHOD, TARGET, b"", math.inf)
         self._enter(backend, now)
 
     def _enter(self, backend: BackendState, now: float) -> None:
         plan = self._plan = self.session.plan
         self.backend = backend
-        cells, pool, name = self._context.registry.cells, backend.pool, backend.name
-        self._bytes_in = cells(metrics.BACKEND_BYTES, pool, name, "in")
-        self._bytes_out = cells(metrics.BACKEND_BYTES, pool, name, "out")
-        self._datagrams_in = cells(metrics.UDP_DATAGRAMS, pool, name, "in")
-        self._datagrams_out = cells(metrics.UDP_DATAGRAMS, pool, name, "out")
-        self._unanswered = None if plan.has_queries else cells(metrics.UDP_UNANSWERED, pool, name)
+        self._cells = plan.cells_of(backend)
         if plan.spreads:
             self._account.bind(plan.pool.state, backend)
             return
@@ -128,10 +112,10 @@ class UdpAttempt(Reader):
     def send(self, datagram: bytes, now: float) -> Outcome | None:
         """Return why another backend should get the datagram, or None if it was sent or counted as dropped."""
         try:
-            self._bytes_in[0] += self.sock.send(self.session.header + datagram)
+            add(self._cells.bytes_in, 0, self.sock.send(self.session.header + datagram))
         except OSError as error:
             return self._not_sent(error, now)
-        self._datagrams_in[0] += 1
+        add(self._cells.datagrams_in, 0)
         self.has_sent = True
         self.kept = datagram if len(datagram) <= KEPT_MAX else None
         return None
@@ -168,11 +152,11 @@ class UdpAttempt(Reader):
                     session.refused(self, now)
                 return
             count += 1
-            self._datagrams_out[0] += 1
-            self._bytes_out[0] += len(datagram)
+            add(self._cells.datagrams_out, 0)
+            add(self._cells.bytes_out, 0, len(datagram))
             self.kept = None
-            if self._unanswered is not None:
-                self._unanswered[0] = 0.0
+            if self._cells.unanswered is not None:
+                self._cells.unanswered[0] = 0.0
             if self._is_untimed:
                 self._is_untimed = False
                 self._account.time_late_answer(now - self.started)
@@ -212,8 +196,8 @@ class UdpAttempt(Reader):
         else:
             self._account.stop_measuring(OVERTAKEN, TUNNEL, now)
             self._is_untimed = True
-            if self._unanswered is not None:
-                self._unanswered[0] += 1
+            if self._cells.unanswered is not None:
+                self._cells.unanswered[0] += 1
         self._settle(COMPLETED, TUNNEL, now - self.started if has_answer else UNTIMED, now)
 
     def fail(self, outcome: Outcome, now: float, *, excused: bool = False) -> None:

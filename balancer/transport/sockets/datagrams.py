@@ -17,6 +17,9 @@ BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so t
 SOCKETS_PER_TURN: Final = 128
 DATAGRAMS_PER_TURN: Final = 256  # of all sockets in a `Poller`
 TURN_SECONDS: Final = 0.01  # a turn ends early after this time, because backends that refuse make datagrams costly
+_IPV4: Final = int(socket.AF_INET)
+_IPV6: Final = int(socket.AF_INET6)
+_NONBLOCKING_UDP: Final = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
 
 # From linux/in.h, asm-generic/socket.h and linux/sock_diag.h; the socket module has no names for them.
 _IP_PKTINFO: Final = 8
@@ -31,7 +34,7 @@ Peer = tuple[Any, ...]
 Ancillary = list[tuple[int, int, bytes]]
 
 
-def enlarge_buffers(sock: socket.socket) -> None:
+def enlarge_buffers(sock: socket.SocketType) -> None:
     """Only root can get buffers above the limits `net.core.rmem_max` and `wmem_max`."""
     for forced, limited in ((_SO_RCVBUFFORCE, socket.SO_RCVBUF), (_SO_SNDBUFFORCE, socket.SO_SNDBUF)):
         try:
@@ -71,13 +74,18 @@ def sent_from(own: bytes) -> Ancillary:
     return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, own + bytes(4))] if own else []
 
 
-def kernel_drops(sock: socket.socket) -> int:
+def kernel_drops(sock: socket.SocketType) -> int:
     """Return how many datagrams for this socket the kernel has dropped, modulo 2**32."""
     return int(_MEMINFO.unpack(sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))[0])
 
 
 def new_socket(host: str) -> socket.socket:
-    return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    return socket.socket(_IPV6 if ":" in host else _IPV4, _NONBLOCKING_UDP)
+
+
+def new_bare_socket(host: str) -> socket.SocketType:
+    """Like `new_socket`, without the subclass that runs Python code to open and close it."""
+    return socket.SocketType(_IPV6 if ":" in host else _IPV4, _NONBLOCKING_UDP)
 
 
 def peer_of(host: str, port: int) -> Peer:
@@ -92,7 +100,7 @@ class ReceiveQueue:
 
     __slots__ = ("_poll",)
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: socket.SocketType) -> None:
         poll = select.poll()
         poll.register(sock, select.POLLIN)
         self._poll = poll.poll
@@ -120,13 +128,13 @@ class Poller:
     def __len__(self) -> int:
         return len(self._readers)
 
-    def add(self, sock: socket.socket, reader: Reader) -> None:
-        self._epoll.register(sock, select.EPOLLIN)
-        self._readers[sock.fileno()] = reader
+    def add(self, descriptor: int, reader: Reader) -> None:
+        self._epoll.register(descriptor, select.EPOLLIN)
+        self._readers[descriptor] = reader
 
-    def remove(self, sock: socket.socket) -> None:
-        self._epoll.unregister(sock)
-        del self._readers[sock.fileno()]
+    def remove(self, descriptor: int) -> None:
+        self._epoll.unregister(descriptor)
+        del self._readers[descriptor]
 
     def close(self) -> None:
         self._loop.remove_reader(self._epoll.fileno())
@@ -139,5 +147,5 @@ class Poller:
             reader = self._readers.get(descriptor)
             if reader is not None:  # otherwise an earlier reader has closed it
                 reader.read(most, now)
-            if monotonic() > now + TURN_SECONDS:
+            if len(ready) > 1 and monotonic() > now + TURN_SECONDS:
                 return
