@@ -222,6 +222,11 @@ with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
                 libraries=["dl"] if sys.platform == "linux" else [],
                 optional=True,
             ),
+            Extension(
+                "balancer.transport.sockets._datagram_calls",
+                ["balancer/transport/sockets/_datagram_calls.c"],
+                optional=True,
+            ),
             Extension("balancer.telemetry._access_line", ["balancer/telemetry/_access_line.c"], optional=True),
         ],
         cmdclass={"build_py": BuildModules, "build_ext": BuildExtensions, "sdist": SourceArchive},

@@ -1,6 +1,6 @@
 """`python -m tests.fuzz.sanitized_daemons [PYTEST ARGUMENTS]`: test whole balancers whose C code has sanitizers.
 
-The tests run in a copy of the checkout, with the extensions of `tests.fuzz.sanitized`. A sanitizer writes its report to
+The tests run in a copy of the checkout, with sanitized builds of the EXTENSIONS. A sanitizer writes its report to
 a file, and any such file fails the run. So a worker's crash is noticed even if its test passes.
 """
 
@@ -13,7 +13,9 @@ from pathlib import Path
 from tests.fuzz import sanitized
 from tests.installed import copy_checkout
 
+EXTENSIONS = (*(name for name, _ in sanitized.PEERS.values()), "balancer.transport.sockets._datagram_calls")
 USUAL = (
+    *("tests/unit/transport/sockets/test_datagram_calls.py", "tests/integration/udp/test_reply_address.py"),
     *("tests/conformance", "tests/integration/tls", "tests/integration/tcp"),
     *("tests/integration/http/test_exchanges.py", "tests/integration/http/test_large_bodies.py"),
     *("tests/integration/http2/test_http2_like_http1.py", "tests/fuzz/test_endings.py"),
@@ -25,7 +27,7 @@ USUAL = (
 def prepare(copy: Path, reports: Path) -> dict[str, str]:
     """Make the copy of the checkout. Returns the environment in which Python uses it."""
     environ = copy_checkout(copy)
-    for extension, _ in sanitized.PEERS.values():
+    for extension in EXTENSIONS:
         target = copy / (extension.replace(".", "/") + sysconfig.get_config_var("EXT_SUFFIX"))
         # gcc's sanitizer for undefined behaviour ignores `log_path`. The other one reports a trap as SIGILL.
         sanitized.build(extension, str(target), "-fsanitize-undefined-trap-on-error")

@@ -24,7 +24,8 @@ from balancer.telemetry.cells import add
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.telemetry.logs import get_logger
 from balancer.transport.sockets import datagrams
-from balancer.transport.sockets.datagrams import BATCH, DATAGRAM_MAX, PACKET_INFO_BYTES, Ancillary, Peer, Poller
+from balancer.transport.sockets.datagram_calls import Ancillary, Peer
+from balancer.transport.sockets.datagrams import AT_ONCE, BATCH, Poller, receive_from, send_to
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
 
 log = get_logger()
@@ -38,7 +39,6 @@ class UdpPort:
         "_is_wildcard",
         "_poller",
         "_queries",
-        "_queue",
         "_sockets",
         "_unanswered",
         "address",
@@ -57,7 +57,6 @@ class UdpPort:
         self.sessions: dict[object, Session] = {}  # by client and own address; a query has a number
         self.drops = datagrams.kernel_drops(sock)
         self._poller = poller
-        self._queue = datagrams.ReceiveQueue(sock)
         self._has_warned = False
         self._unanswered: OrderedDict[Session, None] = OrderedDict()  # oldest first
         self._sockets = self._queries = 0
@@ -79,32 +78,27 @@ class UdpPort:
 
     def read(self) -> bool:
         """Forward a batch of datagrams. Return whether more may wait."""
-        now, sock, own = monotonic(), self.sock, b""
-        for _ in range(BATCH):
-            try:
-                if self._is_wildcard:
-                    datagram, ancillary, _flags, client = sock.recvmsg(DATAGRAM_MAX, PACKET_INFO_BYTES)
-                    own = datagrams.own_address(ancillary)
-                else:
-                    datagram, client = sock.recvfrom(DATAGRAM_MAX)
-            except BlockingIOError:
-                return False
-            add(self.plan.listener.bytes_in, 0, len(datagram))
-            session = self.sessions.get(key_of(client, own)) or self._admit(client, own, now)
-            if session is not None:
-                session.send(datagram, now)
-            if self._queue.is_empty():
+        now = monotonic()
+        for _ in range(BATCH // AT_ONCE):
+            received = receive_from(self.sock)
+            for datagram, client, asked in received:
+                own = asked if self._is_wildcard else b""
+                add(self.plan.listener.bytes_in, 0, len(datagram))
+                session = self.sessions.get(key_of(client, own)) or self._admit(client, own, now)
+                if session is not None:
+                    session.send(datagram, now)
+            if len(received) < AT_ONCE:
                 return False
             if monotonic() > now + datagrams.TURN_SECONDS:
                 break
         return True
 
-    def reply(self, datagram: bytes, client: object, source: Ancillary) -> None:
+    def reply(self, datagram: bytes, client: Peer, source: Ancillary) -> None:
         try:
             if source:
-                sent = self.sock.sendmsg((datagram,), source, 0, client)  # type: ignore[arg-type]
+                sent = self.sock.sendmsg((datagram,), source, 0, client)
             else:
-                sent = self.sock.sendto(datagram, client)  # type: ignore[call-overload]
+                sent = send_to(self.sock, datagram, client)
         except OSError as error:
             self.plan.count_drop(Drop.TOO_LARGE if error.errno == errno.EMSGSIZE else Drop.SEND_FAILED)
         else:

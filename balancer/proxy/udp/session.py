@@ -18,7 +18,8 @@ from balancer.proxy.udp.plan import UdpPlan
 from balancer.proxy.udp.udp_attempt import SHORTAGES, UdpAttempt
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.scheduling.timers import Watched
-from balancer.transport.sockets.datagrams import Ancillary, Peer, enlarge_buffers, new_bare_socket, peer_of, sent_from
+from balancer.transport.sockets.datagram_calls import Ancillary, Peer
+from balancer.transport.sockets.datagrams import enlarge_buffers, new_bare_socket, peer_of, sent_from
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.port import UdpPort

@@ -19,7 +19,7 @@ from balancer.proxy.upstream.accounting import TUNNEL, Account
 from balancer.proxy.upstream.backend_counters import UNTIMED
 from balancer.telemetry.cells import add
 from balancer.telemetry.dropped_datagrams import Drop
-from balancer.transport.sockets.datagrams import DATAGRAM_MAX, Reader, ReceiveQueue, enlarge_buffers, kernel_drops
+from balancer.transport.sockets.datagrams import AT_ONCE, Reader, enlarge_buffers, kernel_drops, receive, send_to
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.session import Session
@@ -45,7 +45,6 @@ class UdpAttempt(Reader):
         "_drops",
         "_is_untimed",
         "_plan",
-        "_queue",
         "backend",
         "choice",
         "has_sent",
@@ -68,7 +67,6 @@ class UdpAttempt(Reader):
         self.choice: Choice | None = None
         self.is_open = self.has_sent = self._is_untimed = False
         self._drops = 0
-        self._queue: ReceiveQueue | None = None  # most queries never need it
         self._account = Account(session.port.server.upstream.reports)
         self._account.describe(METHOD, TARGET, b"", math.inf)
         self._enter(backend, now)
@@ -112,7 +110,7 @@ class UdpAttempt(Reader):
     def send(self, datagram: bytes, now: float) -> Outcome | None:
         """Return why another backend should get the datagram, or None if it was sent or counted as dropped."""
         try:
-            add(self._cells.bytes_in, 0, self.sock.send(self.session.header + datagram))
+            add(self._cells.bytes_in, 0, send_to(self.sock, self.session.header + datagram, None))
         except OSError as error:
             return self._not_sent(error, now)
         add(self._cells.datagrams_in, 0)
@@ -141,35 +139,37 @@ class UdpAttempt(Reader):
     def read(self, most: int, now: float) -> None:
         session, count = self.session, 0
         while count < most:
+            wanted = min(most - count, AT_ONCE)
             try:
-                datagram = self.sock.recv(DATAGRAM_MAX)
-            except BlockingIOError:
-                break
+                received = receive(self.sock, wanted)
             except OSError as error:
                 if error.errno == errno.EMSGSIZE:  # a router has dropped it, and the kernel will fragment the next
                     self._plan.count_drop(Drop.TOO_LARGE)
                 elif error.errno not in SHORTAGES:
                     session.refused(self, now)
                 return
-            count += 1
-            add(self._cells.datagrams_out, 0)
-            add(self._cells.bytes_out, 0, len(datagram))
-            self.kept = None
-            if self._cells.unanswered is not None:
-                self._cells.unanswered[0] = 0.0
-            if self._is_untimed:
-                self._is_untimed = False
-                self._account.time_late_answer(now - self.started)
-            if not session.answered(self, datagram, now):
-                return
-            if self._queue is None:
-                self._queue = ReceiveQueue(self.sock)
-            if self._queue.is_empty():
+            for datagram in received:
+                self._note_answer(len(datagram), now)
+                if not session.answered(self, datagram, now):
+                    return
+            count += len(received)
+            if len(received) < wanted:
                 break
         if count >= min(OVERFLOWS, most):
             before, self._drops = self._drops, kernel_drops(self.sock)
             if self._drops != before:
                 self._plan.count_drop(Drop.RECEIVE_BUFFER_FULL, (self._drops - before) % 2**32)
+
+    def _note_answer(self, size: int, now: float) -> None:
+        cells = self._cells
+        add(cells.datagrams_out, 0)
+        add(cells.bytes_out, 0, size)
+        self.kept = None
+        if cells.unanswered is not None:
+            cells.unanswered[0] = 0.0
+        if self._is_untimed:
+            self._is_untimed = False
+            self._account.time_late_answer(now - self.started)
 
     # The backend's health.
 

@@ -4,15 +4,33 @@ import asyncio
 import select
 import socket
 import struct
+from collections.abc import Callable
+from importlib import import_module
 from typing import Any, Final
 
 from balancer.clock import monotonic
+from balancer.transport.sockets import datagram_calls
+from balancer.transport.sockets.datagram_calls import IP_PKTINFO, Ancillary, Peer
+
+
+def _fastest_calls() -> Any:
+    try:
+        return import_module("balancer.transport.sockets._datagram_calls")
+    except ImportError:
+        return datagram_calls
+
+
+_CALLS: Final = _fastest_calls()
+AT_ONCE: Final[int] = _CALLS.AT_ONCE
+receive: Final[Callable[[socket.SocketType, int], list[bytes]]] = _CALLS.receive
+receive_from: Final[Callable[[socket.SocketType], list[tuple[bytes, Peer, bytes]]]] = _CALLS.receive_from
+send_to: Final[Callable[[socket.SocketType, bytes, Peer | None], int]] = _CALLS.send_to
 
 WILDCARDS: Final = ("0.0.0.0", "::")
-DATAGRAM_MAX: Final = 65_535
 # Bytes for each direction of a socket. Linux's default of 208 KiB is too small for bursts. Only waiting datagrams take
 # memory, and `net.ipv4.udp_mem` limits their sum.
 BUFFER_BYTES: Final = 4 * 1024 * 1024
+DATAGRAM_MAX: Final = datagram_calls.DATAGRAM_MAX
 BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so that other clients are still served
 SOCKETS_PER_TURN: Final = 128
 DATAGRAMS_PER_TURN: Final = 256  # of all sockets in a `Poller`
@@ -21,17 +39,11 @@ _IPV4: Final = int(socket.AF_INET)
 _IPV6: Final = int(socket.AF_INET6)
 _NONBLOCKING_UDP: Final = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
 
-# From linux/in.h, asm-generic/socket.h and linux/sock_diag.h; the socket module has no names for them.
-_IP_PKTINFO: Final = 8
+# From asm-generic/socket.h and linux/sock_diag.h; the socket module has no names for them.
 _SO_SNDBUFFORCE: Final = 32
 _SO_RCVBUFFORCE: Final = 33
 _SO_MEMINFO: Final = 55
 _MEMINFO: Final = struct.Struct("32xI")  # SK_MEMINFO_DROPS is its ninth number
-PACKET_INFO_BYTES: Final = socket.CMSG_SPACE(20)
-
-Peer = tuple[Any, ...]
-"""An address as the socket module writes it: the host and the port, and two more numbers for IPv6."""
-Ancillary = list[tuple[int, int, bytes]]
 
 
 def enlarge_buffers(sock: socket.SocketType) -> None:
@@ -54,23 +66,13 @@ def ask_for_own_address(sock: socket.socket) -> None:
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     else:
-        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-
-
-def own_address(ancillary: Ancillary) -> bytes:
-    """Return the packed address of this machine at which a datagram has arrived, or b"" if it is unknown."""
-    for level, kind, info in ancillary:
-        if level == socket.IPPROTO_IP and kind == _IP_PKTINFO:
-            return info[4:8]  # ipi_spec_dst, which is an address of this machine even for a broadcast
-        if level == socket.IPPROTO_IPV6 and kind == socket.IPV6_PKTINFO:
-            return info[:16]
-    return b""
+        sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
 
 
 def sent_from(own: bytes) -> Ancillary:
     """Return the data for `sendmsg` that sets this source address. Routing still chooses the interface."""
     if len(own) == 4:
-        return [(socket.IPPROTO_IP, _IP_PKTINFO, bytes(4) + own + bytes(4))]
+        return [(socket.IPPROTO_IP, IP_PKTINFO, bytes(4) + own + bytes(4))]
     return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, own + bytes(4))] if own else []
 
 
@@ -93,21 +95,6 @@ def peer_of(host: str, port: int) -> Peer:
     if "%" not in host:
         return host, port
     return socket.getaddrinfo(host, port, socket.AF_INET6, socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)[0][4]
-
-
-class ReceiveQueue:
-    """Tells whether to read a socket again. Most datagrams come alone, and `BlockingIOError` costs more than a poll."""
-
-    __slots__ = ("_poll",)
-
-    def __init__(self, sock: socket.SocketType) -> None:
-        poll = select.poll()
-        poll.register(sock, select.POLLIN)
-        self._poll = poll.poll
-
-    def is_empty(self) -> bool:
-        """Whether neither a datagram nor an error waits."""
-        return not self._poll(0)
 
 
 class Reader:
