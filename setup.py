@@ -227,6 +227,9 @@ with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
                 ["balancer/transport/sockets/_datagram_calls.c"],
                 optional=True,
             ),
+            Extension(
+                "balancer.proxy.files.disk._kernel_cache", ["balancer/proxy/files/disk/_kernel_cache.c"], optional=True
+            ),
             Extension("balancer.telemetry._access_line", ["balancer/telemetry/_access_line.c"], optional=True),
         ],
         cmdclass={"build_py": BuildModules, "build_ext": BuildExtensions, "sdist": SourceArchive},

@@ -17,6 +17,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from balancer.proxy.files.disk import links
+from balancer.proxy.files.disk.disks import is_local
 from balancer.proxy.files.disk.media_types import media_type
 from balancer.proxy.files.disk.precompressed import SUFFIXES
 from balancer.proxy.files.disk.private_files import COPY, PrivateFiles
@@ -384,6 +385,8 @@ def _stored(descriptor: int, status: os.stat_result, coding: bytes = b"") -> Sto
     if status.st_size > IN_MEMORY_MAX:
         keep_freed_memory()
         etag = entity_tag_of_large(descriptor, status.st_size, modified // 10**9)
-        return StoredFile(status.st_size, modified, etag, reliable, coding, descriptor=descriptor)
+        return StoredFile(
+            status.st_size, modified, etag, reliable, coding, descriptor=descriptor, is_local=is_local(descriptor)
+        )
     content = read_all(descriptor, status.st_size)
     return StoredFile(len(content), modified, entity_tag(content), reliable, coding, content)

@@ -50,6 +50,7 @@ class StoredFile:
     coding: bytes = b""
     content: bytes | None = None
     descriptor: int = -1
+    is_local: bool = False  # whether `descriptor` is on a local file system
     users: int = 0
     modified: int = field(init=False)  # seconds
     date_line: bytes = field(init=False)

@@ -1,0 +1,85 @@
+/* The system calls that `disks.py` needs and Python lacks. `_kernel_cache.pyi` describes the functions.
+ *
+ * Only `is_local` may wait, so only it releases the GIL. Failures are results and not exceptions, because most lookups
+ * ask for several names that do not exist.
+ */
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/magic.h>
+#include <linux/openat2.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/sysmacros.h>
+#include <sys/uio.h>
+#include <sys/vfs.h>
+#include <unistd.h>
+
+#ifndef RESOLVE_CACHED /* headers before Linux 5.12 */
+#define RESOLVE_CACHED 0x20
+#endif
+
+static int open_cached(int folder, const char *path, int flags, unsigned resolve) {
+    struct open_how how = {.flags = (unsigned)flags | O_CLOEXEC, .resolve = resolve | RESOLVE_CACHED};
+    return (int)syscall(SYS_openat2, folder, path, &how, sizeof how);
+}
+
+static PyObject *open_root(PyObject *Py_UNUSED(module), PyObject *args) {
+    const char *path;
+    unsigned long long device, inode;
+    if (!PyArg_ParseTuple(args, "yKK", &path, &device, &inode)) return NULL;
+    /* The path may lead to a network by now. O_PATH and AT_STATX_DONT_SYNC keep its server from being asked. */
+    int root = open_cached(AT_FDCWD, path, O_PATH | O_DIRECTORY, 0);
+    if (root < 0) return PyLong_FromLong(-errno);
+    struct statx status;
+    if (statx(root, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO, &status) == 0 && status.stx_ino == inode &&
+        makedev(status.stx_dev_major, status.stx_dev_minor) == device)
+        return PyLong_FromLong(root);
+    close(root);
+    return PyLong_FromLong(-ESTALE);
+}
+
+static PyObject *open_below(PyObject *Py_UNUSED(module), PyObject *args) {
+    int root, flags;
+    const char *path;
+    if (!PyArg_ParseTuple(args, "iyi", &root, &path, &flags)) return NULL;
+    int descriptor = open_cached(root, path, flags, RESOLVE_BENEATH | RESOLVE_NO_XDEV);
+    return PyLong_FromLong(descriptor < 0 ? -errno : descriptor);
+}
+
+static PyObject *read_cached(PyObject *Py_UNUSED(module), PyObject *args) {
+    int descriptor;
+    Py_ssize_t size;
+    if (!PyArg_ParseTuple(args, "in", &descriptor, &size)) return NULL;
+    PyObject *content = PyBytes_FromStringAndSize(NULL, size);
+    if (content == NULL) return NULL;
+    struct iovec place = {PyBytes_AS_STRING(content), (size_t)size};
+    if (preadv2(descriptor, &place, 1, 0, RWF_NOWAIT) == size) return content;
+    Py_DECREF(content);
+    Py_RETURN_NONE;
+}
+
+static PyObject *is_local(PyObject *Py_UNUSED(module), PyObject *args) {
+    int descriptor, failed;
+    if (!PyArg_ParseTuple(args, "i", &descriptor)) return NULL;
+    struct statfs system;
+    Py_BEGIN_ALLOW_THREADS
+    failed = fstatfs(descriptor, &system);
+    Py_END_ALLOW_THREADS
+    unsigned type = failed ? 0 : (unsigned)system.f_type;
+    return PyBool_FromLong(type == EXT4_SUPER_MAGIC || type == XFS_SUPER_MAGIC || type == BTRFS_SUPER_MAGIC);
+}
+
+static PyMethodDef functions[] = {
+    {"open_root", open_root, METH_VARARGS, NULL},
+    {"open_below", open_below, METH_VARARGS, NULL},
+    {"read_cached", read_cached, METH_VARARGS, NULL},
+    {"is_local", is_local, METH_VARARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_kernel_cache", .m_methods = functions};
+
+PyMODINIT_FUNC PyInit__kernel_cache(void) { return PyModuleDef_Init(&definition); }
