@@ -28,6 +28,7 @@ LOAD_CORE = 1
 PROXY_CORE = 0
 UPLOAD = "/upload"
 UPLOAD_BYTES = 1024 * 1024
+_WRK_FILES = Path(__file__).with_name("wrk")
 _LOG_SECONDS = 5.0  # the slowest of the three flushes its log every second
 FORWARDED = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Via", "X-Request-Id")
 
@@ -83,7 +84,7 @@ def wrk_argv(
 ) -> list[str]:
     scheme, port = ("https", proxy.tls_port) if request.tls else ("http", proxy.plain_port)
     host = f"127.0.0.1:{port}"
-    script = str(Path(__file__).with_name("wrk") / request.script)
+    script = str(_WRK_FILES / request.script)
     options = ["--timeout", "10s", "--latency", "-s", script]
     arguments = [request.method, request.target, str(request.body_bytes), host, request.connection, mode]
     return [*wrk_for(seconds, connections), *options, f"{scheme}://{host}{request.target}", "--", *arguments]
@@ -95,10 +96,11 @@ def run(request: Request, proxy: RunningProxy, origin: Origin, seconds: float, m
     busy, cpu = core_busy_seconds(PROXY_CORE), cpu_seconds(proxy.pid)
     client, log = ("h2load", proxy.folder / "h2load.log") if request.by_h2load else ("wrk", None)
     argv = wrk_argv(request, proxy, seconds, mode) if log is None else _h2load_argv(request, proxy, seconds, log)
+    environ = environment() | ({"OPENSSL_CONF": str(_WRK_FILES / "openssl.cnf")} if log is None else {})
     with on_core(LOAD_CORE):
         try:
             finished = subprocess.run(
-                argv, capture_output=True, text=True, timeout=10 * seconds + 60, env=environment(), check=False
+                argv, capture_output=True, text=True, timeout=10 * seconds + 60, env=environ, check=False
             )
         except FileNotFoundError as missing:
             raise RunError(f"{client} is not installed: apt-get install wrk nghttp2-client") from missing
