@@ -18,6 +18,7 @@ USUAL = (
     *("tests/unit/transport/sockets/test_datagram_calls.py", "tests/integration/udp/test_reply_address.py"),
     *("tests/conformance", "tests/integration/tls", "tests/integration/tcp"),
     *("tests/integration/http/test_exchanges.py", "tests/integration/http/test_large_bodies.py"),
+    *("tests/integration/http/test_zero_copy.py", "tests/integration/sites/test_files.py"),
     *("tests/integration/http2/test_http2_like_http1.py", "tests/fuzz/test_endings.py"),
     "--ignore=tests/integration/tcp/test_stream_servers.py",  # PostgreSQL's initdb hangs with the sanitizer's library
     *("-k", "not uses_limited_memory"),  # the sanitizer holds back freed memory

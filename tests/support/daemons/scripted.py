@@ -320,11 +320,12 @@ class Scene:
     One attempt per exchange, no ejection and no waiting, unless a pool says otherwise: faults are seen as they are.
     """
 
-    def __init__(self, configuration: dict[str, Any], folder: Path) -> None:
+    def __init__(self, configuration: dict[str, Any], folder: Path, *, environ: dict[str, str] | None = None) -> None:
         self.log_path = folder / "access.log"
         bare = {"retry": "off", "outlier_detection": "off", "queue_timeout": "off"}
         pools = {name: {**bare, **pool} for name, pool in configuration.get("pools", {}).items()}
-        self.daemon = Daemon({**configuration, "pools": pools, "log": {"access": str(self.log_path)}}, folder)
+        whole = {**configuration, "pools": pools, "log": {"access": str(self.log_path)}}
+        self.daemon = Daemon(whole, folder, environ=environ)
         self.started_with = self.descriptors()
 
     def connect(self, listener: str, *, small: bool = False, source: str = "") -> Talk:
