@@ -19,7 +19,8 @@ from pathlib import Path
 import click
 import msgspec
 
-from loadtest.benchmarks.page import PROJECT, RESULTS, published_files
+from loadtest.benchmarks.limits import rulings
+from loadtest.benchmarks.page import PROJECT, RESULTS, published_files, read_records
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, write_record
 from loadtest.cluster import zookeeper
@@ -160,6 +161,7 @@ def _measure_parts(
 @click.option("--rounds", type=click.IntRange(min=1), help="Rounds of each part, in place of its default.")
 @click.option("--stored", is_flag=True, help="Measure nothing, and write the page from the stored results.")
 @click.option("--quick", is_flag=True, help="Show that all works: one round of few rows, into a temporary folder.")
+@click.option("--gates", is_flag=True, help="Print the limits of the ratios, and exit with 1 if one is not met.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
 @click.option(
     "--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="For cpu, udp, uneven and overload."
@@ -169,7 +171,14 @@ def _measure_parts(
 )
 @click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="For uneven and overload.")
 def main(
-    *, names: Sequence[str], rounds: int | None, stored: bool, quick: bool, balancer: str | None, **newer: str
+    *,
+    names: Sequence[str],
+    rounds: int | None,
+    stored: bool,
+    quick: bool,
+    gates: bool,
+    balancer: str | None,
+    **newer: str,
 ) -> None:
     """Measure all published figures. Write docs/benchmarks.md, its plots, and the headlines of README.md."""
     if stored and (names or rounds or quick):
@@ -193,3 +202,7 @@ def main(
     if failed:
         again = " ".join(f"--part {name}" for name in failed)
         raise click.ClickException(f"the page has the earlier results of the parts that failed; repeat with {again}")
+    if gates:
+        found = list(rulings(read_records(results)))
+        click.echo("\n".join(line for _, line in found))
+        sys.exit(0 if all(met for met, _ in found) else 1)

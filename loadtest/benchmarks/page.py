@@ -35,9 +35,14 @@ _PLOTTED = ("get64", "tls", "connect", "http2_tls", "get1m", "get1m buffers")
 Records = Mapping[str, Record]
 
 
+def read_records(results: Path) -> Records:
+    """Raises OSError and msgspec.DecodeError."""
+    return {name: read_record(results / f"{name}.json") for name in PARTS}
+
+
 def published_files(results: Path) -> dict[str, str]:
     """Path in the project -> its text. Raises RunError, OSError and msgspec.DecodeError."""
-    records = {name: read_record(results / f"{name}.json") for name in PARTS}
+    records = read_records(results)
     cpu = compared(records["cpu"], rows.CPU)
     return {
         PAGE: page(records),

@@ -1,7 +1,7 @@
 """What serving a file costs: CPU time per request beside nginx with the same files.
 
 Both servers run on one core, and wrk on the other. A round measures both, in turn, with each workload. The access log
-is off. With --gate, the exit status is 1 if a cached file of 10 KB costs more than 1.5 times what it costs nginx.
+is off. With --gate, the exit status is 1 if a ratio exceeds its limit. The limits are for an installed balancer.
 """
 
 import re
@@ -16,7 +16,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import click
 
-from loadtest.harness.builds import CHECKOUT
+from loadtest.harness.builds import balancer_option
 from loadtest.harness.load import wrk_for
 from loadtest.harness.processes import (
     RunError,
@@ -29,7 +29,7 @@ from loadtest.harness.processes import (
 from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import Estimate, in_turn, mean, ratio
 
-GATE = 1.5
+GATES = {"cached, 10 KB": 1.0, "not cached, 10 KB": 2.0, "large, 2 MB": 2.0}
 SERVER_CORE, LOAD_CORE = 0, 1
 CONNECTIONS = 64
 FOR_LARGE_FILES = 4  # with more connections, a short run would complete few requests
@@ -146,17 +146,18 @@ def measured(
 @click.option("--rounds", default=5, type=click.IntRange(1), show_default=True, help="Runs of each case.")
 @click.option("--seconds", default=2, type=click.IntRange(1), show_default=True, help="Length of a run.")
 @click.option("--gate", is_flag=True, help="Exit with 1 if a limit is exceeded.")
-def main(rounds: int, seconds: int, gate: bool) -> None:
-    costs = measured({OURS: CHECKOUT, "nginx": ("nginx",)}, list(WORKLOADS), rounds, seconds)
+@balancer_option
+def main(rounds: int, seconds: int, gate: bool, balancer: tuple[str, ...]) -> None:
+    costs = measured({OURS: balancer, "nginx": ("nginx",)}, list(WORKLOADS), rounds, seconds)
     results = {workload: (row[OURS], row["nginx"]) for workload, row in costs.items()}
     print(f"CPU time per request in microseconds, {rounds} rounds of {seconds} s")
     print(f"{'file':20}{'balancer':>10}{'nginx':>10}   ratio [95 % interval]")
     for workload, (ours, theirs) in results.items():
         print(f"{workload:20}{mean(ours).value:10.1f}{mean(theirs).value:10.1f}   {shown(ratio(ours, theirs))}")
-    cached = ratio(*results["cached, 10 KB"])
-    if gate and cached.value > GATE:
-        print(f"missed: a cached file of 10 KB costs more than {GATE} times what it costs nginx")
-        sys.exit(1)
+    missed = [workload for workload, limit in GATES.items() if gate and ratio(*results[workload]).value > limit]
+    for workload in missed:
+        print(f"missed: {workload!r} costs more than {GATES[workload]} times what it costs nginx")
+    sys.exit(1 if missed else 0)
 
 
 def shown(estimate: Estimate) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from loadtest.harness.proxies import OURS, PEERS
 from loadtest.harness.statistics import ROUNDS_TO_WIN, Estimate, mean, ratio
@@ -54,16 +55,12 @@ def better_peer(rows: Sequence[Row], mode: str = "") -> Row | None:
     return min(peers, key=lambda row: mean(row.costs).value, default=None)
 
 
-def _against_better(rows: Sequence[Row]) -> Estimate:
+def _against_better(rows: Sequence[Row], mode: str) -> Estimate:
     for name in PEERS:
-        _costs(rows, name)  # "the better of two" needs both
-    peer = better_peer(rows)
+        _costs(rows, name, mode)  # "the better of two" needs both
+    peer = better_peer(rows, mode)
     assert peer is not None
     return ratio(_costs(rows, OURS), peer.costs)
-
-
-def _against_haproxy(rows: Sequence[Row]) -> Estimate:
-    return ratio(_costs(rows, OURS), _costs(rows, "haproxy"))
 
 
 def _against_own(base: str, mode: str) -> Callable[[Sequence[Row]], Estimate]:
@@ -74,29 +71,34 @@ def _own(rows: Sequence[Row]) -> Estimate:
     return mean(_costs(rows, OURS))
 
 
-def _to_better(workload: str, limit: float, aim: float | None = None) -> Gate:
-    return Gate(workload, "CPU per request to the better peer", "x", limit, _against_better, PEERS, aim)
+def _to_better(row: str, limit: float, aim: float | None) -> Gate:
+    workload, _, mode = row.partition(" ")
+    what = f"CPU per request to the better {'tuned ' if mode else ''}peer"
+    return Gate(workload, what, "x", limit, partial(_against_better, mode=mode), PEERS, aim)
 
 
-def _to_haproxy(workload: str, limit: float) -> Gate:
-    return Gate(workload, "CPU per request to HAProxy as packaged", "x", limit, _against_haproxy, ("haproxy",))
-
-
+TO_BETTER_PEER: dict[str, tuple[float, float | None]] = {
+    "get64": (1.1, 0.85),
+    "get10k": (1.3, None),
+    "get1m": (0.5, None),
+    "get1m buffers": (1.3, 1.0),
+    "put1m": (0.5, None),
+    "put1m buffers": (1.3, 1.0),
+    "connect": (1.1, 0.85),
+    "tls": (1.1, 0.85),
+    "handshake": (1.3, 1.0),
+    "http2": (1.7, None),
+    "http2_single": (1.1, 0.9),
+    "http2_tls": (1.4, None),
+    "http2_get1m": (1.0, None),
+    "grpc": (1.4, 1.0),
+}
+"""A workload, with the mode of the peers if they have one -> its limit and its aim."""
 GATES = (
-    _to_better("get64", 1.25, aim=1.05),
+    *(_to_better(row, *limits) for row, limits in TO_BETTER_PEER.items()),
     Gate("get64_varying", "varying fields to identical ones", "x", 1.05, _against_own("identical", "varying")),
-    _to_better("get10k", 1.3),
-    _to_haproxy("get1m", 0.6),
-    _to_haproxy("put1m", 0.6),
-    _to_better("connect", 2.0, aim=1.5),
-    _to_better("tls", 1.5, aim=1.2),
     Gate("get64_log", "access log on to off", "x", 1.15, _against_own("off", "log")),
     Gate("get64_guarded", "with all that watches backends to without", "x", 1.08, _against_own("bare", "guarded")),
-    _to_better("http2", 1.7),
-    _to_better("http2_single", 2.0),
-    _to_better("http2_tls", 1.4),
-    _to_better("http2_get1m", 1.0),
-    _to_better("grpc", 1.4, aim=1.0),
     Gate("idle", "resident memory per idle connection", "B", 2.5 * 1024, _own, aim=2 * 1024),
     Gate("http2_idle", "resident memory per idle connection", "B", 10 * 1024, _own, aim=8 * 1024),
     Gate("grpc_idle", "resident memory per idle stream", "B", 8000, _own),

@@ -11,6 +11,7 @@ from balancer.telemetry.exposition import Selection, pieces
 from balancer.telemetry.metrics import FAMILIES
 from loadtest.benchmarks import command, rows
 from loadtest.benchmarks.comparisons import Comparison, Measure, number
+from loadtest.benchmarks.limits import rulings
 from loadtest.benchmarks.page import PAGE, PROJECT, RESULTS, doubts, page, published_files, with_headlines
 from loadtest.benchmarks.parts import PARTS, Order
 from loadtest.benchmarks.records import Record, Samples, read_record
@@ -115,6 +116,18 @@ def test_the_page_marks_unreliable_parts() -> None:
     assert doubts("cpu", records["cpu"]) == ["too few rounds", "other load on the machine"]
     assert "unreliable:** `cpu`, `uneven`." in page(records)
     assert "2 of 10 runs disturbed. **Unreliable: many disturbed runs.**" in page(records)
+
+
+def test_a_limit_is_a_most_for_costs_and_a_least_for_rates() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["udp"] = replace(records["udp"], other_load=0.9)
+    records["cpu"].samples.rows["get64"] = {"balancer": [50] * 3, "nginx": [100] * 3}
+    records["cluster"].samples.rows["grpc puts 1"] = {"raft": [50] * 3, "etcd": [100] * 3}
+    assert set(rulings(records)) >= {
+        (True, "GET, 64 B: 0.50 [0.50 - 0.50], limit 1.1: met"),
+        (False, "Writes over gRPC, 1 connection: 0.50 [0.50 - 0.50], limit 0.9: UNMET"),
+        (False, "20 sessions, echo: not measured reliably"),
+    }
 
 
 def test_a_failed_part_loses_no_other_part_and_a_quick_run_publishes_nothing(

@@ -55,6 +55,11 @@ def test_the_gate_of_grpc_judges_the_default() -> None:
     assert ruling.estimate.value == pytest.approx(60 / 50)
 
 
+def test_large_bodies_have_a_gate_for_usual_and_for_tuned_peers() -> None:
+    found = rule({"get1m": measured("get1m", {"nginx": 30, "haproxy": 40})})
+    assert [ruling.estimate.value for ruling in found] == pytest.approx([60 / 50, 60 / 30])
+
+
 def test_idle_streams_are_measured_at_a_proxy_in_the_mode_of_the_row(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
