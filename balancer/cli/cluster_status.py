@@ -27,6 +27,7 @@ from balancer.cluster.store.responses import Member, PeerState
 
 WRITE_WITHIN = 7.0  # as long as a member waits for the result of a request
 PUBLISH_WITHIN = 2.0
+_ASK_AGAIN = 0.25
 YOUNG = 50  # with more log entries than this, all members have had time to publish their addresses
 
 
@@ -45,8 +46,15 @@ class Findings(NamedTuple):
 
 @click.command("status")
 @click.option("--json", "as_json", is_flag=True, help="Print one line of JSON per endpoint.")
+@click.option(
+    "--wait",
+    type=click.IntRange(0, 86_400),
+    default=0,
+    metavar="SECONDS",
+    help="Ask again for this long, until the cluster can write and all members take part.",
+)
 @with_client
-async def status(client: Coordination, as_json: bool) -> int:
+async def status(client: Coordination, as_json: bool, wait: int) -> int:
     """Show each member: its version, role and term, how much of its log is applied, and its consensus engine.
 
     Further lines show what the store holds, and which releases can no longer run the cluster.
@@ -55,7 +63,12 @@ async def status(client: Coordination, as_json: bool) -> int:
     cluster can write, because the answer of a single member does not show this. Exit status: 0 the cluster can write
     and all members take part, 1 one of these is not true, 2 no endpoint answered.
     """
-    found, members, trouble, missing, skipped, exit_status = await examine(client)
+    deadline = monotonic() + wait
+    while True:
+        found, members, trouble, missing, skipped, exit_status = await examine(client)
+        if not exit_status or monotonic() >= deadline:
+            break
+        await asyncio.sleep(_ASK_AGAIN)
     programs = await client.programs(one.url for one in found if one.status is not None)
     old = outdated(programs)
     names = {member.ID: member.name for member in members if member.name}

@@ -31,11 +31,12 @@ def test_the_error_explains_how_to_set_an_address_only_if_none_is_set(monkeypatc
         assert hint not in given.stderr
 
 
-def test_the_status_names_an_unreachable_address_only_once_in_its_line() -> None:
+@pytest.mark.parametrize("wait", [(), ("--wait", "1")])
+def test_the_status_names_an_unreachable_address_only_once_in_its_line(wait: tuple[str, ...]) -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))  # refuses connections, and no other program can take it
         silent = f"127.0.0.1:{bound.getsockname()[1]}"
-        result = CliRunner().invoke(main, ["cluster", "--endpoints", silent, "status"])
+        result = CliRunner().invoke(main, ["cluster", "--endpoints", silent, "status", *wait])
     assert result.exit_code == 2
     assert result.stdout.splitlines()[-1] == f"  http://{silent}: Connection refused"
 
