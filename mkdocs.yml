@@ -10,9 +10,7 @@ extra_css: [site.css]
 markdown_extensions:
   - toc: {permalink: "#"}
 validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
-# The pages at the top of docs/ only lead from the names that released versions print to today's pages.
 not_in_nav: |
-  /*.md
   /decisions/
 nav:
   - Start: README.md
@@ -57,6 +55,7 @@ nav:
       - reference/events.md
       - reference/reasons.md
       - reference/problems.md
+      - reference/failure-rules.md
       - reference/limits.md
       - reference/conformance.md
       - reference/import-defaults.md

@@ -1,9 +1,9 @@
-"""The statements at the top of the page and in the README. Each number in them is a number of a table."""
+"""The statements at the top of the page, and the table of the README. Their numbers come from the rows of the page."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from loadtest.benchmarks import rows
-from loadtest.benchmarks.comparisons import Measure, number, tally
+from loadtest.benchmarks.comparisons import Comparison, Measure, number, tally
 from loadtest.benchmarks.records import Record
 from loadtest.benchmarks.rows import compared
 from loadtest.harness.bursts import NEW_CLIENTS
@@ -65,3 +65,36 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
         f". After the leader is killed, writes resume in {number(fail_over.median('raft'))} ms, and with etcd in "
         f"{number(fail_over.median('etcd'))} ms.",
     }
+
+
+def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
+    """At most eight titles, each with a ratio to the best peer. `records` has only the reliable parts."""
+
+    def of(part: str, measures: Mapping[str, Measure]) -> dict[str, Comparison]:
+        return compared(records[part], measures) if part in records else {}
+
+    faults = of("faults", rows.FAULTS) | of("capacity", rows.CAPACITY) | of("uneven", rows.UNEVEN)
+    faults = {key: one for key, one in faults.items() if one.measure.unit in ("%", "% failed")}
+    for key, case in {"one_hangs": "one of three backends hangs", "w1 failed": "a backend turns slow"}.items():
+        if key in faults:
+            yield f"Failed requests if {case}", _of_medians(faults[key])
+    if faults:
+        worst = max(faults.values(), key=lambda one: one.median(one.ours) - one.median(one.best_peer))
+        yield f"Failed requests, **worst row** ({worst.measure.title})", _of_medians(worst)
+
+    udp = of("udp", rows.UDP)
+    costs = of("cpu", rows.CPU) | udp
+    titles = {"get64": "CPU time of a small request", "get1m": "CPU time of a response of 1 MiB, default buffers"}
+    if costs:
+        key = max(costs, key=lambda key: costs[key].ratio().value)
+        titles[key] = f"CPU time, **worst row** ({'UDP: ' if key in udp else ''}{costs[key].measure.title})"
+    titles["fail-over"] = "Pause of the cluster if its leader is killed"
+    titles["grpc puts 64"] = "Writes per second of the cluster (more is better)"
+    found = costs | of("cluster", rows.CLUSTER)
+    yield from ((title, f"{found[key].ratio().value:.2f}") for key, title in titles.items() if key in found)
+
+
+def _of_medians(one: Comparison) -> str:
+    """A round without failures has no ratio."""
+    ours, best = one.median(one.ours), one.median(one.best_peer)
+    return f"{ours / best:.2f}" if best else f"{number(ours)} % to none"

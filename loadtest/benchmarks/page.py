@@ -12,7 +12,7 @@ from string import Template
 from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.benchmarks import rows
 from loadtest.benchmarks.comparisons import WORSE, Comparison, number
-from loadtest.benchmarks.headlines import statements
+from loadtest.benchmarks.headlines import front_rows, statements
 from loadtest.benchmarks.parts import PARTS
 from loadtest.benchmarks.plots import plot
 from loadtest.benchmarks.records import Record, read_record
@@ -56,9 +56,9 @@ def with_headlines(readme: str, records: Records) -> str:
     """The README with new lines between its marks. Raises RunError."""
     if not _MARKS.search(readme):
         raise RunError("README.md needs the lines <!-- benchmarks --> and <!-- /benchmarks -->")
-    said = statements(records)
-    lines = [said["faults"], said["uneven"], f"{said['small']} {said['large']}", said["cluster"]]
-    return _MARKS.sub(lambda _: f"\n{_bullets(lines)}{_warning(records)}\n\n", readme)
+    reliable = {name: record for name, record in records.items() if not doubts(name, record)}
+    table = _markdown(["Less is better", "balancer ÷ best peer"], front_rows(reliable))
+    return _MARKS.sub(lambda _: f"\n{table}\n\n", readme)
 
 
 def page(records: Records) -> str:

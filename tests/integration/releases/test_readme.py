@@ -88,19 +88,31 @@ def test_ci_runs_the_test_command_of_the_readme_and_then_all_further_tests(proje
 @pytest.mark.ci
 @pytest.mark.real_part("curl", "unshare")
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a page a network of its own")
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial/first-site.md", "docs/tutorial/first-cluster.md"])
-def test_the_page_works_as_printed(project: Path, tmp_path: Path, page: str) -> None:
+@pytest.mark.parametrize("page", ["first-site.md", "first-cluster.md"])
+def test_the_tutorial_works_as_printed(project: Path, tmp_path: Path, page: str) -> None:
     with shell(tmp_path / "reader") as reader:
-        if page == "README.md":  # its reader has a clone, an installation and servers
-            shutil.copytree(project / "config", reader.folder / "config", ignore=shutil.ignore_patterns("*-n?"))
-            (reader.folder / ".venv").symlink_to(sys.prefix)
-            reader.expect("python3 -m balancer.demo one:9001 two:9002 > demo.log & disown")
-        assert reader.follow(project / page) > 10
+        assert reader.follow(project / "docs/tutorial" / page) > 10
 
 
-def test_the_example_of_the_readme_has_the_four_strategies(project: Path) -> None:
-    config = load(example(project).encode(), "README.md", {}).config
-    assert {pool.strategy for pool in config.pools} == {"round_robin", "least_connections", "random", "weighted"}
+@pytest.mark.ci
+@pytest.mark.real_part("curl", "unshare", "nginx", "openssl")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a page a network of its own")
+def test_the_readme_works_with_plain_servers_for_a_reader_who_never_waits(project: Path, tmp_path: Path) -> None:
+    with shell(tmp_path / "reader") as reader:
+        for port in (9001, 9002):
+            reader.expect(f"python3 -m http.server -b 127.0.0.1 {port} > {port}.log 2>&1 &")
+            reader.expect(f"curl -fI 127.0.0.1:{port}")
+        assert reader.follow(project / "README.md", patience=0) > 10
+    first, second = ((reader.folder / f"{port}.log").read_text() for port in (9001, 9002))
+    assert (first + second).count('"GET / HTTP/1.1" 200') == 2  # with and without TLS
+    assert (first.count('"GET /?'), second.count('"GET /?')) == (6, 2)
+
+
+@pytest.mark.parametrize("strategy", ["round_robin", "least_connections", "random", "weighted"])
+def test_the_example_of_the_readme_offers_the_four_strategies(project: Path, strategy: str) -> None:
+    assert strategy in example(project)
+    loaded = load(example(project).replace("round_robin", strategy).encode(), "README.md", {})
+    assert [pool.strategy for pool in loaded.config.pools] == [strategy]
 
 
 @pytest.fixture

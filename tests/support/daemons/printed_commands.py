@@ -4,7 +4,7 @@
 - In a `console` block, `$` begins a command. The lines below it are its output, and `...` stands for any text.
   A command without such lines must succeed, unless it is `wait`, which returns the status of a signal.
 
-A reader waits until a program has started, so a command is repeated until its result is right.
+A patient reader waits until a program has started, so a command is repeated until its result is right.
 """
 
 import os
@@ -34,9 +34,9 @@ class Shell:
         print(f"{{ {command}\n}} >{output} 2>&1 </dev/null; echo $?", file=self._process.stdin, flush=True)
         return int(self._process.stdout.readline()), output.read_text()
 
-    def expect(self, command: str, shown: str = "") -> None:
+    def expect(self, command: str, shown: str = "", *, patience: float = PATIENCE) -> None:
         pattern = re.compile(".*".join(map(re.escape, re.split(r"\s*\.\.\.\s*", shown.strip()))), re.DOTALL)
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + patience
         while True:
             status, output = self.run(command)
             if pattern.fullmatch(output.strip()) if shown else status == 0 or "; wait" in command:
@@ -44,13 +44,13 @@ class Shell:
             assert time.monotonic() < deadline, f"$ {command}\nexit status {status}:\n{output}\nshown:\n{shown}"
             time.sleep(0.2)
 
-    def follow(self, page: Path) -> int:
+    def follow(self, page: Path, *, patience: float = PATIENCE) -> int:
         """Return the number of commands that were run."""
         count = 0
         for language, block in re.findall(r"^```(\w+)\n(.*?)^```", page.read_text(encoding="utf-8"), re.S | re.M):
             if language == "console":
                 for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", block, re.M):
-                    self.expect(command, shown)
+                    self.expect(command, shown, patience=patience)
                     count += 1
             elif language != "sh":  # these blocks install the balancer
                 name = re.match(r"# (\S+)\n", block)

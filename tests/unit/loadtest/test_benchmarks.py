@@ -80,9 +80,9 @@ def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     records["uneven"].samples.rows["w1 failed"] = {"adaptive": [4, 4, 4], "haproxy-leastconn": [1, 1, 1]}
     text, readme = page(records), with_headlines("a\n<!-- benchmarks -->\nold\n<!-- /benchmarks -->\nb", records)
     assert "| 4 | - | 1 | - | **worse** |" in text
-    for each in (text, readme):
-        assert "better in 0, equal in 1 and worse in 1. If a backend turns slow, 4 % of the requests fail" in each
-        assert "unreliable" not in each.lower()
+    assert "better in 0, equal in 1 and worse in 1. If a backend turns slow, 4 % of the requests fail" in text
+    assert "unreliable" not in text.lower()
+    assert "| Failed requests if a backend turns slow | 4.00 |" in readme
     assert "\nold\n" not in readme
     assert readme.endswith("\n<!-- /benchmarks -->\nb")
 
@@ -97,10 +97,21 @@ def test_each_row_of_the_part_cpu_is_shown_as_it_was_measured(ours: int, factor:
     for measure in (rows.CPU | rows.BURST).values():
         assert f"| {measure.title} | {ours} | 300 | 100 | {factor} [{factor} - {factor}] | {verdict} |" in text
     assert f"| Connection of HTTP/1.1 with TLS | {ours} | 300 | 100 |" in text
-    for each in (text, readme):
-        assert "the better of nginx 1.2.3 and HAProxy 4.5.6" in each
-        assert f"{factor} times with a full TLS handshake" in each
-        assert f"300 new clients are served in {ours} ms, and by the better peer in 100 ms." in each
+    assert "the better of nginx 1.2.3 and HAProxy 4.5.6" in text
+    assert f"{factor} times with a full TLS handshake" in text
+    assert f"300 new clients are served in {ours} ms, and by the better peer in 100 ms." in text
+    assert f"| {factor} |" in readme
+
+
+def test_the_readme_has_eight_values_with_the_worst_rows_and_no_unreliable_part() -> None:
+    records, marks = {name: reliable(name) for name in PARTS}, "<!-- benchmarks -->\n<!-- /benchmarks -->"
+    records["udp"].samples.rows["query"] = {"balancer": [5000] * 3, "nginx": [100] * 3}
+    records["faults"].samples.rows["killed"] = {"balancer": [90] * 3, "nginx": [0] * 3}
+    readme = with_headlines(marks, records)
+    assert readme.count("\n| ") == 1 + 8
+    assert "**worst row** (UDP: Queries, each from a new port) | 50.00 |" in readme
+    assert "**worst row** (One backend is killed) | 90 % to none |" in readme
+    assert "UDP" not in with_headlines(marks, records | {"udp": replace(records["udp"], rounds=1)})
 
 
 def test_the_locks_beside_zookeeper_have_a_table_of_their_own() -> None:
