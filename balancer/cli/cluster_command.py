@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from balancer.client.claim import Grant
-from balancer.scripts import through_shell
+from balancer.shell_fallback import through_shell
 
 TOKEN_VARIABLE = "BALANCER_FENCING_TOKEN"
 KEY_VARIABLE = "BALANCER_LOCK_KEY"

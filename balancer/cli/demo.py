@@ -249,7 +249,7 @@ def _ask(client: http.client.HTTPConnection) -> str:
 class Demo:
     def __init__(self, children: Children, folder: Path, port: int, admin_port: int) -> None:
         self._children = children
-        started = [(name, *children.start("balancer.demo", name)) for name in _NAMES]
+        started = [(name, *children.start("balancer.demo_backends", name)) for name in _NAMES]
         self._backends = {name: process for name, process, _ in started}
         self._ports: dict[str, int] = {}
         for _, _, output in started:
@@ -290,7 +290,7 @@ class Demo:
                 dead = next(backend for backend in pools[0]["backends"] if backend["name"] == name)
                 click.echo(f"`balancer status` shows: {name}: {dead['state']}: {dead['evidence']}")
             elif second == _START_AT:
-                self._children.start("balancer.demo", f"{name}:{self._ports[name]}")
+                self._children.start("balancer.demo_backends", f"{name}:{self._ports[name]}")
                 click.echo(f"{name} is started again")
             answers: Counter[str] = Counter()
             for _ in range(_PER_SECOND):

@@ -14,7 +14,7 @@ from balancer.health.standing import Standing
 Address = tuple[str, int, str]  # host, port and path, as in ResolvedBackend.address
 
 
-class What(StrEnum):
+class EventKind(StrEnum):
     """The kinds of events. Each value of `Verdict` is also a value here."""
 
     BECAME_HEALTHY = "became_healthy"
@@ -33,10 +33,10 @@ class What(StrEnum):
     CAME_BACK = "came_back"
 
 
-class Happening(msgspec.Struct, frozen=True):
+class HealthEvent(msgspec.Struct, frozen=True):
     """One event. `slot` None means the whole pool. `seconds` is the duration of an ejection."""
 
-    what: What
+    kind: EventKind
     slot: int | None = None
     cause: str = ""
     evidence: str = ""

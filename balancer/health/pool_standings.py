@@ -15,7 +15,7 @@ from balancer.config import model
 from balancer.health.checks import Health, HealthTracker
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
 from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of
-from balancer.health.known_backend import BackendFacts, Happening, History, KnownBackend, State, Wanted, What
+from balancer.health.known_backend import BackendFacts, EventKind, HealthEvent, History, KnownBackend, State, Wanted
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
 from balancer.health.retry import UNREACHABLE, RetryRule
@@ -147,7 +147,7 @@ class PoolStandings:
 
     def configure(
         self, pool: model.Pool, backends: Sequence[model.ResolvedBackend], now: float, *, starting: bool
-    ) -> list[Happening]:
+    ) -> list[HealthEvent]:
         """Use a configuration. `backends` has the backends of this pool. O(backends).
 
         A backend with the same slot and address keeps all its data, also under a new name. An operator's live settings
@@ -240,7 +240,7 @@ class PoolStandings:
 
     # ---- events
 
-    def failed(self, slot: int, reason: str, succeeded: int, now: float) -> list[Happening]:
+    def failed(self, slot: int, reason: str, succeeded: int, now: float) -> list[HealthEvent]:
         """Report a failed attempt after `succeeded` successful attempts. Slots of other pools are ignored."""
         if slot not in self._known:
             return []
@@ -256,7 +256,7 @@ class PoolStandings:
             self._judge(self._known[slot], now)
         return self._apply(decisions, now) + self._settle()
 
-    def succeeded(self, slot: int, count: int, times: AnswerTimes, now: float) -> list[Happening]:
+    def succeeded(self, slot: int, count: int, times: AnswerTimes, now: float) -> list[HealthEvent]:
         if slot not in self._known:
             return []
         self._known[slot].answered_at = now
@@ -266,7 +266,7 @@ class PoolStandings:
         self._stir(now)
         return self._decided(self._detector.succeeded(slot, count, times, now), now)
 
-    def answered(self, slot: int, now: float) -> list[Happening]:
+    def answered(self, slot: int, now: float) -> list[HealthEvent]:
         if self._detector is None or slot not in self._known:
             return []
         self._note_result(self._known[slot], now, works=True)
@@ -274,7 +274,7 @@ class PoolStandings:
 
     def checked(
         self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
-    ) -> list[Happening]:
+    ) -> list[HealthEvent]:
         """Report the result of a health check. `unanswered` means that it got neither an answer nor a refusal. Slots
         without health checks are ignored.
         """
@@ -289,23 +289,23 @@ class PoolStandings:
         if not passed and (unanswered, busy) != (known.unanswered, known.busy):
             known.unanswered, known.busy = unanswered, busy
             self._judge(known, now)
-        happenings = []
+        health_events = []
         if became is Health.HEALTHY:
             if known.added:
                 self._slow.begin(slot, now)
             elif before is Health.UNHEALTHY:
                 self._returned(slot, now)
             known.added = False
-            happenings.append(Happening(What.BECAME_HEALTHY, slot, evidence=evidence))
+            health_events.append(HealthEvent(EventKind.BECAME_HEALTHY, slot, evidence=evidence))
         elif became is Health.UNHEALTHY:
-            happenings.append(Happening(What.BECAME_UNHEALTHY, slot, evidence=evidence))
-        if happenings:
+            health_events.append(HealthEvent(EventKind.BECAME_UNHEALTHY, slot, evidence=evidence))
+        if health_events:
             known.evidence = evidence
             self._judge(known, now)
         if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
             failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
-            happenings += self._apply(self._detector.checked_healthy(slot, now, failed_before=failed_before), now)
-        return happenings + self._settle()
+            health_events += self._apply(self._detector.checked_healthy(slot, now, failed_before=failed_before), now)
+        return health_events + self._settle()
 
     def histories(self) -> Iterator[History]:
         for slot, known in self._known.items():
@@ -314,7 +314,7 @@ class PoolStandings:
             healthy = None if known.health in (None, Health.CHECKING) else known.health is Health.HEALTHY
             yield History(known.name, known.address, healthy, known.evidence, known.since, until, times)
 
-    def resume(self, slot: int, history: History, now: float) -> list[Happening]:
+    def resume(self, slot: int, history: History, now: float) -> list[HealthEvent]:
         known = self._known[slot]
         if known.tracker is not None and history.healthy is not None:
             known.tracker.resume(healthy=history.healthy)
@@ -324,11 +324,11 @@ class PoolStandings:
         known.evidence, known.since = history.evidence, history.since
         return self._settle()
 
-    def set_weight(self, name: str, weight: int, now: float) -> list[Happening]:
+    def set_weight(self, name: str, weight: int, now: float) -> list[HealthEvent]:
         self._wanted[name].weight = weight
         return self._wished(name, now)
 
-    def set_drained(self, name: str, drained: bool, now: float, *, keeps_sessions: bool = False) -> list[Happening]:
+    def set_drained(self, name: str, drained: bool, now: float, *, keeps_sessions: bool = False) -> list[HealthEvent]:
         """Start or end a drain. With `keeps_sessions`, clients with a session at the backend may stay there."""
         wanted = self._wanted[name]
         wanted.drained = drained
@@ -336,18 +336,18 @@ class PoolStandings:
         wanted.sessions_ended = False
         return self._wished(name, now)
 
-    def end_sessions(self, name: str, now: float) -> list[Happening]:
+    def end_sessions(self, name: str, now: float) -> list[HealthEvent]:
         self._wanted[name].sessions_ended = True
         return self._wished(name, now)
 
-    def tick(self, now: float) -> list[Happening]:
+    def tick(self, now: float) -> list[HealthEvent]:
         """Apply the changes that depend only on time."""
-        happenings = []
+        health_events = []
         if self._detector is not None:
-            happenings = self._apply(self._detector.tick(now), now)
+            health_events = self._apply(self._detector.tick(now), now)
         for slot in self._slow.due(now, SLOW_STARTS_PER_TICK):
             self._touched[slot] = self._known[slot]
-        return happenings + self._settle()
+        return health_events + self._settle()
 
     # ---- decisions
 
@@ -355,16 +355,16 @@ class PoolStandings:
         if self._settings is not None:
             self._quiet_from = max(self._quiet_from, now + _QUIET_WINDOWS * self._settings.window + _MARGIN)
 
-    def _wished(self, name: str, now: float) -> list[Happening]:
+    def _wished(self, name: str, now: float) -> list[HealthEvent]:
         for slot in self._wanted[name].slots:
             self._judge(self._known[slot], now)
         return self._settle()
 
-    def _decided(self, decisions: Sequence[Decision], now: float) -> list[Happening]:
+    def _decided(self, decisions: Sequence[Decision], now: float) -> list[HealthEvent]:
         return self._apply(decisions, now) + self._settle()
 
-    def _apply(self, decisions: Iterable[Decision], now: float) -> list[Happening]:
-        happenings = []
+    def _apply(self, decisions: Iterable[Decision], now: float) -> list[HealthEvent]:
+        health_events = []
         for decision in decisions:
             known = self._known.get(decision.slot)
             if known is None:
@@ -379,10 +379,10 @@ class PoolStandings:
                 known.kept = 0.0, ""
             # Ticks are needed until the end of the ejection, even in the mode `observe`.
             self._quiet_from = max(self._quiet_from, now + decision.seconds + _MARGIN)
-            what = What(decision.verdict.value)
-            happenings.append(Happening(what, decision.slot, decision.cause, decision.evidence, decision.seconds))
+            kind = EventKind(decision.verdict.value)
+            health_events.append(HealthEvent(kind, decision.slot, decision.cause, decision.evidence, decision.seconds))
             self._judge(known, now)
-        return happenings
+        return health_events
 
     def _returned(self, slot: int, now: float) -> None:
         """A slow start would keep sessions away from their backend, or crowd them at the others for good."""
@@ -463,7 +463,7 @@ class PoolStandings:
                 self._trials.add(slot)
         self._touched[slot] = known
 
-    def _settle(self) -> list[Happening]:
+    def _settle(self) -> list[HealthEvent]:
         """Decide again which backends are eligible, and update the standings that change. Returns the events of the
         pool.
         """
@@ -502,14 +502,14 @@ class PoolStandings:
             if standing != known.standing:
                 known.standing = self._changes[slot] = standing
         self._touched = {}
-        happenings = []
+        health_events = []
         if ruling.down != before.down:
-            what = What.WENT_DOWN if ruling.down else What.CAME_BACK
-            happenings.append(Happening(what, evidence=_counts(self._tally)))
+            kind = EventKind.WENT_DOWN if ruling.down else EventKind.CAME_BACK
+            health_events.append(HealthEvent(kind, evidence=_counts(self._tally)))
         if ruling.panic != before.panic:
-            what = What.PANIC_BEGAN if ruling.panic else What.PANIC_ENDED
-            happenings.append(Happening(what, evidence=_counts(self._tally)))
-        return happenings
+            kind = EventKind.PANIC_BEGAN if ruling.panic else EventKind.PANIC_ENDED
+            health_events.append(HealthEvent(kind, evidence=_counts(self._tally)))
+        return health_events
 
 
 def _counts(tally: Tally) -> str:

@@ -5,7 +5,7 @@
 - An attempt has failed if the backend answered with 5xx, or if the backend broke it off. It counts even if a retry, a
   hedged request, a fallback or the cache hides it from the client.
 
-Not every failed attempt leads to an ejection: `resilience.retry.failure_reason` decides that.
+Not every failed attempt leads to an ejection: `health.retry.failure_reason` decides that.
 """
 
 from balancer import errors

@@ -21,7 +21,7 @@ import msgspec
 
 from balancer.config.model import Pool
 from balancer.health.ejection import OTHERS_FAIL
-from balancer.health.known_backend import Happening, What
+from balancer.health.known_backend import EventKind, HealthEvent
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.retry import RetryRule
 from tests.simulation.servers import Server
@@ -68,19 +68,19 @@ class StandingLaws:
             if not self._checked:
                 server.proven, server.added = True, False
 
-    def note(self, happenings: Iterable[Happening]) -> None:
+    def note(self, health_events: Iterable[HealthEvent]) -> None:
         """Record the events that the supervisor has reported."""
         world = self._world
-        for each in happenings:
-            world.happened[each.what] += 1
-            world.tell(f"  {each.what} {each.slot} {each.cause} {each.evidence}")
+        for each in health_events:
+            world.happened[each.kind] += 1
+            world.tell(f"  {each.kind} {each.slot} {each.cause} {each.evidence}")
             if each.slot is None:
                 continue
             server = self._servers.get(each.slot)
             if server is None:
-                world.broken(f"{each.what} of slot {each.slot}, which is nobody's")
-            match each.what:
-                case What.EJECTED:
+                world.broken(f"{each.kind} of slot {each.slot}, which is nobody's")
+            match each.kind:
+                case EventKind.EJECTED:
                     if self._serves(server) and not any(map(self._serves, self._others(server))):
                         world.broken(f"{server.entry.name} is ejected, and no other can serve")
                     server.ejected, server.half_open = True, False
@@ -88,15 +88,15 @@ class StandingLaws:
                         self._proven = sum(other.ejected for other in self._servers.values())
                     if self._pool.outlier_detection is None or self._pool.outlier_detection.mode == "observe":
                         world.broken("ejected although nobody may be")
-                case What.HALF_OPEN:
+                case EventKind.HALF_OPEN:
                     server.half_open = True
-                case What.RETURNED:
+                case EventKind.RETURNED:
                     server.ejected = server.half_open = False
                     if each.cause != OTHERS_FAIL:
                         self._starts_slowly(server)
-                case What.BECAME_UNHEALTHY:
+                case EventKind.BECAME_UNHEALTHY:
                     server.healthy, server.unhealthy = False, True
-                case What.BECAME_HEALTHY:
+                case EventKind.BECAME_HEALTHY:
                     if server.unhealthy or server.added:
                         self._starts_slowly(server)
                     server.healthy, server.unhealthy, server.proven, server.added = True, False, True, False

@@ -14,7 +14,7 @@ from balancer.config import model
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.workers.messages import Abort, BackendStates, Commit, Done, Outcomes, Prepare, Prepared
 from balancer.daemon.workers.shared_memory import Allocator, Area
-from balancer.health.known_backend import Happening
+from balancer.health.known_backend import HealthEvent
 from balancer.health.pool_standings import PoolStandings
 from balancer.telemetry.aggregate import Aggregate
 from tests.simulation.request_laws import ROUTE_TIMEOUT
@@ -37,9 +37,9 @@ class _ToldStates(Standings):
         super().__init__(**arguments)
         self._world = world
 
-    def _happened(self, pool: PoolStandings, happenings: Sequence[Happening]) -> None:
-        super()._happened(pool, happenings)
-        self._world.laws.note(happenings)
+    def _happened(self, pool: PoolStandings, health_events: Sequence[HealthEvent]) -> None:
+        super()._happened(pool, health_events)
+        self._world.laws.note(health_events)
 
 
 class Supervisor:

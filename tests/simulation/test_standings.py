@@ -14,7 +14,7 @@ import pytest
 from balancer.daemon.health.standings import Standings
 from balancer.health import eligibility, pool_standings, slow_start
 from balancer.health.eligibility import Ruling, Tally, Use
-from balancer.health.known_backend import What
+from balancer.health.known_backend import EventKind
 from balancer.health.outliers import OutlierDetector
 from tests.simulation.finding import found
 from tests.simulation.standings import run
@@ -37,7 +37,7 @@ REQUESTS = {
 }
 LINES = {"waits", "turn", "turn of a retry", "queue timeout", "cancelled in line", "waited for nobody", "turned away"}
 MEETINGS = {"trial", "worker died", "claim withdrawn"}
-RARE = {"route timeout in line", What.RETESTED}
+RARE = {"route timeout in line", EventKind.RETESTED}
 
 
 @cache
@@ -68,7 +68,7 @@ def test_the_random_events_reach_every_state() -> None:
     happened: Counter[str] = Counter()
     for seed in (*range(SCHEDULES), MANY_EJECTIONS):
         happened += happened_in(seed)
-    assert set(happened) - RARE == {*What, *REQUESTS, *LINES, *MEETINGS} - RARE
+    assert set(happened) - RARE == {*EventKind, *REQUESTS, *LINES, *MEETINGS} - RARE
     assert happened["turn"] > 20 * SCHEDULES, "many wait"
 
 

@@ -1,7 +1,7 @@
 """The rules of a shared HTTP cache (RFC 9111, 9213, 9211 and 5861), as decision code without I/O or clock.
 
 - `keys`: whether a request may use the cache, under which key, and which response fits it (Vary).
-- `meaning`: the part of a key that stands for the settings of the route.
+- `fingerprint`: the part of a key that stands for the settings of the route.
 - `logins`: which names of fields, cookies and parameters count as a login.
 - `storing`: whether a response may be stored, and for how long. `directives` reads its fields.
 - `stored`: the head of a stored response, and when clients may get it.

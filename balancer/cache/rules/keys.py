@@ -2,7 +2,7 @@
 
 A key is the URL, a space, the audience of the request, and everything else that can change the response of a backend:
 
-- the `meaning` of the route on its listener, so that old responses are not used after a reload changes them;
+- the `fingerprint` of the route on its listener, so that old responses are not used after a reload changes them;
 - the fields in which a proxy reports the host, the scheme, a prefix or a user;
 - the Origin of a request, because backends often send CORS fields and `Vary: Origin` only to some origins;
 - the values in `key`, and the values that header changes or FastCGI parameters pass to the backend.
@@ -25,8 +25,8 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from balancer.cache.rules.fingerprint import fingerprint
 from balancer.cache.rules.logins import is_login
-from balancer.cache.rules.meaning import meaning
 from balancer.cache.rules.urls import ANY_QUERY, normal_escapes, origin, url_of
 from balancer.config import model
 from balancer.config.model.value_names import named
@@ -118,7 +118,7 @@ class Keys:
         self.needs_values = bool(self._getters or self._bypass) or self._may_have_certificate
         written += [] if forward_auth is None else forward_auth.copied
         self.written = frozenset([name.strip().lower().replace("_", "-").encode() for name in written])
-        self._meaning = meaning(listener, route, pool)
+        self._fingerprint = fingerprint(listener, route, pool)
 
     def key(self, head: RequestHead, view: ClientView, values: RequestValues | None) -> bytes:
         """Return the key of a request, or b"" if the request must neither use nor fill the cache. O(head)."""
@@ -153,7 +153,9 @@ class Keys:
                     audience = LOGGED_IN
         if b"%" in target:  # backends may treat the spellings of a URL differently, but a purge removes all of them
             target, rest = normal_escapes(target), b"%b\n%b" % (rest, target)
-        return b"".join((origin(view.scheme, view.authority), target, b" ", audience, self._meaning, shortened(rest)))
+        return b"".join(
+            (origin(view.scheme, view.authority), target, b" ", audience, self._fingerprint, shortened(rest))
+        )
 
     def omitted(self, head: RequestHead) -> list[bytes]:
         """Return the parameters of the query that the key lacks, each as `name=value`."""

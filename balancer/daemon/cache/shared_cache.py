@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from balancer.admin.cache import Purge
-from balancer.cache.rules.meaning import meaning_of, meanings
+from balancer.cache.rules.fingerprint import fingerprint_of, fingerprints
 from balancer.cache.rules.urls import forms_of, normal
 from balancer.cache.store.memory import Memory
 from balancer.cache.store.messages import FORMAT
@@ -42,14 +42,14 @@ class SharedCache:
         self.successor_shares_store = False  # if not, a purge at this supervisor does not reach the successor's workers
         self._workers = workers
         self._settings = model.CacheStore()
-        self._meanings: frozenset[bytes] = frozenset()
+        self._fingerprints: frozenset[bytes] = frozenset()
         self._offered: OpenStore | None = None
         self._connected: set[WorkerProcess] = set()
 
     def configure(self, config: model.Config) -> None:
         """Apply the cache settings of `config`. Call this before the workers use `config`."""
         self._settings = config.cache
-        before, self._meanings = self._meanings, meanings(config)
+        before, self._fingerprints = self._fingerprints, fingerprints(config)
         if all(route.cache is None for route in config.routes):
             if self.store is not None:
                 self.store.end()
@@ -58,9 +58,9 @@ class SharedCache:
             self._open_empty()
         else:
             self.store.configure(config.cache)
-            if before != self._meanings:
-                # A meaning that returns can have entries too, from requests that ran during the reload that ended it.
-                _keep_only(self.store, before & self._meanings)
+            if before != self._fingerprints:
+                # A fingerprint that returns can have entries, from requests that ran during the reload that ended it.
+                _keep_only(self.store, before & self._fingerprints)
 
     def connect(self, worker: "WorkerProcess") -> None:
         """Connect a worker to this store and to all later stores.
@@ -135,7 +135,7 @@ class SharedCache:
                 self.store.inherit(message.piece)
                 self.last_purge = message.last_purge
                 if self.store.has_index:
-                    _keep_only(self.store, self._meanings)
+                    _keep_only(self.store, self._fingerprints)
         elif message.format == FORMAT:
             self._use(OpenStore(Memory(os.dup(descriptors[0])), self._settings, inherited=True))
 
@@ -150,5 +150,5 @@ class SharedCache:
 
 
 def _keep_only(store: OpenStore, wanted: frozenset[bytes]) -> None:
-    """Remove the entries with other meanings. Otherwise clients would get them again if the old settings returned."""
-    store.purge_in_background(lambda key: meaning_of(key) not in wanted)
+    """Remove the entries with other fingerprints, or clients would get them again if the old settings returned."""
+    store.purge_in_background(lambda key: fingerprint_of(key) not in wanted)

@@ -23,7 +23,7 @@ from balancer.cluster.member.bootstrap import StartRefusedError
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.peers.hello import check_secret
 from balancer.cluster.storage.errors import EXIT_TRANSIENT
-from balancer.daemon.cluster.earlier_member import check_founding
+from balancer.daemon.cluster.founding_guard import check_founding
 from balancer.daemon.cluster.member_messages import (
     REPORT_EVERY,
     MemberConnection,

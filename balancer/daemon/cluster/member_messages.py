@@ -13,7 +13,7 @@ REPORT_EVERY = 1.0
 class MemberStart(msgspec.Struct, frozen=True):
     """The orders for a member. `channel`, `peer`, `client` and `zookeeper` are file descriptors, or -1.
 
-    `hosts` are additional names that clients may use in the Host header. `record` is the file of earlier_member.py.
+    `hosts` are additional names that clients may use in the Host header. `record` is the file of founding_guard.py.
     """
 
     cluster: EmbeddedCluster

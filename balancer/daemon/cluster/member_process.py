@@ -68,7 +68,7 @@ class MemberProcess:
     - `bind=False`: the addresses are bound only by `run`, because the member of another daemon uses them until then.
     - `hosts`: names that clients may use in the Host header, in addition to the member's address in `members`.
     - `early`: a member that was started early, with the same orders, and still runs.
-    - `record`: the path of the file that shows that this balancer had a member before (earlier_member.py).
+    - `record`: the path of the file that shows that this balancer had a member before (founding_guard.py).
     """
 
     def __init__(

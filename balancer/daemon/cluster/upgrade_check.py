@@ -18,7 +18,7 @@ from balancer.cluster.member.bootstrap_rules import Origin
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import HUNG, IdentityError
 from balancer.config.model import EmbeddedCluster
-from balancer.daemon.cluster.earlier_member import check_founding
+from balancer.daemon.cluster.founding_guard import check_founding
 from balancer.daemon.cluster.predecessor_member import PredecessorMember, member_below
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, UnableError
 
@@ -30,7 +30,7 @@ _LOOK_EVERY = 0.1
 def check_member(cluster: EmbeddedCluster, supervisor: int, record: Path) -> None:
     """Raise UnableError if a member with these settings must not replace the member of the process `supervisor`.
 
-    `record` is the file of earlier_member.py. Blocks.
+    `record` is the file of founding_guard.py. Blocks.
     """
     running = _member_with_data(supervisor)
     until = monotonic() + ENDS_WITHIN

@@ -88,7 +88,7 @@ class Refused(Struct, frozen=True, tag=True):
 
 
 class KnownBackend(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The state of one address of a backend, as in `resilience.known_backend.History`. Times are monotonic."""
+    """The state of one address of a backend, as in `health.known_backend.History`. Times are monotonic."""
 
     pool: str
     name: str

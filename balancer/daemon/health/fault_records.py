@@ -11,7 +11,7 @@ from math import exp, log
 
 from balancer.admin.status import NO_FAULTS, OUTAGES_WITHIN, Faults
 from balancer.daemon.health.latest_results import LatestResults
-from balancer.health.known_backend import Happening, What
+from balancer.health.known_backend import EventKind, HealthEvent
 from balancer.health.latency_outliers import INSTANT, AnswerTimes
 
 OUTAGES_MAX = 99  # outages are counted up to this number; an operator would not act differently for more
@@ -108,22 +108,22 @@ class FaultRecords:
     def results(self, slot: int) -> LatestResults:
         return self._of(slot).results
 
-    def happened(self, slot: int, happening: Happening, now: float, *, expected: bool) -> None:
+    def happened(self, slot: int, event: HealthEvent, now: float, *, expected: bool) -> None:
         """Record an event of the backend. An outage is not counted if it is `expected`, as during a drain."""
-        record, what = self._of(slot), happening.what
+        record, kind = self._of(slot), event.kind
         was_out = record.ejected or record.unhealthy
-        if what is What.SLOWED:
-            record.slowed = happening.evidence
-        elif what in (What.EJECTED, What.BECAME_UNHEALTHY):
-            record.ejected |= what is What.EJECTED
-            record.unhealthy |= what is What.BECAME_UNHEALTHY
+        if kind is EventKind.SLOWED:
+            record.slowed = event.evidence
+        elif kind in (EventKind.EJECTED, EventKind.BECAME_UNHEALTHY):
+            record.ejected |= kind is EventKind.EJECTED
+            record.unhealthy |= kind is EventKind.BECAME_UNHEALTHY
             if not was_out and not expected:
                 record.outages = record.outages or deque(maxlen=OUTAGES_MAX)
                 record.outages.append(now)
-                record.last_outage = happening.evidence
-        elif what in (What.RETURNED, What.BECAME_HEALTHY):
-            record.ejected &= what is not What.RETURNED
-            record.unhealthy &= what is not What.BECAME_HEALTHY
+                record.last_outage = event.evidence
+        elif kind in (EventKind.RETURNED, EventKind.BECAME_HEALTHY):
+            record.ejected &= kind is not EventKind.RETURNED
+            record.unhealthy &= kind is not EventKind.BECAME_HEALTHY
             # From now on, a low share is caused by the slow start, not by slow answers.
             record.slowed = ""
 

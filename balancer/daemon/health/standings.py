@@ -1,4 +1,4 @@
-"""Decides which backends are in use, and sends the resulting standings (`resilience.standing`) to every worker. The
+"""Decides which backends are in use, and sends the resulting standings (`health.standing`) to every worker. The
 decisions depend on the results of traffic and health checks, and on operators' changes.
 
 Invariant: a worker that has read all its messages has exactly the standings that this module has decided. A new worker
@@ -27,7 +27,7 @@ from balancer.daemon.health.fault_records import FaultRecords
 from balancer.daemon.health.kept_sessions import KeptSessions
 from balancer.daemon.workers.messages import BackendStates, Outcomes, Results
 from balancer.health.checks import HealthTracker
-from balancer.health.known_backend import Address, BackendFacts, Happening, History, What
+from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import ANY_URL
 from balancer.health.standing import Standing
@@ -45,7 +45,7 @@ BACKENDS_PER_SLICE = 1000
 # After a new configuration, each `tick` sets this many gauges, which takes one or two milliseconds.
 GAUGES_PER_TICK = 1000
 
-_RULINGS = frozenset({What.PANIC_BEGAN, What.PANIC_ENDED, What.WENT_DOWN, What.CAME_BACK})
+_RULINGS = frozenset({EventKind.PANIC_BEGAN, EventKind.PANIC_ENDED, EventKind.WENT_DOWN, EventKind.CAME_BACK})
 
 
 class _Place(NamedTuple):
@@ -178,7 +178,7 @@ class Standings:
         standings = self._pools.get(pool.name) or PoolStandings(pool.name, self._rng)
         self._pools[pool.name] = standings
         self._forget_slots(standings)
-        happenings = standings.configure(pool, backends, now, starting=starting)
+        health_events = standings.configure(pool, backends, now, starting=starting)
         for backend in backends:
             self._places[backend.slot] = _Place(standings, backend.name, backend.address)
         self._checks.update(standings.trackers())
@@ -187,7 +187,7 @@ class Standings:
                 port = standings.wanted(backend.name).entry.check_port or pool.health_check.port
                 if port not in (None, backend.address[1]):
                     self._checked_elsewhere.add(backend.slot)
-        self._happened(standings, happenings)
+        self._happened(standings, health_events)
         self._counted.set(metrics.PANIC, (pool.name,), float(standings.panic))
         self._counted.set(metrics.POOL_HAS_ROLE, (pool.name,), float(standings.role is not None))
 
@@ -247,15 +247,15 @@ class Standings:
         self._count(metrics.HEALTH_CHECKS, place, "passed" if passed else "failed")
         now, same_port = self._now(), slot not in self._checked_elsewhere
         self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
-        happenings = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
+        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
         self._unsent[place.pool.name] = place.pool
         if passed:
             self._reached(slot, now)
         else:
             self._unreachable(slot)
-        if happenings:
-            self._happened(place.pool, happenings)
-            if not self._sent_since_tick or any(happening.what in _RULINGS for happening in happenings):
+        if health_events:
+            self._happened(place.pool, health_events)
+            if not self._sent_since_tick or any(event.kind in _RULINGS for event in health_events):
                 self._send()
 
     def set_live(
@@ -485,44 +485,44 @@ class Standings:
 
     # ---- metrics and logs
 
-    def _happened(self, pool: PoolStandings, happenings: Sequence[Happening]) -> None:
-        """Log and count what happened in a pool, and check the pool in the next ticks. `happenings` is empty if a
+    def _happened(self, pool: PoolStandings, health_events: Sequence[HealthEvent]) -> None:
+        """Log and count what happened in a pool, and check the pool in the next ticks. `health_events` is empty if a
         result had no consequence.
         """
         self._awake[pool.name] = pool
         self._unsent[pool.name] = pool
-        for happening in happenings:
-            if happening.slot is None:
-                self._pool_happened(pool, happening)
+        for event in health_events:
+            if event.slot is None:
+                self._pool_happened(pool, event)
             else:
-                place = self._places[happening.slot]
-                self._settle_trial(happening.slot)
-                self._count_happening(place, happening)
-                other_role = pool.role is not None and happening.what is What.BECAME_UNHEALTHY
+                place = self._places[event.slot]
+                self._settle_trial(event.slot)
+                self._count_event(place, event)
+                other_role = pool.role is not None and event.kind is EventKind.BECAME_UNHEALTHY
                 expected = other_role or not pool.wanted(place.name).in_use
-                self._records.happened(happening.slot, happening, self._now(), expected=expected)
-                _log_backend(place, happening)
+                self._records.happened(event.slot, event, self._now(), expected=expected)
+                _log_backend(place, event)
 
-    def _pool_happened(self, pool: PoolStandings, happening: Happening) -> None:
-        match happening.what:
-            case What.WENT_DOWN:
+    def _pool_happened(self, pool: PoolStandings, event: HealthEvent) -> None:
+        match event.kind:
+            case EventKind.WENT_DOWN:
                 self._down[pool.name] = None
-                _with_role(log, pool).error(events.POOL_WENT_DOWN, pool=pool.name, evidence=happening.evidence)
-            case What.CAME_BACK:
+                _with_role(log, pool).error(events.POOL_WENT_DOWN, pool=pool.name, evidence=event.evidence)
+            case EventKind.CAME_BACK:
                 self._down.pop(pool.name, None)
-                log.info(events.POOL_CAME_BACK, pool=pool.name, evidence=happening.evidence)
-            case What.PANIC_BEGAN:
+                log.info(events.POOL_CAME_BACK, pool=pool.name, evidence=event.evidence)
+            case EventKind.PANIC_BEGAN:
                 self._counted.set(metrics.PANIC, (pool.name,), 1)
-                log.warning(events.PANIC_BEGAN, pool=pool.name, evidence=happening.evidence)
-            case What.PANIC_ENDED:
+                log.warning(events.PANIC_BEGAN, pool=pool.name, evidence=event.evidence)
+            case EventKind.PANIC_ENDED:
                 self._counted.set(metrics.PANIC, (pool.name,), 0)
-                log.info(events.PANIC_ENDED, pool=pool.name, evidence=happening.evidence)
+                log.info(events.PANIC_ENDED, pool=pool.name, evidence=event.evidence)
 
-    def _count_happening(self, place: _Place, happening: Happening) -> None:
-        detected = happening.what in (What.OBSERVED, What.SPARED) and happening.cause != "latency"
-        if detected or happening.what is What.EJECTED:
+    def _count_event(self, place: _Place, event: HealthEvent) -> None:
+        detected = event.kind in (EventKind.OBSERVED, EventKind.SPARED) and event.cause != "latency"
+        if detected or event.kind is EventKind.EJECTED:
             self._count(metrics.EJECTIONS_DETECTED, place)
-        if happening.what is What.EJECTED:
+        if event.kind is EventKind.EJECTED:
             self._count(metrics.BACKEND_EJECTIONS, place)
         self._set_up(place.pool, place.name)
 
@@ -562,30 +562,30 @@ def _with_role(logger: Any, pool: PoolStandings) -> Any:
     return logger if pool.role is None else logger.bind(role=pool.role)
 
 
-def _log_backend(place: _Place, happening: Happening) -> None:
-    evidence, cause = happening.evidence, happening.cause
+def _log_backend(place: _Place, event: HealthEvent) -> None:
+    evidence, cause = event.evidence, event.cause
     host, port, path = place.address
     address = path or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
     about = get_logger().bind(pool=place.pool.name, backend=place.name, address=address)
-    match happening.what:
-        case What.BECAME_HEALTHY:
+    match event.kind:
+        case EventKind.BECAME_HEALTHY:
             _with_role(about, place.pool).info(events.BACKEND_HEALTHY, evidence=evidence)
-        case What.BECAME_UNHEALTHY:
+        case EventKind.BECAME_UNHEALTHY:
             _with_role(about, place.pool).warning(events.BACKEND_UNHEALTHY, evidence=evidence)
-        case What.EJECTED:
-            duration_ms = round(happening.seconds * 1000)
+        case EventKind.EJECTED:
+            duration_ms = round(event.seconds * 1000)
             about.warning(events.BACKEND_EJECTED, cause=cause, evidence=evidence, duration_ms=duration_ms)
-        case What.OBSERVED:
+        case EventKind.OBSERVED:
             about.warning(events.EJECTION_DETECTED, cause=cause, evidence=evidence, kept_by="observe")
-        case What.SPARED:
+        case EventKind.SPARED:
             about.warning(events.EJECTION_DETECTED, cause=cause, evidence=evidence, kept_by="max_ejected")
-        case What.HALF_OPEN:
+        case EventKind.HALF_OPEN:
             about.info(events.BACKEND_HALF_OPEN, evidence=evidence)
-        case What.RETURNED:
+        case EventKind.RETURNED:
             about.info(events.BACKEND_RETURNED, cause=cause, evidence=evidence)
-        case What.SLOWED:
+        case EventKind.SLOWED:
             about.warning(events.BACKEND_SLOWED, evidence=evidence)
-        case What.SPED_UP:
+        case EventKind.SPED_UP:
             about.info(events.BACKEND_SPED_UP, evidence=evidence)
-        case What.RETESTED:
+        case EventKind.RETESTED:
             pass  # nothing new is known about the backend

@@ -19,7 +19,8 @@ from balancer.daemon.loading.config_file import UnusableFileError, included_in, 
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import LENGTH, Answer, BadConfig, GoodConfig
-from balancer.daemon.loading.tls_files import FilesError, TlsFiles, read_files
+from balancer.daemon.loading.tls_files import TlsFiles
+from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.errors import ConfigError
 
 _WANTED = msgspec.json.Decoder(list[TlsFiles | str])

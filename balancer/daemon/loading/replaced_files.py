@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 from balancer.clock import monotonic, wall
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.password_files import PREFIX
-from balancer.daemon.loading.tls_files import TlsFiles, error_pages, passwords, tls_files, watched_files
+from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
+from balancer.daemon.loading.worker_files import error_pages, passwords
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger

@@ -1,22 +1,11 @@
-"""Lists and reads the TLS files of a configuration. Also reads its error pages and password files. Workers get the
-contents of these files from the supervisor, for two reasons: workers may not be allowed to read the files, and they
-must never wait for a disk.
-"""
+"""Lists the TLS files of a configuration."""
 
 from collections.abc import Iterator
 from enum import StrEnum
-from pathlib import Path
 
 import msgspec
 
 from balancer.config.model import Config
-from balancer.config.model.access import password_files
-from balancer.config.model.errors import page_files
-from balancer.errors import BalancerError
-
-
-class FilesError(BalancerError):
-    """Files in the configuration cannot be read. The message has one line for each of these files."""
 
 
 class Purpose(StrEnum):
@@ -81,31 +70,3 @@ def watched_files(config: Config) -> Iterator[str]:
     for files in tls_files(config):
         if not files.automatic:
             yield from files.paths
-
-
-def error_pages(config: Config) -> list[str]:
-    return page_files((*config.listeners, *config.routes))
-
-
-def passwords(config: Config) -> list[str]:
-    return password_files((*config.listeners, *config.routes))
-
-
-def session_secrets(config: Config) -> list[str]:
-    sticky = (pool.sticky for pool in config.pools)
-    return [each.secret_file for each in sticky if each is not None and each.secret_file is not None]
-
-
-def read_files(config: Config) -> dict[str, bytes]:
-    """Return the contents of all files in `config` that workers need, by path. Raises FilesError."""
-    files: dict[str, bytes] = {}
-    failures: list[str] = []
-    paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
-    for path in dict.fromkeys(paths):
-        try:
-            files[path] = Path(path).read_bytes()
-        except OSError as error:
-            failures.append(f"{path}: {error.strerror or error}")
-    if failures:
-        raise FilesError("\n".join(failures))
-    return files

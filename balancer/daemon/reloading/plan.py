@@ -14,7 +14,8 @@ from balancer.config.model import Backend, Config
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import Renames, find_renames, purposes_of, renames_in_file
 from balancer.daemon.loading.loader_messages import GoodConfig
-from balancer.daemon.loading.tls_files import error_pages, named_files, passwords, session_secrets, tls_files
+from balancer.daemon.loading.tls_files import named_files, tls_files
+from balancer.daemon.loading.worker_files import error_pages, passwords, session_secrets
 from balancer.daemon.saved_state.applied_live_changes import LivePlan
 from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
 from balancer.daemon.workers.listening_sockets import SocketPlan

@@ -25,7 +25,7 @@ from balancer.daemon.handover.takeover import Inheritance, Predecessor, Takeover
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.loader_messages import Included
-from balancer.daemon.loading.tls_files import FilesError, read_files
+from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.daemon.privileges import privileges, runtime_dir
 from balancer.daemon.privileges.change_user import change_user
 from balancer.daemon.privileges.privileges import PrivilegeError

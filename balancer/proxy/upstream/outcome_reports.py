@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 EVERY = 0.005  # seconds between two reports of failures
 ANSWERS_EVERY = 1.0  # seconds between two reports of successes
 # A worker reports at most this many failures per backend and second to the others. After three failures in a row, a
-# worker is sure that a backend is failing (`SURE` in resilience.recent_failures).
+# worker is sure that a backend is failing (`SURE` in health.recent_failures).
 SHARED_MAX = 3
 FAILURES_MAX = 1000  # failures per report; a worker cannot have more failures than this in 5 ms
 

@@ -247,7 +247,7 @@ def test_a_fallback_page_is_not_stored_and_a_stale_page_is_preferred_to_it(scene
 
 
 @pytest.mark.ci
-def test_a_reload_drops_the_entries_only_if_it_changes_the_meaning_of_the_route(
+def test_a_reload_drops_the_entries_only_if_it_changes_the_fingerprint_of_the_route(
     scene: Scene, origin: Origin, file: dict[str, Any]
 ) -> None:
     def reloaded(headers: dict[str, Any]) -> Message:

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from balancer.config.model import Backend, HealthCheck, OutlierDetection, Pool, ResolvedBackend, Retry, Sticky
-from balancer.health.known_backend import Happening, State, What
+from balancer.health.known_backend import EventKind, HealthEvent, State
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.pool_standings import SESSION_GRACE, PoolStandings
 from balancer.health.standing import Standing
@@ -62,9 +62,9 @@ def state(standings: PoolStandings, name: str) -> State:
     return standings.facts(name)[0].state
 
 
-def check(standings: PoolStandings, name: str, *results: bool, now: float = 1.0) -> list[What]:
+def check(standings: PoolStandings, name: str, *results: bool, now: float = 1.0) -> list[EventKind]:
     """Report these results of the backend's next health checks."""
-    return [each.what for passed in results for each in standings.checked(ord(name), passed, "said so", now)]
+    return [each.kind for passed in results for each in standings.checked(ord(name), passed, "said so", now)]
 
 
 def time_out(standings: PoolStandings, name: str, now: float = 1.0) -> None:
@@ -75,9 +75,9 @@ def time_out(standings: PoolStandings, name: str, now: float = 1.0) -> None:
 
 def fail(
     standings: PoolStandings, name: str, times: int = 3, now: float = 1.0, reason: str = "upstream_reset"
-) -> list[What]:
+) -> list[EventKind]:
     """Report this number of failed attempts in a row."""
-    return [each.what for _ in range(times) for each in standings.failed(ord(name), reason, 0, now)]
+    return [each.kind for _ in range(times) for each in standings.failed(ord(name), reason, 0, now)]
 
 
 # ---- beginning
@@ -95,10 +95,10 @@ def test_all_backends_serve_until_the_first_check_results() -> None:
     standings = standings_of(pool_of(health_check=CHECK))
     assert eligible(standings) == "abc"
     assert state(standings, "a") is State.CHECKING
-    assert check(standings, "a", True) == [What.BECAME_HEALTHY]
+    assert check(standings, "a", True) == [EventKind.BECAME_HEALTHY]
     assert eligible(standings) == "abc", "one of three is too few to serve alone"
     assert not standings.panic
-    assert check(standings, "b", True) == [What.BECAME_HEALTHY]
+    assert check(standings, "b", True) == [EventKind.BECAME_HEALTHY]
     assert eligible(standings) == "ab"
     assert state(standings, "c") is State.CHECKING
 
@@ -122,7 +122,7 @@ def test_a_backend_that_fails_its_checks_gets_no_requests_and_has_evidence() -> 
     assert standings.checked(ord("b"), False, "503", 2.0) == []
     assert standings.checked(ord("b"), False, "503", 3.0) == []
     assert standings.checked(ord("b"), False, "refused", 4.0) == [
-        Happening(What.BECAME_UNHEALTHY, ord("b"), evidence="refused")
+        HealthEvent(EventKind.BECAME_UNHEALTHY, ord("b"), evidence="refused")
     ]
     assert eligible(standings) == "ac"
     assert changed(standings) == "b"
@@ -135,7 +135,7 @@ def test_a_backend_that_recovers_starts_slowly() -> None:
     for name in "abc":
         check(standings, name, True)
     check(standings, "b", False, False, False)
-    assert check(standings, "b", True, True, now=100.0) == [What.BECAME_HEALTHY]
+    assert check(standings, "b", True, True, now=100.0) == [EventKind.BECAME_HEALTHY]
     assert shares(standings) == {"a": 1.0, "b": 0.1, "c": 1.0}
     changed(standings)
     standings.tick(115.0)
@@ -160,15 +160,15 @@ def test_a_slow_start_is_reported_in_at_most_twenty_steps() -> None:
 
 def test_a_pool_is_down_until_the_first_of_its_backends_works_again() -> None:
     standings = standings_of(pool_of("ab", health_check=CHECK))
-    assert check(standings, "a", False) == [What.BECAME_UNHEALTHY]
+    assert check(standings, "a", False) == [EventKind.BECAME_UNHEALTHY]
     assert eligible(standings) == "b", "it may be well"
     assert standings.checked(ord("b"), False, "refused", 1.0) == [
-        Happening(What.BECAME_UNHEALTHY, ord("b"), evidence="refused"),
-        Happening(What.WENT_DOWN, evidence="0 of 2 usable, 2 never healthy"),
+        HealthEvent(EventKind.BECAME_UNHEALTHY, ord("b"), evidence="refused"),
+        HealthEvent(EventKind.WENT_DOWN, evidence="0 of 2 usable, 2 never healthy"),
     ]
     assert standings.down
     assert eligible(standings) == ""
-    assert check(standings, "b", True, True) == [What.BECAME_HEALTHY, What.CAME_BACK]
+    assert check(standings, "b", True, True) == [EventKind.BECAME_HEALTHY, EventKind.CAME_BACK]
     assert not standings.down
     assert eligible(standings) == "b"
 
@@ -215,12 +215,12 @@ def test_all_backends_are_used_only_below_the_panic_threshold() -> None:
     check(standings, "b", *[False] * 3)
     assert not standings.panic
     changed(standings)
-    assert check(standings, "c", *[False] * 3) == [What.BECAME_UNHEALTHY, What.PANIC_BEGAN]
+    assert check(standings, "c", *[False] * 3) == [EventKind.BECAME_UNHEALTHY, EventKind.PANIC_BEGAN]
     assert standings.panic
     assert eligible(standings) == "abcd"
     assert changed(standings) == "abc", "c is eligible still, but doubtful now"
     assert [standing.doubtful for standing in standings.standings()] == [True, True, True, False]
-    assert check(standings, "c", True, True) == [What.BECAME_HEALTHY, What.PANIC_ENDED]
+    assert check(standings, "c", True, True) == [EventKind.BECAME_HEALTHY, EventKind.PANIC_ENDED]
     assert eligible(standings) == "cd"
 
 
@@ -230,7 +230,7 @@ def test_a_panic_does_not_use_drained_backends() -> None:
         check(standings, name, True)
     standings.set_drained("a", True, 1.0)
     standings.set_weight("b", 0, 1.0)
-    assert check(standings, "c", *[False] * 3) == [What.BECAME_UNHEALTHY], "half of those that are wanted"
+    assert check(standings, "c", *[False] * 3) == [EventKind.BECAME_UNHEALTHY], "half of those that are wanted"
     standings = standings_of(pool_of("abcde", health_check=CHECK))
     for name in "abcde":
         check(standings, name, True)
@@ -248,9 +248,9 @@ def test_an_ejection_applies_immediately() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
     changed(standings)
     assert fail(standings, "a", 2) == []
-    happening = standings.failed(ord("a"), "upstream_reset", 0, 2.0)[0]
-    assert (happening.what, happening.slot, happening.cause) == (What.EJECTED, ord("a"), "consecutive_failures")
-    assert happening.seconds >= 9.0
+    event = standings.failed(ord("a"), "upstream_reset", 0, 2.0)[0]
+    assert (event.kind, event.slot, event.cause) == (EventKind.EJECTED, ord("a"), "consecutive_failures")
+    assert event.seconds >= 9.0
     assert eligible(standings) == "bc"
     assert changed(standings) == "a"
     assert state(standings, "a") is State.EJECTED
@@ -261,9 +261,9 @@ def test_the_end_of_an_ejection_does_not_replace_the_evidence_of_a_failed_check(
     standings = standings_of(pool_of(outlier_detection=EJECT, health_check=CHECK))
     for name in "abc":
         check(standings, name, True)
-    assert fail(standings, "a") == [What.EJECTED]
+    assert fail(standings, "a") == [EventKind.EJECTED]
     check(standings, "a", False, False, False)
-    assert [each.what for each in standings.tick(20.0)] == [What.HALF_OPEN]
+    assert [each.kind for each in standings.tick(20.0)] == [EventKind.HALF_OPEN]
     assert (state(standings, "a"), standings.facts("a")[0].evidence) == (State.UNHEALTHY, "said so")
 
 
@@ -271,12 +271,14 @@ def test_an_ejected_backend_waits_for_one_request_and_then_returns_slowly() -> N
     standings = standings_of(pool_of(outlier_detection=EJECT, slow_start=30.0))
     fail(standings, "a", reason="first_byte_timeout")
     assert standings.trials == set()
-    assert [each.what for each in standings.tick(20.0)] == [What.HALF_OPEN]
+    assert [each.kind for each in standings.tick(20.0)] == [EventKind.HALF_OPEN]
     assert standings.trials == {ord("a")}
     assert state(standings, "a") is State.HALF_OPEN
     assert eligible(standings) == "bc"
     assert standings.tick(39.0) == []
-    assert [each.what for each in standings.succeeded(ord("a"), 1, AnswerTimes.alike(1, 0.01), 40.0)] == [What.RETURNED]
+    assert [each.kind for each in standings.succeeded(ord("a"), 1, AnswerTimes.alike(1, 0.01), 40.0)] == [
+        EventKind.RETURNED
+    ]
     assert standings.trials == set()
     assert eligible(standings) == "abc"
     assert shares(standings)["a"] == 0.1
@@ -285,7 +287,7 @@ def test_an_ejected_backend_waits_for_one_request_and_then_returns_slowly() -> N
 def test_an_ejected_backend_that_answers_as_the_last_resort_returns() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
     fail(standings, "a")
-    assert [each.what for each in standings.answered(ord("a"), 2.0)] == [What.RETURNED]
+    assert [each.kind for each in standings.answered(ord("a"), 2.0)] == [EventKind.RETURNED]
     assert eligible(standings) == "abc"
     assert standings_of(pool_of()).answered(ord("a"), 2.0) == []
 
@@ -294,7 +296,7 @@ def test_a_failed_trial_ejects_the_backend_again() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
     fail(standings, "a")
     standings.tick(20.0)
-    assert fail(standings, "a", 1, now=21.0, reason="first_byte_timeout") == [What.EJECTED]
+    assert fail(standings, "a", 1, now=21.0, reason="first_byte_timeout") == [EventKind.EJECTED]
     assert standings.trials == set()
     assert state(standings, "a") is State.EJECTED
 
@@ -306,7 +308,7 @@ def test_a_passing_check_ends_a_trial() -> None:
     fail(standings, "a")
     assert check(standings, "a", True, now=5.0) == []
     standings.tick(20.0)
-    assert check(standings, "a", True, now=21.0) == [What.RETURNED]
+    assert check(standings, "a", True, now=21.0) == [EventKind.RETURNED]
     assert eligible(standings) == "abc"
 
 
@@ -331,7 +333,7 @@ def test_a_half_open_backend_that_is_unhealthy_or_drained_gets_no_trial() -> Non
 def test_observed_ejections_change_no_standing() -> None:
     standings = standings_of(pool_of(outlier_detection=msgspec.structs.replace(EJECT, mode="observe")))
     changed(standings)
-    assert fail(standings, "a") == [What.OBSERVED]
+    assert fail(standings, "a") == [EventKind.OBSERVED]
     assert changed(standings) == ""
     assert eligible(standings) == "abc"
     assert state(standings, "a") is State.UP
@@ -339,15 +341,15 @@ def test_observed_ejections_change_no_standing() -> None:
 
 def test_a_failing_backend_that_may_not_be_ejected_stays_in_use() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
-    assert fail(standings, "a") == [What.EJECTED]
-    assert fail(standings, "b") == [What.SPARED]
+    assert fail(standings, "a") == [EventKind.EJECTED]
+    assert fail(standings, "b") == [EventKind.SPARED]
     assert eligible(standings) == "bc"
 
 
 def test_an_ejection_ends_without_a_slow_start_when_the_others_fail_too() -> None:
     standings = standings_of(pool_of("ab", outlier_detection=EJECT, slow_start=30.0))
     fail(standings, "a")
-    assert fail(standings, "b") == [What.SPARED, What.RETURNED]
+    assert fail(standings, "b") == [EventKind.SPARED, EventKind.RETURNED]
     assert (eligible(standings), shares(standings), standings.trials) == ("ab", {"a": 1.0, "b": 1.0}, set())
 
 
@@ -388,7 +390,7 @@ def test_a_passing_check_after_a_failed_one_ends_an_ejection_early() -> None:
         check(standings, name, True)
     fail(standings, "a")
     assert check(standings, "a", True, False, now=2.0) == []
-    assert check(standings, "a", True, now=3.0) == [What.RETURNED]
+    assert check(standings, "a", True, now=3.0) == [EventKind.RETURNED]
 
 
 @pytest.mark.parametrize(
@@ -397,7 +399,7 @@ def test_a_passing_check_after_a_failed_one_ends_an_ejection_early() -> None:
 )
 def test_an_ejected_regular_backend_takes_overflow_if_it_is_reachable(name: str, reason: str, overflow: bool) -> None:
     standings = standings_of(pool_of("abC", outlier_detection=EJECT))
-    assert fail(standings, name, reason=reason) == [What.EJECTED]
+    assert fail(standings, name, reason=reason) == [EventKind.EJECTED]
     assert standings.standing(ord(name)).overflow == overflow
 
 
@@ -410,8 +412,8 @@ def test_a_slow_backend_gets_less_traffic() -> None:
             standings.succeeded(
                 ord(name), 20, AnswerTimes.alike(20, 20 * (1.0 if name == "a" else 0.01)), float(second)
             )
-        happened += [each.what for each in standings.tick(second + 0.5)]
-    assert What.SLOWED in happened
+        happened += [each.kind for each in standings.tick(second + 0.5)]
+    assert EventKind.SLOWED in happened
     assert shares(standings)["a"] < 0.1
     assert shares(standings)["b"] == 1.0
     assert eligible(standings) == "abc"
@@ -433,7 +435,7 @@ def test_a_pool_needs_a_tick_for_the_end_of_an_observed_ejection() -> None:
     settings = msgspec.structs.replace(EJECT, mode="observe", base_ejection=100.0)
     standings = standings_of(pool_of(outlier_detection=settings))
     observed = [each for _ in range(3) for each in standings.failed(ord("a"), "upstream_reset", 0, 5.0)]
-    assert [each.what for each in observed] == [What.OBSERVED]
+    assert [each.kind for each in observed] == [EventKind.OBSERVED]
     end = 5.0 + observed[0].seconds
     assert standings.awake(end + 0.9)
     assert not standings.awake(end + 1.0)
@@ -526,8 +528,8 @@ def test_a_name_without_an_address_has_a_status() -> None:
 # ---- a reload
 
 
-def reload(standings: PoolStandings, pool: Pool, now: float = 50.0) -> list[What]:
-    return [each.what for each in standings.configure(pool, resolved(pool), now, starting=False)]
+def reload(standings: PoolStandings, pool: Pool, now: float = 50.0) -> list[EventKind]:
+    return [each.kind for each in standings.configure(pool, resolved(pool), now, starting=False)]
 
 
 def test_unchanged_backends_keep_their_health_and_ejection_and_slow_start() -> None:
@@ -562,8 +564,11 @@ def test_a_reload_keeps_the_unsent_standing_changes_of_remaining_backends() -> N
 def test_the_pool_down_event_does_not_count_drained_backends() -> None:
     standings = standings_of(pool_of("abc", health_check=CHECK))
     standings.set_drained("c", True, 0.5)
-    happenings = [each for name in "ab" for each in standings.checked(ord(name), False, "refused", 1.0)]
-    assert (happenings[-1].what, happenings[-1].evidence) == (What.WENT_DOWN, "0 of 2 usable, 2 never healthy")
+    health_events = [each for name in "ab" for each in standings.checked(ord(name), False, "refused", 1.0)]
+    assert (health_events[-1].kind, health_events[-1].evidence) == (
+        EventKind.WENT_DOWN,
+        "0 of 2 usable, 2 never healthy",
+    )
 
 
 def test_backends_that_are_added_later_start_slowly_once_they_are_healthy() -> None:
@@ -651,7 +656,7 @@ def test_a_switch_to_observe_ends_ejections() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
     fail(standings, "a")
     observe = msgspec.structs.replace(EJECT, mode="observe")
-    assert reload(standings, pool_of(outlier_detection=observe), now=2.0) == [What.RETURNED]
+    assert reload(standings, pool_of(outlier_detection=observe), now=2.0) == [EventKind.RETURNED]
     assert eligible(standings) == "abc"
 
 
@@ -662,10 +667,10 @@ def test_a_reload_can_end_a_panic_and_begin_or_end_an_outage() -> None:
     for name in "abc":
         check(standings, name, False, False, False)
     assert standings.panic
-    assert reload(standings, pool_of("abcd", health_check=CHECK, panic_threshold=0.2)) == [What.PANIC_ENDED]
+    assert reload(standings, pool_of("abcd", health_check=CHECK, panic_threshold=0.2)) == [EventKind.PANIC_ENDED]
     assert eligible(standings) == "d"
-    assert reload(standings, pool_of("abc", health_check=CHECK, panic_threshold=0.2)) == [What.WENT_DOWN]
-    assert reload(standings, pool_of("")) == [What.CAME_BACK]
+    assert reload(standings, pool_of("abc", health_check=CHECK, panic_threshold=0.2)) == [EventKind.WENT_DOWN]
+    assert reload(standings, pool_of("")) == [EventKind.CAME_BACK]
 
 
 def test_a_reload_can_make_a_backend_a_backup() -> None:
@@ -690,7 +695,7 @@ def test_the_last_backend_that_can_serve_is_not_ejected() -> None:
             standings.set_weight("b", 0, 1.0)
         else:
             check(standings, "b", False, False, False)
-        assert set(fail(standings, "a", 10)) == {What.SPARED}
+        assert set(fail(standings, "a", 10)) == {EventKind.SPARED}
         assert eligible(standings) == "a"
         assert not standings.down
 
@@ -699,15 +704,19 @@ def test_only_one_of_the_last_two_usable_backends_can_be_ejected() -> None:
     settings = msgspec.structs.replace(EJECT, max_ejected=1.0)
     standings = standings_of(pool_of("abc", outlier_detection=settings, panic_threshold=0.0))
     standings.set_drained("c", True, 1.0)
-    assert fail(standings, "a") == [What.EJECTED]
-    assert fail(standings, "b") == [What.SPARED, What.RETURNED]
+    assert fail(standings, "a") == [EventKind.EJECTED]
+    assert fail(standings, "b") == [EventKind.SPARED, EventKind.RETURNED]
     assert eligible(standings) == "ab"
 
 
 @pytest.mark.parametrize(
-    ("drained", "expected"), [(False, [What.EJECTED, What.EJECTED]), (True, [What.EJECTED, What.SPARED, What.RETURNED])]
+    ("drained", "expected"),
+    [
+        (False, [EventKind.EJECTED, EventKind.EJECTED]),
+        (True, [EventKind.EJECTED, EventKind.SPARED, EventKind.RETURNED]),
+    ],
 )
-def test_two_bad_backends_are_both_ejected_only_if_a_third_can_serve(drained: bool, expected: list[What]) -> None:
+def test_two_bad_backends_are_both_ejected_only_if_a_third_can_serve(drained: bool, expected: list[EventKind]) -> None:
     settings = OutlierDetection(consecutive_failures=None, latency=False, max_ejected=1.0)
     standings = standings_of(pool_of("abc", outlier_detection=settings, panic_threshold=0.0))
     for name in "ab":
@@ -715,14 +724,14 @@ def test_two_bad_backends_are_both_ejected_only_if_a_third_can_serve(drained: bo
     for name, count in (("a", 40), ("b", 40), ("c", 200)):
         standings.succeeded(ord(name), count, AnswerTimes.alike(count, 1.0), 0.5)
     standings.set_drained("c", drained, 0.6)
-    assert [each.what for each in standings.tick(1.5)] == expected
+    assert [each.kind for each in standings.tick(1.5)] == expected
     assert eligible(standings) == ("ab" if drained else "c")
 
 
 def test_the_status_explains_why_a_bad_backend_is_not_ejected() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
-    assert fail(standings, "a", now=1.0) == [What.EJECTED]
-    assert fail(standings, "b", now=2.0) == [What.SPARED]
+    assert fail(standings, "a", now=1.0) == [EventKind.EJECTED]
+    assert fail(standings, "b", now=2.0) == [EventKind.SPARED]
     assert standings.facts("a")[0].kept == (0.0, "")
     until, why = standings.facts("b")[0].kept
     assert (until, why.split("; ")[0]) == (12.0, "3 failures in a row, last upstream_reset")
@@ -732,7 +741,7 @@ def test_the_last_regular_backend_can_be_ejected_if_a_backup_can_serve() -> None
     pool = pool_of("ab", outlier_detection=EJECT)
     entries = (pool.backends[0], msgspec.structs.replace(pool.backends[1], backup=True))
     standings = standings_of(msgspec.structs.replace(pool, backends=entries))
-    assert fail(standings, "a") == [What.EJECTED]
+    assert fail(standings, "a") == [EventKind.EJECTED]
     assert eligible(standings) == "b"
 
 
@@ -772,7 +781,7 @@ def test_the_next_process_keeps_the_results_of_checks() -> None:
     later = handed_over(pool, standings, 10.0)
     assert [state(later, name) for name in "abc"] == [State.UP, State.UNHEALTHY, State.CHECKING]
     assert [later.facts(name) for name in "abc"] == [standings.facts(name) for name in "abc"]
-    assert check(later, "b", True, True, now=11.0) == [What.BECAME_HEALTHY]
+    assert check(later, "b", True, True, now=11.0) == [EventKind.BECAME_HEALTHY]
 
 
 def test_the_next_process_keeps_current_and_earlier_ejections() -> None:
@@ -788,7 +797,7 @@ def test_the_next_process_keeps_current_and_earlier_ejections() -> None:
     later = handed_over(pool, standings, 30.0)
     assert eligible(later) == "bc"
     assert later.tick(ejected.ejected_until - 0.1) == []
-    assert [each.what for each in later.tick(ejected.ejected_until)] == [What.HALF_OPEN]
+    assert [each.kind for each in later.tick(ejected.ejected_until)] == [EventKind.HALF_OPEN]
     [third] = later.failed(ord("a"), "upstream_reset", 0, 50.0)
     assert 27.0 <= third.seconds <= 33.0
 
@@ -819,19 +828,19 @@ def test_with_a_role_only_backends_whose_check_passes_serve(threshold: float) ->
     standings = standings_of(pool_of("abcD", health_check=PRIMARY, panic_threshold=threshold))
     assert eligible(standings) == "", "no backend serves before its first check"
     assert not standings.down
-    assert check(standings, "a", False) == [What.BECAME_UNHEALTHY]
-    assert check(standings, "b", True) == [What.BECAME_HEALTHY]
+    assert check(standings, "a", False) == [EventKind.BECAME_UNHEALTHY]
+    assert check(standings, "b", True) == [EventKind.BECAME_HEALTHY]
     assert (eligible(standings), ended(standings)) == ("b", "a")
     check(standings, "c", True)
     check(standings, "D", True)
     assert eligible(standings) == "bc"
-    assert check(standings, "b", False, False) == [What.BECAME_UNHEALTHY]
+    assert check(standings, "b", False, False) == [EventKind.BECAME_UNHEALTHY]
     assert (eligible(standings), ended(standings)) == ("c", "ab")
     check(standings, "c", False, False)
     assert (eligible(standings), ended(standings)) == ("D", "abc"), "a backup with the role serves"
-    assert check(standings, "D", False, False) == [What.BECAME_UNHEALTHY, What.WENT_DOWN]
+    assert check(standings, "D", False, False) == [EventKind.BECAME_UNHEALTHY, EventKind.WENT_DOWN]
     assert (eligible(standings), standings.panic) == ("", False)
-    assert check(standings, "a", True) == [What.BECAME_HEALTHY, What.CAME_BACK]
+    assert check(standings, "a", True) == [EventKind.BECAME_HEALTHY, EventKind.CAME_BACK]
     assert (eligible(standings), ended(standings)) == ("a", "bcD")
 
 
@@ -866,8 +875,8 @@ def test_a_reload_that_adds_a_role_ends_connections_to_unhealthy_backends() -> N
         check(standings, name, passes)
     assert (eligible(standings), ended(standings)) == ("abc", "")
     pool = pool_of("abcd", health_check=PRIMARY)
-    happenings = standings.configure(pool, resolved(pool), 2.0, starting=False)
-    assert [each.what for each in happenings] == [What.PANIC_ENDED]
+    health_events = standings.configure(pool, resolved(pool), 2.0, starting=False)
+    assert [each.kind for each in health_events] == [EventKind.PANIC_ENDED]
     assert (eligible(standings), ended(standings)) == ("a", "bc")
     check(standings, "a", False, False)
     assert eligible(standings) == "", "the added backend has no result yet"
@@ -1030,19 +1039,19 @@ def test_an_ejected_backend_keeps_its_sessions_for_five_seconds(by: str, reason:
 @pytest.mark.parametrize("reason", ["upstream_reset", "first_byte_timeout", "connect_timeout"])
 def test_a_backend_that_drops_requests_or_hangs_gets_no_requests_of_its_sessions(reason: str) -> None:
     standings = sticky_pool()
-    assert (fail(standings, "a", reason=reason), with_sessions(standings)) == ([What.EJECTED], "")
+    assert (fail(standings, "a", reason=reason), with_sessions(standings)) == ([EventKind.EJECTED], "")
 
 
 def test_a_refusing_backend_gets_no_requests_of_its_sessions_if_no_retry_hides_the_refusal() -> None:
     standings = sticky_pool(retry=None)
-    assert (fail(standings, "a", reason="connect_failed"), with_sessions(standings)) == ([What.EJECTED], "")
+    assert (fail(standings, "a", reason="connect_failed"), with_sessions(standings)) == ([EventKind.EJECTED], "")
 
 
 def test_each_ejection_of_a_backend_that_was_back_has_its_grace() -> None:
     standings = sticky_pool()
     fail(standings, "a", reason="status_500")
     standings.answered(ord("a"), 2.0)
-    assert (fail(standings, "a", now=3.0, reason="status_500"), with_sessions(standings)) == ([What.EJECTED], "a")
+    assert (fail(standings, "a", now=3.0, reason="status_500"), with_sessions(standings)) == ([EventKind.EJECTED], "a")
 
 
 def releasing(standings: PoolStandings) -> str:
@@ -1109,7 +1118,7 @@ def test_a_drain_releases_sessions_at_once_unless_it_keeps_them() -> None:
 @pytest.mark.parametrize(("by", "kept"), [("cookie", "C"), ("address", "")])
 def test_an_ejected_backup_does_not_attract_the_sessions_of_other_backends(by: str, kept: str) -> None:
     standings = sticky_pool(by, "abC")
-    assert (fail(standings, "C", reason="status_500"), with_sessions(standings)) == ([What.EJECTED], kept)
+    assert (fail(standings, "C", reason="status_500"), with_sessions(standings)) == ([EventKind.EJECTED], kept)
 
 
 def test_in_a_sticky_pool_only_added_backends_start_slowly() -> None:

@@ -29,7 +29,7 @@ from balancer import __version__
 from balancer.daemon.acme.messages import Account, Advice, Authority, Challenge, Failed, Issued, Order, WhenToRenew
 from balancer.daemon.acme.ordering.dns_records import Record, RecordError
 from balancer.daemon.acme.ordering.keys import new_key, validation_certificate
-from balancer.scripts import through_shell
+from balancer.shell_fallback import through_shell
 from balancer.transport.tls.memory_file import memory_file
 
 _ANSWER_WITHIN: Final = 30

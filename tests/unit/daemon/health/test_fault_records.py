@@ -4,14 +4,14 @@ from math import log
 
 from balancer.admin.status import NO_FAULTS
 from balancer.daemon.health.fault_records import FRESH, LONGEST_LASTS, STABLE_AFTER, FaultRecords
-from balancer.health.known_backend import Happening, What
+from balancer.health.known_backend import EventKind, HealthEvent
 from balancer.health.latency_outliers import NO_TIMES, AnswerTimes
 from balancer.health.streak import NO_STREAK, one_failure
 
 
-def happen(records: FaultRecords, *whats: What, expected: bool = False) -> None:
-    for what in whats:
-        records.happened(0, Happening(what, 0, evidence=what.value), 10.0, expected=expected)
+def happen(records: FaultRecords, *kinds: EventKind, expected: bool = False) -> None:
+    for kind in kinds:
+        records.happened(0, HealthEvent(kind, 0, evidence=kind.value), 10.0, expected=expected)
 
 
 def answer(records: FaultRecords, seconds: range, each: float) -> None:
@@ -25,7 +25,7 @@ def test_a_success_resets_the_count_of_consecutive_failures() -> None:
     for time in (1.0, 2.0, 4.0, 5.0):
         records.results(0).add(3.0, one_failure("connect_failed", time), 0.0)
     assert records.faults(0, 0.0).failures_in_a_row == 2
-    happen(records, What.RETURNED)
+    happen(records, EventKind.RETURNED)
     assert records.faults(0, 0.0).failing_since == "1970-01-01T00:00:04.000Z"
     records.results(0).add(6.0, NO_STREAK, 0.0)
     assert (records.faults(0, 0.0).failures_in_a_row, records.faults(0, 0.0).last_failure) == (0, "connect_failed")
@@ -35,11 +35,11 @@ def test_a_success_resets_the_count_of_consecutive_failures() -> None:
 
 def test_each_outage_outside_a_drain_counts_once_and_is_forgotten_later() -> None:
     records = FaultRecords()
-    happen(records, What.EJECTED, What.BECAME_UNHEALTHY, What.HALF_OPEN, What.EJECTED)
-    happen(records, What.BECAME_HEALTHY, What.RETURNED)
-    happen(records, What.BECAME_UNHEALTHY, What.BECAME_HEALTHY, expected=True)
+    happen(records, EventKind.EJECTED, EventKind.BECAME_UNHEALTHY, EventKind.HALF_OPEN, EventKind.EJECTED)
+    happen(records, EventKind.BECAME_HEALTHY, EventKind.RETURNED)
+    happen(records, EventKind.BECAME_UNHEALTHY, EventKind.BECAME_HEALTHY, expected=True)
     assert records.faults(0, 10.0).outages == 1
-    happen(records, What.BECAME_UNHEALTHY)
+    happen(records, EventKind.BECAME_UNHEALTHY)
     assert (records.faults(0, 10.0).outages, records.faults(0, 10.0).last_outage) == (2, "became_unhealthy")
     assert records.faults(0, 10.0 + STABLE_AFTER) == NO_FAULTS
 

@@ -8,7 +8,7 @@ from balancer.config.load import load
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.page_files import PAGE_BYTES
-from balancer.daemon.loading.tls_files import read_files
+from balancer.daemon.loading.worker_files import read_files
 from balancer.errors import Problem
 
 CONFIG = """

@@ -12,7 +12,7 @@ from balancer.daemon.loading import password_files
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.password_files import FILE_BYTES, PREFIX
-from balancer.daemon.loading.tls_files import read_files
+from balancer.daemon.loading.worker_files import read_files
 from balancer.errors import Problem
 from balancer.proxy.gates import password_hashes
 

@@ -33,7 +33,7 @@ from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
-from balancer.daemon.loading.tls_files import read_files
+from balancer.daemon.loading.worker_files import read_files
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS, RuntimeDir
 from balancer.daemon.reloading.reload import Reloader

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from balancer.config.model import Bind, Certificate, Config, Listener, ListenerTls, Pool, PoolTls
-from balancer.daemon.loading.tls_files import FilesError, read_files
+from balancer.daemon.loading.worker_files import FilesError, read_files
 
 
 def config_of(folder: Path) -> Config:

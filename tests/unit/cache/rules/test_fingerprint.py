@@ -1,8 +1,8 @@
-"""The meaning of a route depends on the pool whose responses it stores."""
+"""The fingerprint of a route depends on the pool whose responses it stores."""
 
 import pytest
 
-from balancer.cache.rules.meaning import cached_pool
+from balancer.cache.rules.fingerprint import cached_pool
 from balancer.config.model import Action, Cache, FilesAction, PoolAction, RedirectAction, Route, SplitAction
 
 

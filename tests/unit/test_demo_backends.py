@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from balancer.demo import DemoBackend
+from balancer.demo_backends import DemoBackend
 
 
 class RecordingTransport(asyncio.Transport):

@@ -1,4 +1,4 @@
-"""The meaning of a route: a hash of the settings on which the responses of its backends depend. Each key contains it.
+"""The fingerprint of a route: a hash of the settings on which its responses depend. Each key contains it.
 
 The hash leaves out `wait` and the times for stale responses. So operators can change these settings during an outage
 without losing the cached responses.
@@ -16,7 +16,7 @@ from balancer.config import model
 _SIZE: Final = 16
 
 
-def meaning(listener: model.Listener, route: model.Route, pool: model.Pool) -> bytes:
+def fingerprint(listener: model.Listener, route: model.Route, pool: model.Pool) -> bytes:
     cache = route.cache
     assert cache is not None
     edits = [each.request for each in (listener.headers, *listener.hosts.values(), route.headers)]
@@ -27,19 +27,19 @@ def meaning(listener: model.Listener, route: model.Route, pool: model.Pool) -> b
     return blake2b(text, digest_size=_SIZE // 2).hexdigest().encode("ascii")
 
 
-def meanings(config: model.Config) -> frozenset[bytes]:
-    """Return the meanings of all routes with `cache`, on all their listeners."""
+def fingerprints(config: model.Config) -> frozenset[bytes]:
+    """Return the fingerprints of all routes with `cache`, on all their listeners."""
     pools = {pool.name: pool for pool in config.pools}
     routes = {route.name: (route, pools[pool]) for route in config.routes if (pool := cached_pool(route))}
     return frozenset(
-        meaning(listener, *routes[name])
+        fingerprint(listener, *routes[name])
         for listener in config.listeners
         for name in (*listener.routes, *listener.plain_routes)
         if name in routes
     )
 
 
-def meaning_of(key: bytes) -> bytes:
+def fingerprint_of(key: bytes) -> bytes:
     start = len(url_of(key)) + 2  # after the space and the audience
     return key[start : start + _SIZE]
 

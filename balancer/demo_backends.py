@@ -1,4 +1,4 @@
-"""Small backends in one process, for `balancer demo`: `python -m balancer.demo red green:9002`.
+"""Small backends in one process, for `balancer demo`: `python -m balancer.demo_backends red green:9002`.
 
 A backend without a port gets a free one. The backends listen on loopback. When all are ready, the process prints their
 ports as one JSON object. It then serves until SIGTERM or SIGINT.

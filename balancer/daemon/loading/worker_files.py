@@ -1,0 +1,44 @@
+"""Reads the files that workers need: TLS files, error pages, passwords and secrets of sessions.
+
+Workers get their contents from the supervisor, because they may lack the permission, and must never wait for a disk.
+"""
+
+from pathlib import Path
+
+from balancer.config.model import Config
+from balancer.config.model.access import password_files
+from balancer.config.model.errors import page_files
+from balancer.daemon.loading.tls_files import named_files
+from balancer.errors import BalancerError
+
+
+class FilesError(BalancerError):
+    """Files in the configuration cannot be read. The message has one line for each of these files."""
+
+
+def error_pages(config: Config) -> list[str]:
+    return page_files((*config.listeners, *config.routes))
+
+
+def passwords(config: Config) -> list[str]:
+    return password_files((*config.listeners, *config.routes))
+
+
+def session_secrets(config: Config) -> list[str]:
+    sticky = (pool.sticky for pool in config.pools)
+    return [each.secret_file for each in sticky if each is not None and each.secret_file is not None]
+
+
+def read_files(config: Config) -> dict[str, bytes]:
+    """Return the contents of all files in `config` that workers need, by path. Raises FilesError."""
+    files: dict[str, bytes] = {}
+    failures: list[str] = []
+    paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
+    for path in dict.fromkeys(paths):
+        try:
+            files[path] = Path(path).read_bytes()
+        except OSError as error:
+            failures.append(f"{path}: {error.strerror or error}")
+    if failures:
+        raise FilesError("\n".join(failures))
+    return files
