@@ -23,6 +23,7 @@ ALLOWED_CHANGES = {
     ("http2", "self._pool.bytes_in"): COUNTED,
     ("tcp", "self.connections.bytes_out"): COUNTED,
     ("upstream", "self.connections.bytes_in"): COUNTED,
+    ("upstream", "self.connections.bytes_out"): COUNTED,
     ("judging", "counters.first_byte"): COUNTED,
     ("judging", "counters.first_byte_logs"): COUNTED,
     ("judging", "counters.last_first_byte"): COUNTED,

@@ -16,8 +16,8 @@ from balancer.errors import UPSTREAM_TRUNCATED
 from balancer.protocols.http1.ranges import Span
 from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX
 from balancer.proxy.files.disk.threads import FileThreads
-from balancer.proxy.files.sendfile import Sendfile, sendfile_to
 from balancer.proxy.upstream.local_stream import PIECE, LocalStream
+from balancer.transport.sockets.sendfile import Sendfile, sendfile_to
 
 if TYPE_CHECKING:
     from balancer.proxy.files.file_responses import FileResponse
@@ -78,7 +78,7 @@ class FileStream(LocalStream):
 
     def _send_directly(self, start: int, end: int) -> bool:
         if self._sendfile is None and end - start > PIECE and self.receiver is not None:
-            self._sendfile = sendfile_to(self.receiver.splice_target(), self._threads)
+            self._sendfile = sendfile_to(self.receiver.splice_target(), self._threads.run)
         if self._sendfile is not None:
             done = partial(self._was_sent, start, end)
             self._busy = self._sendfile.begin(self._file.descriptor, start, end - 1, done)

@@ -14,7 +14,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from balancer.proxy.files.disk.threads import FileThreads
 from balancer.transport.sockets.socket_state import held_back, limit_unsent
 from balancer.transport.sockets.transports import is_layer
 
@@ -22,15 +21,17 @@ if TYPE_CHECKING:
     from balancer.transport.sockets.layer._layer import Transport
 
 CALL_MAX: Final = 4 * 1024 * 1024  # bytes, so that one fast client does not keep a thread from the others
+InThread = Callable[[Callable[[], int], Callable[[int | None, OSError | None], None]], None]
+"""Calls its first argument in a thread, and then the second in the event loop, with the result or the error."""
 
 
 class Sendfile:
     """After an error or an early end of the file, `begin` refuses. Reading and writing then show which side failed."""
 
-    __slots__ = ("_awaits_drain", "_copy", "_threads", "_transport", "_works")
+    __slots__ = ("_awaits_drain", "_copy", "_in_thread", "_transport", "_works")
 
-    def __init__(self, threads: FileThreads, transport: "Transport") -> None:
-        self._threads = threads
+    def __init__(self, in_thread: InThread, transport: "Transport") -> None:
+        self._in_thread = in_thread
         self._transport = transport
         self._copy = -1  # the thread's descriptor of the socket; that of the transport may be closed and reused
         self._works = True
@@ -48,7 +49,7 @@ class Sendfile:
         except OSError:  # no descriptor is free
             return False
         call = partial(os.sendfile, self._copy, file, start, min(end - start, CALL_MAX))
-        self._threads.run(call, partial(self._ended, end - start, done))
+        self._in_thread(call, partial(self._ended, end - start, done))
         return True
 
     def _ended(self, wanted: int, done: Callable[[int], None], size: int | None, error: OSError | None) -> None:
@@ -81,9 +82,9 @@ class Sendfile:
             copy.detach()
 
 
-def sendfile_to(target: asyncio.Transport | None, threads: FileThreads) -> Sendfile | None:
+def sendfile_to(target: asyncio.Transport | None, in_thread: InThread) -> Sendfile | None:
     if target is None or not is_layer(target):
         return None
     transport = cast("Transport", target)
     is_plain_tcp = transport.family != socket.AF_UNIX and transport.takes_direct_output()
-    return Sendfile(threads, transport) if is_plain_tcp else None
+    return Sendfile(in_thread, transport) if is_plain_tcp else None
