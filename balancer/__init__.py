@@ -2,7 +2,7 @@
 
 import os
 
-from balancer.old_extensions import leave_out
+from balancer.extension_guard import leave_out
 
 __version__: str
 

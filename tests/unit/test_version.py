@@ -55,7 +55,7 @@ def clone(tmp_path: Path) -> Path:
     for name in (
         "balancer/__init__.py",
         "balancer/version.py",
-        "balancer/old_extensions.py",
+        "balancer/extension_guard.py",
         ".gitattributes",
         ".gitignore",
     ):

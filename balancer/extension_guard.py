@@ -12,7 +12,15 @@ import _thread
 import os
 import sys
 
-FOLDERS = ("protocols/http1", "protocols/http2", "routing/rate_limits", "telemetry", "transport/sockets/layer")
+FOLDERS = (
+    "protocols/http1",
+    "protocols/http2",
+    "proxy/files/disk",
+    "routing/rate_limits",
+    "telemetry",
+    "transport/sockets",
+    "transport/sockets/layer",
+)
 """The folders with C sources. A search for them would delay the start of each process."""
 _WARNING_SECONDS = 0.5
 

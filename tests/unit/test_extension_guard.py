@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.old_extensions import FOLDERS, leave_out
+from balancer.extension_guard import FOLDERS, leave_out
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.stalled_output import StalledOutput
 
@@ -54,7 +54,7 @@ def test_an_extension_with_newer_sources_cannot_be_imported(
 @pytest.mark.ci
 def test_the_warning_does_not_wait_for_a_stalled_log(package: Path) -> None:
     (package / "one" / "_one.c").touch()
-    script = f"from balancer.old_extensions import leave_out; leave_out({str(package)!r}, ('one',))"
+    script = f"from balancer.extension_guard import leave_out; leave_out({str(package)!r}, ('one',))"
     with StalledOutput() as output:
         subprocess.run([sys.executable, "-c", script], stderr=output.writing, timeout=60, check=True)
 
