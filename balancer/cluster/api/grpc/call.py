@@ -54,7 +54,7 @@ class Call:
         self._held = 0  # bytes of the request that count in the budget
         self._messages = 0
         self._answered = False
-        self._arrived = asyncio.Event()
+        self._arrived: asyncio.Event | None = None  # most requests arrive together with their head
         self._sent: asyncio.Event | None = None  # only streams wait for it
 
     # ---- the request
@@ -76,14 +76,18 @@ class Call:
         while (message := self._next_message(size_max)) is None and not self.complete:
             if self._input:
                 return await self._rest_of_message(size_max)
-            await self._arrived.wait()
+            await self._more_content()
         return message
+
+    async def _more_content(self) -> None:
+        self._arrived = asyncio.Event()
+        await self._arrived.wait()
 
     async def _rest_of_message(self, size_max: int) -> bytes | None:
         try:
             async with asyncio.timeout(BODY_TIMEOUT):
                 while (message := self._next_message(size_max)) is None and not self.complete:
-                    await self._arrived.wait()
+                    await self._more_content()
         except TimeoutError:
             problem = f"no complete message within {BODY_TIMEOUT:.0f} s"
             raise CoordinationError(Code.DEADLINE_EXCEEDED, problem) from None
@@ -91,9 +95,8 @@ class Call:
 
     def _next_message(self, size_max: int) -> bytes | None:
         """Return None if the next message has not arrived completely, or if the request has ended."""
-        if (message := self._cut_message(size_max)) is not None:
+        if self._input and (message := self._cut_message(size_max)) is not None:
             return message
-        self._arrived.clear()
         if not self.complete:
             content, self.complete = self._session.take(self.number)
             self._input += content
@@ -152,6 +155,8 @@ class Call:
                 return False
             self.unread += size
         first = _PREFIX.pack(0, size)
+        if size <= FREE:  # a copy costs less than another part in the session
+            first, pieces = first + b"".join(pieces), ()
         if self._answered:
             self._session.send(self.number, first, False, b"")
         else:
@@ -183,7 +188,8 @@ class Call:
     # ---- called by the connection
 
     def content_arrived(self) -> None:
-        self._arrived.set()
+        if self._arrived is not None:
+            self._arrived.set()
 
     def response_left(self) -> None:
         """The session holds no more of the response: it was sent, or dropped."""

@@ -5,6 +5,7 @@ likes, if little waits for it. If a response holds a part of the budget, the cli
 """
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
@@ -34,6 +35,7 @@ _NOT_GRPC: Final = (
 )
 # The fields that a call keeps, and at most how many characters of each. Longer values are invalid, also when cut.
 _METADATA: Final = {"content-type": 64, "authorization": TOKEN_MAX + 64, "token": TOKEN_MAX + 64, "hasleader": 8}
+_KEPT_FIELD: Final = re.compile(f"\r\n({'|'.join(_METADATA)}): (.*?)(?=\r\n)", re.DOTALL)
 _PATH_MAX: Final = 200
 
 
@@ -82,8 +84,7 @@ class GrpcConnection:
     # ---- called by the server
 
     def data_received(self, data: bytes) -> None:
-        if self._flushing:
-            self._flush()  # the session takes many unsent heads for a flood
+        self._flush_if_planned()  # the session takes many unsent heads for a flood
         if self._over:
             return
         if self._blocked or self._postponed:
@@ -193,6 +194,8 @@ class GrpcConnection:
         else:
             call.end()
         del self._tasks[call.number]
+        if len(self._calls) == 1 and not call.unread:  # a short answer, and no other one could share the write
+            self._flush()
 
     def _done(self, call: Call, task: asyncio.Task[None]) -> None:
         self._all_tasks.discard(task)
@@ -224,7 +227,11 @@ class GrpcConnection:
         """All calls that are answered in one turn of the event loop share one write."""
         if not self._flushing:
             self._flushing = True
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self._flush_if_planned)
+
+    def _flush_if_planned(self) -> None:
+        if self._flushing:
+            self._flush()
 
     def _flush(self) -> None:
         self._flushing = False
@@ -296,10 +303,9 @@ def _request_of(head: bytes, client: Client) -> Request:
 
     The host does not matter: browsers cannot reach this protocol, and etcd's clients send all kinds of names.
     """
-    first, *lines = head.decode("latin-1").split("\r\n")
-    method, _, target = first.removesuffix(" HTTP/1.1").partition(" ")
-    split = (line.partition(": ") for line in lines)
-    fields = {name: value[: _METADATA[name]] for name, _, value in split if name in _METADATA}
+    text = head.decode("latin-1")
+    method, _, target = text.partition("\r\n")[0].removesuffix(" HTTP/1.1").partition(" ")
+    fields = {name: value[: _METADATA[name]] for name, value in _KEPT_FIELD.findall(text)}
     if "token" in fields:
         fields["authorization"] = fields.pop("token")
     return Request(method[:8], target[:_PATH_MAX], "2", fields, client=client)
