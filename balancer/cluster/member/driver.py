@@ -2,8 +2,8 @@
 write the log.
 
 The replica decides the order of all steps. The driver only decides when they happen: one call of `pump` handles all
-inputs of one iteration of the event loop. The resulting writes go to the writer thread at once. The resulting messages
-are sent in the same iteration.
+inputs of one iteration of the event loop. The resulting messages are sent at once (but see commit_notices.py). Then the
+resulting writes go to the writer thread. A write that nothing waits for goes there with the next write or tick.
 """
 
 import asyncio
@@ -17,9 +17,10 @@ from balancer.cluster.engine.log_entry import Membership, NodeId, SnapshotMark
 from balancer.cluster.engine.ready import Ready
 from balancer.cluster.engine.refusals import RefusedError
 from balancer.cluster.member.adaptive_tick import AdaptiveTick
+from balancer.cluster.member.commit_notices import CommitNotices
 from balancer.cluster.member.proposals import Done
 from balancer.cluster.member.replica import Outlet, Replica
-from balancer.cluster.peers.frames import Change, ChangeReply, Frame
+from balancer.cluster.peers.frames import Change, ChangeReply, Forward, Frame
 from balancer.cluster.storage.writer import Storage, Writer
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.revision_log import Changes
@@ -59,6 +60,8 @@ class Links(Protocol):
 
     def send(self, to: NodeId, frame: Frame) -> None: ...
 
+    def flush(self) -> None: ...
+
 
 class Snapshots(Protocol):
     def load(self, mark: SnapshotMark) -> StateMachine:
@@ -90,12 +93,14 @@ class Driver(Outlet):
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._links = links
+        self._notices = CommitNotices(self._loop, links.send)
         self._snapshots = snapshots
         self._watchers = watchers
         self._pace = pace
         self._writer = Writer(self._loop, storage, persisted=self._persisted, failed=self._fail)
         self._replica: Replica | None = None
         self._pumping = False
+        self._write_due = False  # whether the next `_pump` wakes the writer
         self._working = False
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
@@ -143,6 +148,8 @@ class Driver(Outlet):
             self._timer.cancel()
         if self._replica is not None:
             self._replica.close()
+        self._notices.reset()
+        self._links.flush()
         self._writer.close()
 
     def poke(self) -> None:
@@ -154,9 +161,11 @@ class Driver(Outlet):
     def received(self, sender: NodeId, frame: Frame) -> None:
         if self._closed:
             return
-        if isinstance(frame, Change | ChangeReply):
+        if type(frame) is Change or type(frame) is ChangeReply:
             self.on_change(sender, frame)
             return
+        if type(frame) is Forward:
+            self._notices.forwarded(sender, monotonic())
         self._do(self.replica.receive, sender, frame, monotonic())
         self.poke()
 
@@ -206,6 +215,7 @@ class Driver(Outlet):
         now = monotonic()
         self._pace.ticked(late=now - self._due)
         self._do(self.replica.tick, now)
+        self._write_due = True
         self._pump()
         if self._closed:
             return
@@ -215,12 +225,19 @@ class Driver(Outlet):
     def _pump(self) -> None:
         self._pumping = False
         if not self._closed:
-            self._do(self.replica.pump, monotonic())
-        if not self._closed:
-            self._do(self._save_if_due)
-        if self.replica.behind:
+            self._do(self._handle_inputs)
+
+    def _handle_inputs(self) -> None:
+        replica = self.replica
+        replica.pump(monotonic())
+        self._links.flush()
+        self._save_if_due()
+        if replica.behind:
             self.poke()
         self._work_later()
+        if self._write_due:  # the last step, because the thread needs the GIL as soon as it wakes
+            self._write_due = False
+            self._writer.flush()
 
     def _work_later(self) -> None:
         if not self._working and not self._closed and self.replica.has_work:
@@ -243,7 +260,8 @@ class Driver(Outlet):
         self._pace.synced(seconds)
         if not self._closed:
             self._do(self.replica.persisted, number, monotonic())
-            self.poke()
+            if not self._pumping:
+                self._pump()
 
     def _do(self, work: Callable[..., None], *arguments: object) -> None:
         """Call a function that changes the replica. If the call fails, stop the member: its state is unreliable."""
@@ -309,10 +327,12 @@ class Driver(Outlet):
     # ---- the interface Outlet
 
     def send(self, to: NodeId, frame: Frame) -> None:
-        self._links.send(to, frame)
+        self._notices.send(to, frame, monotonic())
 
     def write(self, ready: Ready) -> None:
         self._writer.put(ready)
+        if ready.must_sync or ready.messages_after_sync:
+            self._write_due = True
 
     def install(self, mark: SnapshotMark) -> None:
         load = self._loop.run_in_executor(None, self._snapshots.load, mark)
@@ -325,6 +345,7 @@ class Driver(Outlet):
         self._watchers.replaced(machine)
 
     def membership(self, membership: Membership) -> None:
+        self._notices.reset()
         self.on_membership(membership)
 
     def led_by(self, leader: NodeId) -> None:

@@ -97,7 +97,7 @@ class NumberedProposals:
 
     @property
     def oldest(self) -> int | None:
-        return next((number for _, number, _ in self._pending), None)
+        return next(iter(self._pending))[1] if self._pending else None
 
     def submit(
         self, request: Request, ticket: Ticket, now: float, *, deadline: float, done: Done, caller: Caller = ANYONE

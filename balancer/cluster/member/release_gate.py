@@ -160,10 +160,11 @@ class GuardedLog(Storage):
         self._saved = EntryKind.MEMBERSHIP
 
     def write(self, readys: Sequence[Ready]) -> None:
-        newest = max(map(_newest_kind, readys), default=EntryKind.COMMAND)
-        if newest > self._saved:
-            self._gate.save(newest_kind=newest)
-            self._saved = newest
+        for ready in readys:
+            for entry in ready.entries or [slot.entry for slot in ready.slots]:
+                if entry.kind > self._saved:
+                    self._gate.save(newest_kind=entry.kind)
+                    self._saved = entry.kind
         self._log.write(readys)
 
     def idle(self) -> None:
@@ -171,8 +172,3 @@ class GuardedLog(Storage):
 
     def probe(self) -> None:
         self._log.probe()
-
-
-def _newest_kind(ready: Ready) -> EntryKind:
-    entries = ready.entries or [slot.entry for slot in ready.slots]
-    return max((entry.kind for entry in entries), default=EntryKind.COMMAND)

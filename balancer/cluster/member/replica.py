@@ -185,6 +185,9 @@ class Replica:
         """Handle a frame of another member. `sender` is its proven identity."""
         self._now = now
         match frame:
+            case Envelope():
+                if frame.sender == sender and (self._is_leader or not self.congested):
+                    self._node.step(frame)
             case Forward():
                 self._forwarded(sender, frame)
             case ForwardReply():
@@ -201,9 +204,6 @@ class Replica:
                     waiting[0](no_leader() if frame.error else frame.ttl)
             case Change() | ChangeReply():
                 pass  # the driver handles membership changes
-            case _:
-                if frame.sender == sender and (self._is_leader or not self.congested):
-                    self._node.step(frame)
 
     def tick(self, now: float) -> None:
         self._now = now

@@ -52,7 +52,8 @@ class Writer:
         self._storage = storage
         self._persisted = persisted
         self._failed = failed
-        self._queue: queue.SimpleQueue[Ready | Callable[[], None] | None] = queue.SimpleQueue()
+        self._batch: list[Ready] = []  # what `flush` has not passed to the thread yet
+        self._queue: queue.SimpleQueue[list[Ready] | Callable[[], None] | None] = queue.SimpleQueue()
         self._busy_since: float | None = None
         self._thread = threading.Thread(target=self._run, name="balancer-wal", daemon=True)
         self._thread.start()
@@ -64,15 +65,23 @@ class Writer:
         return 0.0 if since is None else monotonic() - since
 
     def put(self, ready: Ready) -> None:
-        """Write a Ready after everything that is in the queue. `Replica.congested` bounds the length of the queue."""
-        self._queue.put(ready)
+        """Queue a Ready, without waking the thread. `Replica.congested` bounds the length of the queue."""
+        self._batch.append(ready)
+
+    def flush(self) -> None:
+        """Let the thread write the queued Readys."""
+        if self._batch:
+            batch, self._batch = self._batch, []
+            self._queue.put(batch)
 
     def call(self, work: Callable[[], None]) -> None:
         """Run `work` in the thread after everything that is in the queue. An error that it raises ends the writer."""
+        self.flush()
         self._queue.put(work)
 
     def close(self) -> None:
         """Write everything in the queue and end the thread. Blocks until both are done."""
+        self.flush()
         self._queue.put(None)
         self._thread.join()
 
@@ -86,13 +95,12 @@ class Writer:
     def _once(self) -> bool:
         item = self._next()
         readys: list[Ready] = []
-        while isinstance(item, Ready):
-            readys.append(item)
-            try:
-                item = self._queue.get_nowait()
-            except queue.Empty:
+        while isinstance(item, list):
+            readys += item
+            if self._queue.empty():
                 self._write(readys)
                 return True
+            item = self._queue.get()
         if readys:
             self._write(readys)
         if item is None:
@@ -100,7 +108,7 @@ class Writer:
         self._timed(item)
         return True
 
-    def _next(self) -> Ready | Callable[[], None] | None:
+    def _next(self) -> list[Ready] | Callable[[], None] | None:
         timeout, meanwhile = IDLE_AFTER, self._storage.idle
         while True:
             try:

@@ -232,9 +232,9 @@ class Queue:
             assert reader is not None
             reader.wait(timeout)
             self._reader = None
-        return self.get_nowait()
-
-    def get_nowait(self) -> Any:
         if not self._items:
             raise queue.Empty
         return self._items.popleft()
+
+    def empty(self) -> bool:
+        return not self._items

@@ -44,6 +44,7 @@ class Follower:
     def __init__(self, known: int = 0) -> None:
         self.sent: list[Frame] = []
         self.saves: list[tuple[int, int]] = []  # the index of each snapshot, and the index of the state in it
+        self.commits: list[int] = []  # the commit indexes that were written
         self.unreadable = False
         self.adopted = self.marked_one = False  # set directly before the snapshot becomes durable
         self.adopting, self.marking, self.reading = threading.Event(), threading.Event(), threading.Event()
@@ -100,7 +101,11 @@ class Follower:
     def send(self, to: NodeId, frame: Frame) -> None:
         self.sent.append(frame)
 
+    def flush(self) -> None:
+        return
+
     def write(self, readys: Sequence[Ready]) -> None:
+        self.commits += [ready.hard_state.commit for ready in readys if ready.hard_state]
         if any(ready.snapshot for ready in readys):
             self.adopted = True
             assert self.adopting.wait(DEADLINE)
@@ -176,6 +181,27 @@ def test_a_message_that_proves_a_loss_of_data_ends_the_member() -> None:
         follower.hears_heartbeat(commit=7)  # this member has no entries
         with pytest.raises(SafetyBrokenError, match="was its data directory lost"):
             await follower.driver.failed
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("occasion", ["entries", "tick", "close"])
+def test_a_commit_index_alone_is_written_at_the_next_occasion(occasion: str) -> None:
+    async def scenario(follower: Follower) -> None:
+        entries = (Entry(1, 1),)
+        append = Append(sender=LEADER, to=SELF, term=1, previous_index=0, previous_term=0, commit=0, entries=entries)
+        follower.driver.received(LEADER, append)
+        await until(lambda: bool(follower.sent))
+        follower.hears_heartbeat(commit=1)
+        await until(lambda: follower.replica.machine.applied_index == 1)
+        assert follower.commits == []
+        if occasion == "entries":
+            follower.hears_entries(2, 2)
+        elif occasion == "tick":
+            follower.driver._tick()
+        else:
+            follower.driver.close()
+        await until(lambda: follower.commits[:1] == [1])
 
     run(scenario)
 
