@@ -42,8 +42,9 @@ proxy/downstream: client_connection client_connections client_handshake connecti
        handshakes http2_connection http2_ending http2_stream listeners protocol_choice request_turns tcp_connection
        tcp_exchange unread_responses
 proxy/udp: choice plan port session session_report udp_attempt
-proxy/files: file_stream
-proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup results
+proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files
+proxy/files: file_responses file_stream folder
+proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
 proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel
 proxy/upstream: accounting attempt backend_counters context hedge journal judging local_stream long_responses
        mirror own_request pool_plan request requester stopwatch stream wait_queue

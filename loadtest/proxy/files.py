@@ -9,7 +9,8 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 from random import Random
 from urllib.request import ProxyHandler, build_opener
@@ -110,6 +111,16 @@ def fetch(port: int, path: str) -> None:
         response.read()
 
 
+def warm_up(port: int) -> None:
+    """Ask once for each of the many files. The first read writes an access time, and the kernel learns which
+    precompressed copies do not exist. A short run would measure little else.
+    """
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        for number in range(MANY):
+            connection.request("GET", f"/many/{number % 100}/{number}.html")
+            connection.getresponse().read()
+
+
 def measure(pid: int, port: int, path: str, folder: Path, seconds: float) -> float:
     """Return the CPU time per request in microseconds."""
     script = [] if path else ["-s", str(folder / "many.lua")]
@@ -135,6 +146,9 @@ def measured(
         folder.chmod(0o755)
         make_site(folder)
         servers = {name: stack.enter_context(server(name, folder, command)) for name, command in commands.items()}
+        if any(not WORKLOADS[workload] for workload in workloads):
+            for _, port in servers.values():
+                warm_up(port)
         for number in range(rounds):
             for workload in workloads:
                 for name in in_turn(list(servers), number):

@@ -20,6 +20,7 @@ USUAL = (
     *("tests/integration/http/test_exchanges.py", "tests/integration/http/test_large_bodies.py"),
     *("tests/integration/http/test_zero_copy.py", "tests/integration/sites/test_files.py"),
     *("tests/integration/http2/test_http2_like_http1.py", "tests/fuzz/test_endings.py"),
+    "tests/integration/sites/test_files.py",
     "--ignore=tests/integration/tcp/test_stream_servers.py",  # PostgreSQL's initdb hangs with the sanitizer's library
     *("-k", "not uses_limited_memory"),  # the sanitizer holds back freed memory
 )

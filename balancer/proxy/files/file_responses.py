@@ -5,7 +5,7 @@ nginx sends the same fields in the same order. These functions only make the res
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 from balancer.errors import COMPLETED, Outcome
 from balancer.protocols.http1.answers import STATUS_LINE
@@ -46,8 +46,8 @@ class ReadyFile:
 
     __slots__ = ("_after_date", "_before_date", "rest")
 
-    outcome: Outcome = COMPLETED
-    status = 200
+    outcome: ClassVar[Outcome] = COMPLETED
+    status: ClassVar[int] = 200
 
     def __init__(self, found: Found, file: StoredFile, edit: "Edit | None") -> None:
         """`edit` are the header changes of the route."""

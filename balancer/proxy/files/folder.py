@@ -1,6 +1,6 @@
 """Answers requests with the files of a folder.
 
-A file in the cache is sent at once. For every other path, the request waits until a thread has looked for the file.
+A file in the worker's or the kernel's cache is sent at once. For every other path, the request waits for a thread.
 """
 
 from collections.abc import Callable
@@ -30,6 +30,7 @@ log = get_logger()
 LINES_PER_MINUTE: Final = 5  # per folder
 PATH_BYTES: Final = 300
 FALLBACK: Final = b""  # the key of the fallback file in the cache; all other keys begin with a slash
+_READING_OR_POST: Final[tuple[bytes, ...]] = (*READING, b"POST")
 _WITHOUT_INDEX: Final = (Nothing.FORBIDDEN, Nothing.BARE_FOLDER)
 
 
@@ -39,6 +40,16 @@ def _below_root(exchange: "Exchange") -> bytes:
     head, rewrite = exchange.head, exchange.route.rewrite
     path = head.path_with_parameters if rewrite is None else normalise_path(split_query(rewrite(head))[0])
     return unquote_to_bytes(path)
+
+
+def _name(exchange: "Exchange", path: bytes) -> bytes:
+    """Return what to look up for a request with this path."""
+    assert exchange.route is not None
+    if exchange.route.rewrite is None:
+        return unquote_to_bytes(path) if b"%" in path else path
+    below = _below_root(exchange)
+    # If only the prefix was requested, a slash must be added, because relative links on the index page need it.
+    return b"" if below == b"/" and not path.endswith(b"/") else below
 
 
 class Folder:
@@ -85,23 +96,25 @@ class Folder:
         entry = exchange.server.files.get(self._entries, path, exchange.started)
         if entry is not None:
             self._answer(exchange, entry)
+        elif b"%2F" in path:  # no name of a file contains a slash
+            self._answer(exchange, Entry(self._entries, path, Look(Nothing.MISSING, (), path), exchange.started))
         else:
-            exchange.prepare(self._load(exchange, path, self._search(exchange, path)))
+            self._search(exchange, path, _name(exchange, path))
 
-    def _search(self, exchange: "Exchange", path: bytes) -> Callable[[], Look]:
-        """Return the function that finds the file for `path`."""
+    def _search(self, exchange: "Exchange", key: bytes, name: bytes) -> None:
+        """Look for the file `name`, and answer the request."""
         assert exchange.route is not None
-        if b"%2F" in path:  # no name of a file contains a slash
-            return lambda: Look(Nothing.MISSING, (), path)
-        if exchange.route.rewrite is None:
-            return partial(self._lookup.find, unquote_to_bytes(path))
-        below = _below_root(exchange)
-        if below == b"/" and not path.endswith(b"/"):
-            # Only the prefix was requested: a slash must be added, because relative links on the index page need it.
-            below = b""
-        # The lookup used the rewritten path, but the cache uses the path of the request. So mark the result as valid
-        # for the whole request path.
-        return lambda: self._lookup.find(below)._replace(covered=path)
+        # The cache uses the path of the request. So after a rewrite, a result is valid only for this whole path.
+        covered = None if exchange.route.rewrite is None else key
+        files = exchange.server.files
+        look = self._lookup.find_cached(name, files.private)
+        if look is None:
+            exchange.prepare(self._load(exchange, key, partial(self._find, name, covered)))
+        else:
+            self._answer_new(exchange, key, files.offer(self._entries, key, look.covering(covered), exchange.started))
+
+    def _find(self, name: bytes, covered: bytes | None) -> Look:
+        return self._lookup.find(name).covering(covered)
 
     async def _load(self, exchange: "Exchange", key: bytes, find: Callable[[], Look]) -> Callable[[], None]:
         """Look for a file, and return the function that then answers the request."""
@@ -110,9 +123,12 @@ class Folder:
         except OSError as error:
             self._log(key, str(error))
             return partial(exchange.reply_with, 500)
+        return partial(self._answer_new, exchange, key, entry)
+
+    def _answer_new(self, exchange: "Exchange", key: bytes, entry: Entry) -> None:
         if entry.problem:
             self._log(key, entry.problem)
-        return partial(self._answer, exchange, entry, last=key == FALLBACK)
+        self._answer(exchange, entry, last=key == FALLBACK)
 
     def _log(self, key: bytes, detail: str) -> None:
         unlogged = self._limit.admit(key, monotonic())
@@ -156,11 +172,11 @@ class Folder:
         if entry is not None:
             self._answer(exchange, entry, last=True)
         else:
-            exchange.prepare(self._load(exchange, FALLBACK, partial(self._lookup.find, path)))
+            self._search(exchange, FALLBACK, path)
 
     def _refuse(self, exchange: "Exchange", result: Found | Nothing) -> None:
         """Answer a request that neither a file nor a pool can serve. nginx answers with the same status."""
-        if isinstance(result, Found) or exchange.head.method not in (*READING, b"POST"):
+        if isinstance(result, Found) or exchange.head.method not in _READING_OR_POST:
             exchange.reply_with(405, b"Allow: GET, HEAD\r\n")
         elif result in (Nothing.FOLDER, Nothing.BARE_FOLDER):
             self._add_slash(exchange)

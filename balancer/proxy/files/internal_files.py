@@ -19,7 +19,7 @@ from balancer.protocols.http1.dates import date_of
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange import local_replies
-from balancer.proxy.files.disk.file_cache import Entries, Entry
+from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
 from balancer.proxy.files.disk.file_lookup import Found, Lookup
 from balancer.proxy.files.disk.stored_file import StoredFile
 from balancer.proxy.files.file_responses import Refusal, respond
@@ -68,6 +68,14 @@ class _Place(NamedTuple):
     entries: Entries
     path: bytes
 
+    def cached(self, files: FileCache) -> Entry | None:
+        """Return the entry, unless that needs a thread."""
+        now = monotonic()
+        entry = files.get(self.entries, self.path, now)
+        if entry is None and (look := self.lookup.find_cached(self.path, files.private)) is not None:
+            return files.offer(self.entries, self.path, look, now)
+        return entry
+
 
 class InternalFiles:
     """The folders of one route. `_folders` has their internal paths without a slash at the end, the longest first."""
@@ -93,7 +101,7 @@ class InternalFiles:
         if any(denies(place.internal) for denies in self._denied for place in places):
             wanted.refuse("a backend asks the balancer to send it, but internal_deny forbids this", 403)
             return
-        entry = exchange.server.files.get(places[0].entries, places[0].path, monotonic())
+        entry = places[0].cached(exchange.server.files)
         if entry is not None and (len(places) == 1 or isinstance(entry.result, Found)):
             wanted.answer(entry)
         else:
@@ -151,11 +159,11 @@ class _Wanted:
             return
         media_type = _CONTENT_TYPE.search(lines)
         if media_type is not None and media_type[1]:
-            found = found._replace(media_type=media_type[1])
+            found = Found(found.file, media_type[1], found.compressed)
         kept = _DROPPED_BY_APACHE.sub(b"", lines) if self.by_place else b"".join(_KEPT.findall(lines))
         file = found.file
         if self.by_place:
-            found = found._replace(file=_with_validators(file, lines))
+            found = Found(_with_validators(file, lines), found.media_type, found.compressed)
         response = respond(exchange.head, found, exchange.server.rng, kept)
         if isinstance(response, Refusal):
             self._reply(response.status, response.fields)

@@ -9,8 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.daemons.scripted import CutError, Origin, Scene, eventually, ok, request
+from tests.support.running.kernel_cache import KERNEL_CACHE
 
 LARGE = 24 * 1024 * 1024  # bytes; more than the buffers of a connection
+WARM = {"small": 10_000, "medium": 300_000, "large": 1_100_000}
+NAMES = 100
 CHANGED = {"response": {"set": {"Cache-Control": "max-age=60", "X-Path": "{path}"}, "remove": ["ETag"]}}
 LISTED = {
     "listed": {"compress": "on", "headers": {"response": {"set": {"X-Listed": "1"}}}},
@@ -26,6 +29,11 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for suffix in ("br", "zst", "gz"):
         (site / f"app.js.{suffix}").write_text(suffix)
     (site / "medium").write_bytes(os.urandom(700_000))
+    (site / "warm").mkdir()
+    for name, size in WARM.items():
+        (site / "warm" / name).write_bytes(os.urandom(size))
+    for number in range(NAMES):
+        (site / "warm" / str(number)).symlink_to(".")
     return site
 
 
@@ -169,6 +177,32 @@ def test_ranges_of_a_large_file_are_sent(scene: Scene, site: Path) -> None:
         several = client.send(request("/ranges", "Range: bytes=1-1000000,-3")).response()
         assert several.body.count(content[1:1_000_001]) == 1
         assert several.body.partition(b"\r\n\r\n")[2].endswith(b"--\r\n")
+
+
+def read_by_event_loops(scene: Scene) -> int:
+    """Return the bytes that the main threads of the workers have read (`rchar` in proc(5))."""
+    return sum(
+        int(Path(f"/proc/{pid}/task/{pid}/io").read_text().split()[1]) for pid in scene.daemon.workers().values()
+    )
+
+
+@KERNEL_CACHE
+@pytest.mark.ci
+@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="the kernel does not count reads")
+@pytest.mark.parametrize("name", WARM)
+def test_ranges_and_tags_are_the_same_without_a_thread(scene: Scene, site: Path, name: str) -> None:
+    first = scene.ask("web", f"/warm/{name}")
+    # Each try has a path that the worker does not know yet.
+    paths = (f"warm/{one}/{other}/{name}" for one in range(NAMES) for other in range(NAMES))
+
+    def is_read_by_event_loop() -> bool:
+        path, before = next(paths), read_by_event_loops(scene)
+        (site / path).stat()
+        answer = scene.ask("web", f"/{path}", "Range: bytes=5-104", f"If-Range: {first.field('etag')}")
+        assert (answer.status, answer.body) == (206, first.body[5:105])
+        return read_by_event_loops(scene) - before >= WARM["small"]
+
+    assert eventually(is_read_by_event_loop)
 
 
 def test_a_medium_file_is_sent_from_memory_in_pieces(scene: Scene, site: Path) -> None:

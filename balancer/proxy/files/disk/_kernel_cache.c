@@ -10,6 +10,8 @@
 #include <fcntl.h>
 #include <linux/magic.h>
 #include <linux/openat2.h>
+#include <stdbool.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/sysmacros.h>
@@ -42,21 +44,45 @@ static PyObject *open_root(PyObject *Py_UNUSED(module), PyObject *args) {
 }
 
 static PyObject *open_below(PyObject *Py_UNUSED(module), PyObject *args) {
-    int root, flags;
-    const char *path;
-    if (!PyArg_ParseTuple(args, "iyi", &root, &path, &flags)) return NULL;
-    int descriptor = open_cached(root, path, flags, RESOLVE_BENEATH | RESOLVE_NO_XDEV);
+    int folder, flags;
+    const char *root, *path;
+    if (!PyArg_ParseTuple(args, "iyyi", &folder, &root, &path, &flags)) return NULL;
+    size_t length = strlen(root);
+    if (strncmp(path, root, length) != 0 || (path[length] != '/' && path[length] != '\0')) return PyLong_FromLong(-EXDEV);
+    const char *below = path + length + (path[length] == '/');
+    int descriptor = open_cached(folder, *below ? below : ".", flags, RESOLVE_BENEATH | RESOLVE_NO_XDEV);
     return PyLong_FromLong(descriptor < 0 ? -errno : descriptor);
+}
+
+/* Returns false if the time does not fit, as after the year 2262. */
+static bool to_nanoseconds(struct timespec time, long long *result) {
+    return !__builtin_mul_overflow(time.tv_sec, 1000000000LL, result) && !__builtin_add_overflow(*result, time.tv_nsec, result);
+}
+
+static PyObject *status_values(PyObject *Py_UNUSED(module), PyObject *args) {
+    int descriptor;
+    if (!PyArg_ParseTuple(args, "i", &descriptor)) return NULL;
+    struct stat status;
+    long long accessed, modified, changed;
+    if (fstat(descriptor, &status) != 0 || !to_nanoseconds(status.st_atim, &accessed) ||
+        !to_nanoseconds(status.st_mtim, &modified) || !to_nanoseconds(status.st_ctim, &changed))
+        Py_RETURN_NONE;
+    return Py_BuildValue("IKKLLLL", (unsigned)status.st_mode, (unsigned long long)status.st_dev,
+                         (unsigned long long)status.st_ino, (long long)status.st_size, accessed, modified, changed);
 }
 
 static PyObject *read_cached(PyObject *Py_UNUSED(module), PyObject *args) {
     int descriptor;
     Py_ssize_t size;
-    if (!PyArg_ParseTuple(args, "in", &descriptor, &size)) return NULL;
+    long long before, after;
+    if (!PyArg_ParseTuple(args, "inL", &descriptor, &size, &before)) return NULL;
     PyObject *content = PyBytes_FromStringAndSize(NULL, size);
     if (content == NULL) return NULL;
     struct iovec place = {PyBytes_AS_STRING(content), (size_t)size};
-    if (preadv2(descriptor, &place, 1, 0, RWF_NOWAIT) == size) return content;
+    struct stat status;
+    if (preadv2(descriptor, &place, 1, 0, RWF_NOWAIT) == size && fstat(descriptor, &status) == 0 &&
+        to_nanoseconds(status.st_ctim, &after) && after == before)
+        return content;
     Py_DECREF(content);
     Py_RETURN_NONE;
 }
@@ -75,6 +101,7 @@ static PyObject *is_local(PyObject *Py_UNUSED(module), PyObject *args) {
 static PyMethodDef functions[] = {
     {"open_root", open_root, METH_VARARGS, NULL},
     {"open_below", open_below, METH_VARARGS, NULL},
+    {"fstat", status_values, METH_VARARGS, NULL},
     {"read_cached", read_cached, METH_VARARGS, NULL},
     {"is_local", is_local, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},

@@ -1,11 +1,16 @@
 def open_root(path: bytes, device: int, inode: int, /) -> int:
     """Return a descriptor of the folder at `path`, or a negative errno. ESTALE means that it is another folder."""
 
-def open_below(root: int, path: bytes, flags: int, /) -> int:
-    """Return a descriptor, or a negative errno. The path must be cached, and leave neither `root` nor its mount."""
+def open_below(folder: int, root: bytes, path: bytes, flags: int, /) -> int:
+    """Return a descriptor, or a negative errno. `root` is the path of `folder`, and `path` begins with it. The rest
+    must be cached, and leave neither the folder nor its mount.
+    """
 
-def read_cached(descriptor: int, size: int, /) -> bytes | None:
-    """Return the first `size` bytes of a file, or None unless all of them are in the page cache."""
+def fstat(descriptor: int, /) -> tuple[int, int, int, int, int, int, int] | None:
+    """Return the values of a `Status`, or None. Unlike `os.fstat`, this keeps the GIL."""
+
+def read_cached(descriptor: int, size: int, changed_ns: int, /) -> bytes | None:
+    """Return the first `size` bytes of a file, if all are in the page cache and its ctime is still `changed_ns`."""
 
 def is_local(descriptor: int, /) -> bool:
     """Whether the file system is ext4, XFS or Btrfs. This function blocks."""

@@ -1,16 +1,206 @@
-"""Tells local file systems from others."""
+"""The two ways to reach the files of a folder: `Disk` blocks, and `CachedDisk` uses only what the kernel has cached.
+
+Invariant: `CachedDisk` answers as `Disk` would, or raises UncachedError. It trusts only success and ENOENT. So a cold
+cache, a kernel before Linux 5.12 and a seccomp filter all have the same effect: a thread repeats the lookup.
+"""
+
+import errno
+import os
+import time
+from typing import Final
+
+from balancer.proxy.files.disk.stored_file import read_all
 
 try:
-    from balancer.proxy.files.disk import _kernel_cache
-except ImportError:  # building it needs a compiler and the Python headers
+    import balancer.proxy.files.disk._kernel_cache as kernel
+except ImportError:  # building it needs Linux, a compiler and the Python headers
     COMPILED = False
 else:
     COMPILED = True
 
+# Without O_NONBLOCK, opening a named pipe would wait for its writer.
+_OPEN: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY
+_PLACE: Final = os.O_PATH | os.O_CLOEXEC
+_NO_SUCH_FILE: Final = -errno.ENOENT
+_ATIME_LASTS_NS: Final = 86_399_000_000_000  # `relatime` renews an access time after a day, counted in whole seconds
+_EXAMINED_AFTER: Final = 1.0  # seconds
 
-def is_local(descriptor: int) -> bool:
-    """Whether a file system is known to serve cached files without asking a server. This function blocks.
 
-    Overlayfs is not, because its layers can be anywhere.
+class UncachedError(Exception):
+    """The lookup needs a thread."""
+
+
+class Status:
+    """What stat(2) says about a file or folder."""
+
+    __slots__ = ("accessed_ns", "changed_ns", "device", "inode", "mode", "modified_ns", "size")
+
+    def __init__(self, values: tuple[int, int, int, int, int, int, int]) -> None:
+        self.mode, self.device, self.inode, self.size, self.accessed_ns, self.modified_ns, self.changed_ns = values
+
+
+def status_of(of: os.stat_result) -> Status:
+    return Status((of.st_mode, of.st_dev, of.st_ino, of.st_size, of.st_atime_ns, of.st_mtime_ns, of.st_ctime_ns))
+
+
+class Disk:
+    """Ordinary system calls, for threads. Paths are absolute."""
+
+    __slots__ = ()
+
+    def open(self, path: bytes) -> int:
+        """Return a descriptor, or a negative errno."""
+        try:
+            return os.open(path, _OPEN)
+        except OSError as error:
+            return -(error.errno or errno.EIO)
+
+    def close(self, descriptor: int) -> None:
+        os.close(descriptor)
+
+    def fstat(self, descriptor: int) -> Status:
+        return status_of(os.fstat(descriptor))
+
+    def stat(self, path: bytes) -> Status | None:
+        try:
+            return status_of(os.stat(path))
+        except (OSError, ValueError):
+            return None
+
+    def read(self, descriptor: int, status: Status, size: int) -> bytes:
+        """Return the first `size` bytes of a file, or fewer if it has become shorter."""
+        return read_all(descriptor, size)
+
+    def is_local(self, descriptor: int) -> bool:
+        """Whether the file system is known to serve cached files without asking a server. Overlayfs is not, because
+        its layers can be anywhere.
+        """
+        return COMPILED and kernel.is_local(descriptor)
+
+    def require_thread(self) -> None:
+        """Call this before other work that blocks or takes long."""
+
+
+DISK: Final = Disk()
+
+
+class CachedDisk(Disk):
+    """Serves one lookup in the event loop. The kernel keeps each path, with its links, below the open `folder` and on
+    its mount. `root` is the path of the folder, without a slash at the end.
     """
-    return COMPILED and _kernel_cache.is_local(descriptor)
+
+    __slots__ = ("_folder", "_opened", "_root", "_writes_atime")
+
+    def __init__(self, root: bytes, folder: int, *, writes_atime: bool) -> None:
+        self._root = root
+        self._folder = folder
+        self._writes_atime = writes_atime
+        self._opened: list[int] = []
+
+    def open(self, path: bytes) -> int:
+        descriptor = self._open(path, _OPEN)
+        if descriptor >= 0:
+            self._opened.append(descriptor)
+        return descriptor
+
+    def _open(self, path: bytes, flags: int) -> int:
+        descriptor = kernel.open_below(self._folder, self._root, path, flags)
+        if descriptor < 0 and descriptor != _NO_SUCH_FILE:
+            raise UncachedError
+        return descriptor
+
+    def close(self, descriptor: int) -> None:
+        self._opened.remove(descriptor)
+        os.close(descriptor)
+
+    def fstat(self, descriptor: int) -> Status:
+        values = kernel.fstat(descriptor)
+        if values is None:
+            raise UncachedError
+        return Status(values)
+
+    def stat(self, path: bytes) -> Status | None:
+        descriptor = self._open(path, _PLACE)
+        if descriptor < 0:
+            return None
+        try:
+            return self.fstat(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def read(self, descriptor: int, status: Status, size: int) -> bytes:
+        # Even with RWF_NOWAIT, a read that renews the access time can wait for the journal.
+        if self._writes_atime and size and _is_atime_due(status):
+            raise UncachedError
+        content = kernel.read_cached(descriptor, size, status.changed_ns)
+        if content is None:
+            raise UncachedError
+        return content
+
+    def is_local(self, descriptor: int) -> bool:
+        return True
+
+    def require_thread(self) -> None:
+        raise UncachedError
+
+    def keep_files(self) -> None:
+        """Leave the files that are still open to the result of the lookup."""
+        self._opened.clear()
+
+    def end(self) -> None:
+        os.close(self._folder)
+        for descriptor in self._opened:
+            os.close(descriptor)
+
+
+def _is_atime_due(status: Status) -> bool:
+    """The rule of `relatime` in mount(8)."""
+    accessed = status.accessed_ns
+    return accessed <= max(status.modified_ns, status.changed_ns) or time.time_ns() - accessed >= _ATIME_LASTS_NS
+
+
+class Mount:
+    """Knows whether the file system of the folder at `path` allows a CachedDisk.
+
+    Each lookup opens the folder anew. So a deploy that replaces it applies at once, and its mount is not kept busy.
+    """
+
+    __slots__ = ("_examined", "_local", "_path")
+
+    def __init__(self, path: bytes) -> None:
+        self._path = path
+        self._examined = float("-inf")
+        self._local: tuple[int, int, bool] | None = None  # device, inode, and whether reads write access times
+
+    def examine(self) -> None:
+        """Ask for the folder's file system, unless this was just done. This method blocks."""
+        now = time.monotonic()
+        if now - self._examined >= _EXAMINED_AFTER:
+            self._examined = now
+            try:
+                self._local = _local_folder(self._path or b"/")
+            except OSError:
+                self._local = None
+
+    def cached_disk(self) -> CachedDisk | None:
+        """Return None unless the path still leads to the local folder that was examined. The caller ends the disk."""
+        local = self._local
+        if local is None:
+            return None
+        device, inode, writes_atime = local
+        folder = kernel.open_root(self._path or b"/", device, inode)
+        return CachedDisk(self._path, folder, writes_atime=writes_atime) if folder >= 0 else None
+
+
+def _local_folder(path: bytes) -> tuple[int, int, bool] | None:
+    folder = os.open(path, _PLACE)
+    try:
+        if not DISK.is_local(folder):
+            return None
+        status, options = os.fstat(folder), os.fstatvfs(folder).f_flag
+    finally:
+        os.close(folder)
+    writes_atime = not options & (os.ST_NOATIME | os.ST_RDONLY)
+    if writes_atime and not options & os.ST_RELATIME:  # with `strictatime`, each read writes
+        return None
+    return status.st_dev, status.st_ino, writes_atime

@@ -9,7 +9,9 @@ All methods run in the event loop. Only `find` and `changed` of the module `look
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from balancer.clock import monotonic
@@ -36,6 +38,10 @@ connections. Sending a file needs at most one more descriptor, the same as a req
 SCANS_MAX: Final = 2
 """The maximum number of folders that a worker reads for listings at the same time. The other threads stay free for
 files.
+"""
+ADMITTED_ONE_IN: Final = 32
+"""A full cache admits only one in this many small results that needed no thread. Replacing an entry costs about as much
+as such a lookup, and a popular file still gets in soon.
 """
 _OVERHEAD: Final = 1024  # bytes of an entry without its key and its content
 _OUTDATED: Final = float("-inf")  # the time `fresh_until` of an entry that must not be used any more
@@ -64,9 +70,11 @@ class Entry:
         "size",
     )
 
-    def __init__(self, owner: "Entries", key: bytes, look: Look, now: float) -> None:
+    def __init__(self, owner: "Entries", path: bytes, look: Look, now: float) -> None:
         self.owner = owner
-        self.key = key
+        # `covered` is percent-decoded, but `path` is not. So use `covered` as the key only if it is literally a prefix
+        # of `path`.
+        self.key = key = look.covered if path.startswith(look.covered + b"/") else path
         self.result: Result = look.result
         self.facts: Sequence[Fact] = look.facts
         self.problem = look.problem
@@ -74,10 +82,13 @@ class Entry:
         self.fresh_until = now + FRESH_SECONDS
         self.idle = 0
         self.ready: Any = None
-        files = list(look.result.all_files()) if isinstance(look.result, Found) else []
-        sizes = [len(file.content or b"") for file in files]
-        self.size = _OVERHEAD + len(key) + sum(size * 2 if size <= JOINED_MAX else size for size in sizes)
-        self.descriptors = sum(file.descriptor >= 0 for file in files)
+        self.size = _OVERHEAD + len(key)
+        self.descriptors = 0
+        if isinstance(look.result, Found):
+            for file in look.result.all_files():
+                size = len(file.content or b"")
+                self.size += size * 2 if size <= JOINED_MAX else size
+                self.descriptors += int(file.descriptor >= 0)
 
     def is_fresh(self, now: float) -> bool:
         """Whether the entry may be used without a check. Call this at each use, because it resets `idle`."""
@@ -92,6 +103,25 @@ Entries = dict[bytes, Entry]
 """The entries of one folder, by path."""
 
 
+class _Search:
+    """A lookup in a thread."""
+
+    def __init__(self, entries: Entries, path: bytes, find: Callable[[], Look], private: PrivateFiles) -> None:
+        self.entries = entries
+        self.path = path
+        self.private = private
+        self.began = monotonic()
+        self._find = find
+
+    def run(self) -> Look:
+        return without_private(self._find(), self.private)
+
+
+def _is_shared(result: Result) -> bool:
+    """Whether responses use the content or descriptor itself. Without an entry, each slow client would hold its own."""
+    return isinstance(result, Found) and any(file.size > JOINED_MAX for file in result.all_files())
+
+
 class FileCache:
     """The entries of all folders. Each folder has a dictionary of its own, which only this class changes."""
 
@@ -101,11 +131,12 @@ class FileCache:
         self.large_pages = LargePages()
         self._loop = loop
         self.private = PrivateFiles()
-        self._all: dict[Entry, None] = {}  # in the order in which they were added or kept, the oldest first
+        self._all: OrderedDict[Entry, None] = OrderedDict()  # in the order in which they were added or kept
         self._size = 0
         self._descriptors = 0
         self._waiting: dict[tuple[int, bytes], list[asyncio.Future[Entry]]] = {}
         self._checking = False
+        self._candidates = 0
 
     def withhold(self, paths: Sequence[str]) -> None:
         """Never send the files at `paths` (see PrivateFiles). Cached paths are looked up again."""
@@ -129,6 +160,17 @@ class FileCache:
                 end = path.find(b"/", end + 1)
         return entry if entry is not None and entry.is_fresh(now) else None
 
+    def offer(self, entries: Entries, path: bytes, look: Look, now: float) -> Entry:
+        """Return an entry for a result of `Lookup.find_cached`. The cache may keep it."""
+        entry = Entry(entries, path, look, now)
+        is_full = self._size + entry.size > BYTES_MAX or len(self._all) >= ENTRIES_MAX
+        if is_full and not _is_shared(look.result):
+            self._candidates += 1
+            if self._candidates % ADMITTED_ONE_IN:
+                return entry
+        self._add(entry)
+        return entry
+
     def load(self, entries: Entries, path: bytes, find: Callable[[], Look]) -> "asyncio.Future[Entry]":
         """Return a new entry for `path`. `find` runs in a thread, once for all requests that wait for the same path.
         `find` may raise OSError.
@@ -137,28 +179,20 @@ class FileCache:
         waiting = self._waiting.get(key)
         if waiting is None:
             waiting = self._waiting[key] = []
-            now, private = monotonic(), self.private
-            self.threads.run(
-                lambda: without_private(find(), private),
-                lambda look, error: self._found(
-                    entries, path, now if private is self.private else _OUTDATED, look, error
-                ),
-            )
+            search = _Search(entries, path, find, self.private)
+            self.threads.run(search.run, partial(self._found, search))
         # Each client gets its own future. So if one client leaves, the others still get the result.
         mine: asyncio.Future[Entry] = self._loop.create_future()
         waiting.append(mine)
         return mine
 
-    def _found(self, entries: Entries, path: bytes, now: float, look: Look | None, error: OSError | None) -> None:
-        waiting = [each for each in self._waiting.pop((id(entries), path)) if not each.done()]
+    def _found(self, search: _Search, look: Look | None, error: OSError | None) -> None:
+        waiting = [each for each in self._waiting.pop((id(search.entries), search.path)) if not each.done()]
         if look is None:
             for each in waiting:
                 each.set_exception(error or OSError("no result"))
             return
-        # `covered` is percent-decoded, but `path` is not. So use `covered` as the key only if it is literally a prefix
-        # of `path`.
-        covers = path.startswith(look.covered + b"/")
-        entry = Entry(entries, look.covered if covers else path, look, now)
+        entry = Entry(search.entries, search.path, look, search.began if search.private is self.private else _OUTDATED)
         self._add(entry)
         for each in waiting:
             each.set_result(entry)
@@ -189,8 +223,7 @@ class FileCache:
                 self._drop(oldest)
             else:
                 oldest.idle += 1
-                del self._all[oldest]
-                self._all[oldest] = None
+                self._all.move_to_end(oldest)
 
     def _drop(self, entry: Entry) -> None:
         if entry not in self._all:
@@ -214,11 +247,10 @@ class FileCache:
         now = monotonic()
         entries = list(self._all)
         looks = [entry.facts for entry in entries]
-        private = self.private
-        self.threads.run(lambda: changed(looks, private), lambda wrong, _: self._end_check(entries, now, wrong or ()))
+        self.threads.run(partial(changed, looks, self.private), partial(self._end_check, entries, now))
 
-    def _end_check(self, entries: Sequence[Entry], now: float, wrong: Sequence[int]) -> None:
-        for position in wrong:
+    def _end_check(self, entries: Sequence[Entry], now: float, wrong: Sequence[int] | None, _: OSError | None) -> None:
+        for position in wrong or ():
             self._drop(entries[position])
         for entry in entries:
             if entry.fresh_until != _OUTDATED:

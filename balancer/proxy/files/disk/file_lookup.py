@@ -1,4 +1,5 @@
-"""Finds the file for a path. All functions here block, so they run in threads.
+"""Finds the file for a path. The rules are the same with both kinds of disk (see `disks`). The event loop calls
+`Lookup.find_cached`. All other ways to a disk block, so they run in threads.
 
 Invariants:
 - Hidden names (`.git`, `.env`), links that lead out of the folder, and the source of PHP scripts are treated as if they
@@ -17,7 +18,8 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from balancer.proxy.files.disk import links
-from balancer.proxy.files.disk.disks import is_local
+from balancer.proxy.files.disk.disks import DISK, CachedDisk, Disk, Mount, Status, UncachedError
+from balancer.proxy.files.disk.known_tags import known_tag, remember_tag
 from balancer.proxy.files.disk.media_types import media_type
 from balancer.proxy.files.disk.precompressed import SUFFIXES
 from balancer.proxy.files.disk.private_files import COPY, PrivateFiles
@@ -28,7 +30,6 @@ from balancer.proxy.files.disk.stored_file import (
     entity_tag_of_large,
     is_older,
     keep_freed_memory,
-    read_all,
 )
 
 _SETTLED_NS: Final = 2_000_000_000
@@ -36,8 +37,7 @@ _SETTLED_NS: Final = 2_000_000_000
 file that is newer than this is therefore checked again later.
 """
 _ABSENT: Final = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP)
-# Without O_NONBLOCK, opening a named pipe would wait for its writer.
-_OPEN: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY
+_HASHED_IN_LOOP: Final = 128 * 1024  # hashing more bytes takes longer than the way through a thread
 _START: Final = 64 * 1024  # the charset of a large file is detected from this many bytes at its start
 _WELL_KNOWN: Final = b"/.well-known/"
 _CONTROLS: Final = re.compile(rb"[\x00-\x1f\x7f]")
@@ -57,15 +57,21 @@ class Nothing(Enum):
     BARE_FOLDER = auto()  # a folder without an index, and the path has no slash at its end
 
 
-class Found(NamedTuple):
+class Found:
     """A file, and its precompressed forms by content coding."""
 
-    file: StoredFile
-    media_type: bytes
-    compressed: dict[bytes, StoredFile]
+    __slots__ = ("compressed", "file", "media_type")
 
-    def all_files(self) -> Iterable[StoredFile]:
-        return (self.file, *self.compressed.values())
+    def __init__(self, file: StoredFile, media_type: bytes, compressed: dict[bytes, StoredFile]) -> None:
+        self.file = file
+        self.media_type = media_type
+        self.compressed = compressed
+
+    def add(self, form: StoredFile) -> None:
+        self.compressed[form.coding] = form
+
+    def all_files(self) -> list[StoredFile]:
+        return [self.file, *self.compressed.values()] if self.compressed else [self.file]
 
 
 class Script(NamedTuple):
@@ -78,46 +84,55 @@ class Script(NamedTuple):
 Result = Found | Script | Nothing
 
 
-class Look(NamedTuple):
+class Look:
     """The result of a lookup for one path.
 
     `covered` is a prefix of the path, and usually the whole path. `covered` and all paths below it have this same
     result. `problem` explains why a file is not sent, if the reason is not obvious.
     """
 
-    result: Result
-    facts: Sequence[Fact]
-    covered: bytes
-    problem: str = ""
+    __slots__ = ("covered", "facts", "problem", "result")
+
+    def __init__(self, result: Result, facts: Sequence[Fact], covered: bytes, problem: str = "") -> None:
+        self.result = result
+        self.facts = facts
+        self.covered = covered
+        self.problem = problem
+
+    def covering(self, covered: bytes | None) -> "Look":
+        return self if covered is None else Look(self.result, self.facts, covered, self.problem)
 
 
-def state(path: bytes, now_ns: int) -> tuple[int, ...] | None:
+def _state_at(disk: Disk, path: bytes, now_ns: int) -> tuple[int, ...] | None:
+    status = disk.stat(path)
+    return None if status is None else _state(status, now_ns)
+
+
+def _state(status: Status, now_ns: int) -> tuple[int, ...]:
     """Return the state of a file or folder. If two states are equal, nothing has changed."""
-    try:
-        status = os.stat(path)
-    except (OSError, ValueError):
-        return None
-    return _state(status, now_ns)
+    new_at = 0 if _is_settled(status, now_ns) else now_ns
+    return status.device, status.inode, status.size, status.modified_ns, status.changed_ns, new_at
 
 
-def _state(status: os.stat_result, now_ns: int) -> tuple[int, ...]:
-    settled = now_ns - status.st_ctime_ns >= _SETTLED_NS
-    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns, settled or now_ns
+def _is_settled(status: Status, now_ns: int) -> bool:
+    return now_ns - status.changed_ns >= _SETTLED_NS
 
 
-def without_private(look: Look, private: PrivateFiles) -> Look:
+def without_private(look: Look, private: PrivateFiles, disk: Disk = DISK) -> Look:
     """Return `look`, or the result for a missing file if the file that was found is one of `private`."""
-    if not isinstance(look.result, Found) or not _has_private(look.facts, private):
+    if not isinstance(look.result, Found) or not _has_private(disk, look.facts, private):
         return look
     for file in look.result.all_files():
         if file.descriptor >= 0:
-            os.close(file.descriptor)
+            disk.close(file.descriptor)
     return _refused(look.covered, look.facts[0][0], "it has settings, a secret or an access log of the balancer")
 
 
-def _has_private(facts: Sequence[Fact], private: PrivateFiles) -> bool:
-    states = ((path, each) for path, each in facts if isinstance(each, tuple))
-    return any(private.include(path, each[:2], is_new=each[-1] is not True) for path, each in states)
+def _has_private(disk: Disk, facts: Sequence[Fact], private: PrivateFiles) -> bool:
+    return any(
+        isinstance(state, tuple) and private.include(path, (state[0], state[1]), is_new=state[-1] != 0, disk=disk)
+        for path, state in facts
+    )
 
 
 def changed(looks: Iterable[Sequence[Fact]], private: PrivateFiles) -> Sequence[int]:
@@ -130,7 +145,7 @@ def changed(looks: Iterable[Sequence[Fact]], private: PrivateFiles) -> Sequence[
     for position, facts in enumerate(looks):
         for path, before in facts:
             if path not in states:
-                found = state(path, now_ns)
+                found = _state_at(DISK, path, now_ns)
                 states[path] = "private" if found is not None and found[:2] in inodes else found
             if states[path] != before:
                 wrong.append(position)
@@ -146,7 +161,7 @@ class Lookup:
     are sent, too. Precompressed copies are not used in this mode, because they may belong to another user.
     """
 
-    __slots__ = ("_by_owner", "_exact", "_extension", "_index", "_real_root", "_root", "_scripts")
+    __slots__ = ("_by_owner", "_exact", "_extension", "_index", "_mount", "_real_root", "_root", "_scripts")
 
     def __init__(
         self,
@@ -159,6 +174,7 @@ class Lookup:
         exact: bool = False,
     ) -> None:
         self._root = os.fsencode(os.path.abspath(root)).rstrip(b"/")
+        self._mount = Mount(self._root)
         self._index = [os.fsencode(name) for name in index if scripts or not _SOURCE.search(os.fsencode(name))]
         self._extension = os.fsencode(extension)
         self._scripts = scripts
@@ -174,83 +190,98 @@ class Lookup:
         """Return the result for `path`, which is normalised and decoded. An empty path is the folder itself, without a
         slash at the end. Raises OSError if the system cannot open more files, or if a disk fails.
         """
-        look = self._named(path)
+        self._mount.examine()
+        return self._find(DISK, path)
+
+    def find_cached(self, path: bytes, private: PrivateFiles) -> Look | None:
+        """Return what `find` and `without_private` would, or None if that needs a thread."""
+        disk = self._mount.cached_disk()
+        if disk is None:
+            return None
+        try:
+            look = without_private(self._find(disk, path), private, disk)
+            disk.keep_files()
+        except (UncachedError, OSError):
+            return None
+        finally:
+            disk.end()
+        return look
+
+    def _find(self, disk: Disk, path: bytes) -> Look:
+        look = self._named(disk, path)
         if not self._extension or path[-1:] in (b"", b"/") or not isinstance(look.result, Nothing):
             return look
-        page = self._named(path + self._extension)  # a page is preferred to a folder with the same name
+        page = self._named(disk, path + self._extension)  # a page is preferred to a folder with the same name
         if not isinstance(page.result, Nothing):
             return Look(page.result, (*look.facts, *page.facts), path)
         return Look(look.result, (*look.facts, *page.facts), path, look.problem or page.problem)
 
-    def _named(self, path: bytes) -> Look:
+    def _named(self, disk: Disk, path: bytes) -> Look:
         """Return the result for exactly this path, without adding the default extension."""
         hidden = not self._exact and _is_hidden(path)
         if (path and not path.startswith(b"/")) or hidden or _CONTROLS.search(path):
             return Look(Nothing.MISSING, (), path)
         if self._scripts and b".php" in path:
-            script = self._script(path)
+            script = self._script(disk, path)
             if script is not None:
                 return script
         whole = self._root + path or b"/"
         now_ns = time.time_ns()
         if not self._exact and _SOURCE.search(path):
             source = whole.rstrip(b"/")  # watch this path, so that the lookup is repeated if the script is created
-            return Look(Nothing.MISSING, [(source, state(source, now_ns))] if self._scripts else (), path)
+            return Look(Nothing.MISSING, [(source, _state_at(disk, source, now_ns))] if self._scripts else (), path)
+        descriptor = disk.open(whole)
+        if descriptor < 0:
+            return self._unopened(disk, path, -descriptor)
         try:
-            descriptor = os.open(whole, _OPEN)
-        except OSError as error:
-            return self._unopened(path, error)
-        try:
-            status = os.fstat(descriptor)
-            outside = self.outside(whole, status, descriptor)
+            status = disk.fstat(descriptor)
+            outside = self._leaves(disk, whole, status, descriptor)
             if outside:
                 return _refused(path, whole, outside)
             fact = whole, _state(status, now_ns)
-            if stat.S_ISDIR(status.st_mode):
-                return self._folder(path, fact)
-            if not stat.S_ISREG(status.st_mode):
-                return Look(Nothing.MISSING, (fact,), path)
-            file = _stored(descriptor, status)
+            if not stat.S_ISREG(status.mode):
+                is_folder = stat.S_ISDIR(status.mode)
+                return self._folder(disk, path, fact) if is_folder else Look(Nothing.MISSING, (fact,), path)
+            file = _stored(disk, descriptor, status, now_ns)
+            found = Found(file, _media_type(disk, path, file, status), {})
             if file.descriptor >= 0:
                 descriptor = -1  # the descriptor stays open
         finally:
             if descriptor >= 0:
-                os.close(descriptor)
-        if self._exact:
-            return Look(Found(file, _media_type(path, file), {}), (fact,), path)
-        return self._with_compressed(path, file, fact, now_ns)
+                disk.close(descriptor)
+        return Look(found, (fact,), path) if self._exact else self._with_compressed(disk, path, found, fact, now_ns)
 
-    def _unopened(self, path: bytes, error: OSError) -> Look:
-        if error.errno in (errno.EACCES, errno.EPERM):
-            fact = self._root + path, state(self._root + path, time.time_ns())
-            return Look(Nothing.FORBIDDEN, (fact,), path, error.strerror or "")
-        if error.errno not in _ABSENT:
-            raise error
-        covered = self._absent(path)
-        if not self._exact and covered.count(b"/") <= 1 and not os.path.isdir(self.root):
+    def _unopened(self, disk: Disk, path: bytes, error: int) -> Look:
+        if error in (errno.EACCES, errno.EPERM):
+            fact = self._root + path, _state_at(disk, self._root + path, time.time_ns())
+            return Look(Nothing.FORBIDDEN, (fact,), path, os.strerror(error))
+        if error not in _ABSENT:
+            raise OSError(error, os.strerror(error), self._root + path)
+        covered = self._absent(disk, path)
+        if not self._exact and covered.count(b"/") <= 1 and disk.stat(self._root + b"/") is None:
             # This result never counts as fresh, so the problem is logged for as long as it lasts.
             return _refused(covered, self.root, f"the folder {os.fsdecode(self.root)} (`root`) does not exist")
         return Look(Nothing.MISSING, [(self._root + covered, None)], covered)
 
-    def _absent(self, path: bytes) -> bytes:
+    def _absent(self, disk: Disk, path: bytes) -> bytes:
         """Return the shortest beginning of `path` that does not exist."""
         end = path.find(b"/", 1)
         while end > 0:
-            try:
-                os.stat(self._root + path[:end])
-            except OSError:
+            if disk.stat(self._root + path[:end]) is None:
                 return path[:end]
             end = path.find(b"/", end + 1)
         return path
 
     def refusal(self, path: bytes) -> str:
         """Return why the links in `path` are not followed, or "" if they are."""
-        try:
-            return self.outside(self._root + path, os.stat(self._root + path))
-        except OSError:  # the link leads nowhere
-            return ""
+        status = DISK.stat(self._root + path)
+        return "" if status is None else self.outside(self._root + path, status)
 
-    def outside(self, path: bytes, status: os.stat_result, descriptor: int = -1) -> str:
+    def _leaves(self, disk: Disk, path: bytes, status: Status, descriptor: int = -1) -> str:
+        """Like `outside`. A CachedDisk reaches nothing outside of the folder."""
+        return "" if isinstance(disk, CachedDisk) else self.outside(path, status, descriptor)
+
+    def outside(self, path: bytes, status: Status, descriptor: int = -1) -> str:
         """Follow all links in `path`, which leads to a file with this `status`.
 
         Return "" if the links stay in the folder, or are allowed to leave it. Otherwise return the reason why the file
@@ -278,72 +309,76 @@ class Lookup:
         )
         return f"{outside}; {advice}"
 
-    def _folder(self, path: bytes, fact: Fact) -> Look:
+    def _folder(self, disk: Disk, path: bytes, fact: Fact) -> Look:
         """Return the index of a folder. Without a slash at the end of `path`, only find out whether an index exists."""
         base = path if path.endswith(b"/") else path + b"/"
         facts, problem = [fact], ""
         for name in self._index:
-            if base is not path:
-                if _file_status(self._root + base + name) is not None:
+            if base != path:
+                if _file_status(disk, self._root + base + name) is not None:
                     return Look(Nothing.FOLDER, (fact,), path)
                 continue
-            look = self._named(base + name)
+            look = self._named(disk, base + name)
             if not isinstance(look.result, Nothing):
                 return Look(look.result, (fact, *look.facts), path)
             if look.problem:
                 facts += look.facts
                 problem = problem or look.problem
-        return Look(Nothing.FORBIDDEN if base is path else Nothing.BARE_FOLDER, facts, path, problem)
+        return Look(Nothing.FORBIDDEN if base == path else Nothing.BARE_FOLDER, facts, path, problem)
 
-    def _script(self, path: bytes) -> Look | None:
+    def _script(self, disk: Disk, path: bytes) -> Look | None:
         """Return the script in `path`. More segments may follow the script, as in `/index.php/news/7`."""
         end = 0
         while (at := path.find(b".php", end)) >= 0:
             end = at + len(b".php")
             whole = self._root + path[:end]
-            status = _file_status(whole) if path[end : end + 1] in (b"", b"/") else None
+            status = _file_status(disk, whole) if path[end : end + 1] in (b"", b"/") else None
             if status is not None:
-                outside = self.outside(whole, status)
+                outside = self._leaves(disk, whole, status)
                 if outside:
                     return _refused(path, whole, outside)
-                return Look(Script(path[:end], path[end:]), [(whole, state(whole, time.time_ns()))], path)
+                return Look(Script(path[:end], path[end:]), [(whole, _state_at(disk, whole, time.time_ns()))], path)
         return None
 
-    def _with_compressed(self, path: bytes, file: StoredFile, fact: Fact, now_ns: int) -> Look:
+    def _with_compressed(self, disk: Disk, path: bytes, found: Found, fact: Fact, now_ns: int) -> Look:
+        """Add the precompressed forms to `found`."""
         whole = self._root + path
         folder = whole.rpartition(b"/")[0] or b"/"
-        facts = [fact, (folder, state(folder, now_ns))]  # a folder changes when a name in it appears or disappears
-        compressed, problem = {}, ""
+        # A folder changes when a name in it appears or disappears.
+        facts = [fact, (folder, _state_at(disk, folder, now_ns))]
+        problem = ""
         for coding, suffix in SUFFIXES.items():
             try:
-                found = self._compressed(whole + suffix, coding, now_ns)
+                compressed = self._compressed(disk, whole + suffix, coding, now_ns)
             except OSError:
                 continue
-            if found is None:
+            if compressed is None:
                 continue
-            form, form_fact = found
+            form, form_fact = compressed
             facts.append(form_fact)
-            if not is_older(form, file):
-                compressed[coding] = form
+            if not is_older(form, found.file):
+                found.add(form)
                 continue
             problem = f"{os.fsdecode(path + suffix)} is older than this file, so it is not sent in its place"
             if form.descriptor >= 0:
-                os.close(form.descriptor)
-        return Look(Found(file, _media_type(path, file), compressed), facts, path, problem)
+                disk.close(form.descriptor)
+        return Look(found, facts, path, problem)
 
-    def _compressed(self, whole: bytes, coding: bytes, now_ns: int) -> tuple[StoredFile, Fact] | None:
-        descriptor = os.open(whole, _OPEN)
+    def _compressed(self, disk: Disk, whole: bytes, coding: bytes, now_ns: int) -> tuple[StoredFile, Fact] | None:
+        descriptor = disk.open(whole)
+        if descriptor < 0:
+            return None
         try:
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode) or self.outside(whole, status, descriptor):
+            status = disk.fstat(descriptor)
+            if not stat.S_ISREG(status.mode) or self._leaves(disk, whole, status, descriptor):
                 return None
-            file = _stored(descriptor, status, coding)
+            file = _stored(disk, descriptor, status, now_ns, coding)
             if file.descriptor >= 0:
                 descriptor = -1  # the descriptor stays open
             return file, (whole, _state(status, now_ns))
         finally:
             if descriptor >= 0:
-                os.close(descriptor)
+                disk.close(descriptor)
 
 
 def _refused(path: bytes, whole: bytes, problem: str) -> Look:
@@ -364,29 +399,31 @@ def _is_hidden(path: bytes) -> bool:
     return b"/." in (path[len(_WELL_KNOWN) - 1 :] if path.startswith(_WELL_KNOWN) else path)
 
 
-def _file_status(path: bytes) -> os.stat_result | None:
-    try:
-        status = os.stat(path)
-    except (OSError, ValueError):
-        return None
-    return status if stat.S_ISREG(status.st_mode) else None
+def _file_status(disk: Disk, path: bytes) -> Status | None:
+    status = disk.stat(path)
+    return status if status is not None and stat.S_ISREG(status.mode) else None
 
 
-def _media_type(path: bytes, file: StoredFile) -> bytes:
+def _media_type(disk: Disk, path: bytes, file: StoredFile, status: Status) -> bytes:
     if file.content is not None:
         return media_type(path, file.content)
-    return media_type(path, os.pread(file.descriptor, _START, 0), is_whole=False)
+    return media_type(path, disk.read(file.descriptor, status, min(_START, status.size)), is_whole=False)
 
 
-def _stored(descriptor: int, status: os.stat_result, coding: bytes = b"") -> StoredFile:
+def _stored(disk: Disk, descriptor: int, status: Status, now_ns: int, coding: bytes = b"") -> StoredFile:
     """Read a small file, or keep the descriptor of a large one."""
-    modified = status.st_mtime_ns
-    reliable = abs(status.st_ctime_ns - status.st_mtime_ns) < _SETTLED_NS
-    if status.st_size > IN_MEMORY_MAX:
-        keep_freed_memory()
-        etag = entity_tag_of_large(descriptor, status.st_size, modified // 10**9)
-        return StoredFile(
-            status.st_size, modified, etag, reliable, coding, descriptor=descriptor, is_local=is_local(descriptor)
-        )
-    content = read_all(descriptor, status.st_size)
-    return StoredFile(len(content), modified, entity_tag(content), reliable, coding, content)
+    size, modified = status.size, status.modified_ns
+    reliable = abs(status.changed_ns - modified) < _SETTLED_NS
+    # Only a local file system is sure to give each version another ctime.
+    etag = known_tag(status) if isinstance(disk, CachedDisk) else None
+    if etag is None and size > _HASHED_IN_LOOP:
+        disk.require_thread()
+    content = disk.read(descriptor, status, size) if size <= IN_MEMORY_MAX else None
+    if etag is None:
+        etag = entity_tag_of_large(descriptor, size, modified // 10**9) if content is None else entity_tag(content)
+        if _is_settled(status, now_ns):
+            remember_tag(status, etag)
+    if content is not None:
+        return StoredFile(len(content), modified, etag, reliable, coding, content)
+    keep_freed_memory()
+    return StoredFile(size, modified, etag, reliable, coding, descriptor=descriptor, is_local=disk.is_local(descriptor))

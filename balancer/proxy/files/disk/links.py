@@ -14,6 +14,8 @@ import os
 import stat
 from typing import Final
 
+from balancer.proxy.files.disk.disks import Status
+
 _PLACE: Final = os.O_PATH | os.O_CLOEXEC
 _ROOT: Final = 0
 _UNKNOWN: Final = 65534
@@ -25,7 +27,7 @@ class _RefusedLinkError(Exception):
     """The message names the link and the owners."""
 
 
-def refused(root: bytes, path: bytes, target: os.stat_result) -> str:
+def refused(root: bytes, path: bytes, target: Status) -> str:
     """Follow the links in `path`, which is below the folder `root` and leads to `target`. Return "" if all of them may
     be followed, and otherwise the reason. This function blocks.
     """
@@ -41,7 +43,7 @@ def refused(root: bytes, path: bytes, target: os.stat_result) -> str:
         return str(error)
     except OSError as error:
         return f"its links cannot be followed: {error.strerror}"
-    return "" if os.path.samestat(status, target) else "its links have just changed"
+    return "" if (status.st_dev, status.st_ino) == (target.device, target.inode) else "its links have just changed"
 
 
 def _reach(folder: int, path: bytes, links: list[bytes]) -> int:

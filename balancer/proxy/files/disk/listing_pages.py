@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from balancer.clock import http_date
+from balancer.proxy.files.disk.disks import status_of
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, is_withheld
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX, StoredFile, entity_tag
@@ -107,7 +108,7 @@ class Pages:
         try:
             status = os.fstat(folder)
             is_private = (status.st_dev, status.st_ino) in private.inodes(renew=True)
-            if is_private or is_withheld(wanted.path) or self._lookup.outside(whole, status, folder):
+            if is_private or is_withheld(wanted.path) or self._lookup.outside(whole, status_of(status), folder):
                 return Look(Nothing.MISSING, facts, b"")
             content = _content(self._items(folder, wanted.path, private), wanted)
         finally:
@@ -147,7 +148,7 @@ class Pages:
                 target = os.open(name, os.O_PATH | os.O_CLOEXEC, dir_fd=folder)
                 try:
                     status = os.fstat(target)
-                    if self._lookup.outside(whole, status, target):
+                    if self._lookup.outside(whole, status_of(status), target):
                         return None
                 finally:
                     os.close(target)

@@ -125,6 +125,7 @@ _CHARSET: Final = re.compile(
     rb"""<meta\s[^>]*?charset\s*=\s*["']?\s*([^\s"'/>;]+)|<\?xml\s[^>]*?encoding\s*=\s*["']([^"']+)""", re.IGNORECASE
 )
 _CHARSET_WITHIN: Final = 1024  # browsers search only this many first bytes of a page for its charset
+_UTF_8_BYTES: Final = _UTF_8.encode("ascii")
 _UTF_8_NAMES: Final = (b"utf-8", b"utf8")
 
 
@@ -132,7 +133,7 @@ def media_type(path: bytes, start: bytes = b"", *, is_whole: bool = True) -> byt
     """Return the Content-Type of a file. `start` is the beginning of its content, or all of it with `is_whole`."""
     stem, dot, extension = path.rpartition(b"/")[2].rpartition(b".")
     found = _BY_EXTENSION.get(extension.lower(), UNKNOWN) if dot and stem else UNKNOWN
-    bare = found.removesuffix(_UTF_8.encode("ascii"))
+    bare = found.removesuffix(_UTF_8_BYTES)
     return found if bare == found or _is_utf_8(start, is_whole=is_whole) else bare
 
 

@@ -3,7 +3,7 @@
 A file is recognised by its inode. So it does not matter by which name a client asks for it, and whether links lead to
 it. The usual copies beside such a file, such as `balancer.yaml~` and `site.key.bak`, are not sent either.
 
-The methods of this module block, so they run in threads.
+The methods of this module block, unless they get a CachedDisk.
 """
 
 import glob
@@ -13,6 +13,8 @@ import stat
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final
+
+from balancer.proxy.files.disk.disks import DISK, Disk
 
 _RENEWED_AFTER: Final = 1.0  # seconds
 _PATHS_PER_SECOND: Final = 500  # checking this many paths takes 0.3 % of a core; longer lists are checked less often
@@ -35,30 +37,28 @@ class PrivateFiles:
         self._inodes: frozenset[Inode] = frozenset()
         self._renewed = float("-inf")
 
-    def inodes(self, *, renew: bool = False) -> frozenset[Inode]:
+    def inodes(self, *, renew: bool = False, disk: Disk = DISK) -> frozenset[Inode]:
         """Return the inodes of the files. Programs may replace the files, so they are searched again after a while, or
         if `renew` is set.
         """
         now = time.monotonic()
         if renew or now - self._renewed >= max(_RENEWED_AFTER, len(self.paths) / _PATHS_PER_SECOND):
+            disk.require_thread()
             self._inodes = frozenset(inode for path in self.paths for each in matching(path) for inode in _inodes(each))
             self._renewed = now
         return self._inodes
 
-    def include(self, path: bytes, file: Inode, *, is_new: bool) -> bool:
+    def include(self, path: bytes, file: Inode, *, is_new: bool, disk: Disk = DISK) -> bool:
         """Whether the open file at `path` is a private file, or a copy of one.
 
         `is_new` means that the file changed less than two seconds ago, so it may have just replaced a private file.
         """
-        return bool(self.paths) and (file in self.inodes(renew=is_new) or self._is_copy(path))
+        return bool(self.paths) and (file in self.inodes(renew=is_new, disk=disk) or self._is_copy(disk, path))
 
-    def _is_copy(self, path: bytes) -> bool:
-        original = _COPIED.sub(b"", path)
-        try:
-            status = os.stat(original) if original != path else None
-        except OSError:
-            return False
-        return status is not None and (status.st_dev, status.st_ino) in self._inodes
+    def _is_copy(self, disk: Disk, path: bytes) -> bool:
+        ending = _COPIED.search(path, path.rfind(b"/") + 1)
+        original = None if ending is None else disk.stat(path[: ending.start()])
+        return original is not None and (original.device, original.inode) in self._inodes
 
 
 def matching(path: str) -> Sequence[str]:

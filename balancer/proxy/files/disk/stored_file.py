@@ -59,7 +59,12 @@ class StoredFile:
         self.modified = self.modified_ns // 10**9
         # Do not send an implausibly old date, because browsers would then cache the file for years without validation.
         is_possible = self.reliable or self.modified > _FIRST_DATE
-        self.date_line = b"\r\nLast-Modified: " + http_date(self.modified) if is_possible else b""
+        self.date_line = _date_line(self.modified) if is_possible else b""
+
+
+@functools.lru_cache(maxsize=256)  # a deploy writes many files in the same second
+def _date_line(second: int) -> bytes:
+    return b"\r\nLast-Modified: " + http_date(second)
 
 
 def is_older(one: StoredFile, other: StoredFile) -> bool:

@@ -1,4 +1,4 @@
-"""The threads in which a worker reads files. The event loop itself never touches a disk.
+"""The threads in which a worker reads files. The event loop itself uses only what the kernel has cached.
 
 With `concurrent.futures`, each switch between threads would cost twice as much CPU time.
 """

@@ -1,6 +1,8 @@
 """Where a folder sends requests that files do not answer: to PHP, to the pool, or nowhere."""
 
 import asyncio
+import errno
+import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
@@ -12,9 +14,12 @@ import pytest
 from balancer.clock import monotonic
 from balancer.config.model import FilesAction, ListenerLimits, Rewrite
 from balancer.protocols.http1.request import parse_request_head
+from balancer.proxy.files.disk.disks import Disk
 from balancer.proxy.files.disk.file_cache import FileCache
+from balancer.proxy.files.disk.threads import THREADS_MAX
 from balancer.proxy.files.folder import Folder
 from balancer.routing.rewrite import rewrite_target
+from tests.support.running.kernel_cache import KERNEL_CACHE, found_without_thread
 
 PHP: Any = "php"
 APP: Any = "app"
@@ -157,3 +162,36 @@ async def test_an_unreadable_file_is_answered_with_an_error(root: Path, monkeypa
 
     monkeypatch.setattr("os.open", fail)
     assert await served(root, "GET /page.html") == "500"
+
+
+@KERNEL_CACHE
+async def test_cached_files_are_served_while_all_threads_wait_for_a_disk(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, files = Folder(FilesAction(root=str(root)), None, None), FileCache(asyncio.get_running_loop())
+    found_without_thread(folder._lookup, b"/page.html")
+    answers = threading.Event()
+
+    def hang(*_: object) -> int:
+        assert threading.current_thread() is not threading.main_thread()
+        answers.wait()
+        return -errno.ENOENT
+
+    def ask(target: str) -> "asyncio.Future[str]":
+        exchange = Exchange("GET", target)
+        exchange.server.files = files
+        folder.begin(exchange)  # type: ignore[arg-type]
+        return exchange.done
+
+    monkeypatch.setattr(Disk, "open", hang)
+    async with asyncio.timeout(20):
+        try:
+            cold = [ask(f"/cold{number}") for number in range(THREADS_MAX + 1)]
+            await asyncio.sleep(0)
+            while not (page := ask("/page.html")).done():  # the kernel may decline at any time
+                await asyncio.sleep(0.01)
+            assert page.result() == "page.html"
+            assert not any(each.done() for each in cold)
+        finally:
+            answers.set()
+        assert set(await asyncio.gather(*cold)) == {"404"}

@@ -219,3 +219,22 @@ async def test_all_waiting_requests_get_the_error_of_a_failing_disk(tmp_path: Pa
     results = await asyncio.gather(*loads, return_exceptions=True)
     assert all(isinstance(result, OSError) for result in results)
     assert not folder.entries
+
+
+@pytest.mark.parametrize(
+    ("size", "requests"),
+    [(1, module.ADMITTED_ONE_IN), (stored_file.JOINED_MAX + 1, 1), (stored_file.IN_MEMORY_MAX + 1, 1)],
+)
+async def test_a_full_cache_admits_popular_files_and_those_that_clients_share(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, requests: int
+) -> None:
+    monkeypatch.setattr(module, "ENTRIES_MAX", 1)
+    (tmp_path / "a").write_bytes(bytes(size))
+    folder = Folder(tmp_path)
+    folder.cache.offer(folder.entries, b"/none", folder.find(b"/none"), monotonic())
+    for _ in range(requests):
+        assert list(folder.entries) == [b"/none"]
+        assert isinstance(folder.cache.offer(folder.entries, b"/a", folder.find(b"/a"), monotonic()).result, Found)
+    assert list(folder.entries) == [b"/a"]
+    await folder.load(b"/none")
+    await until(lambda: not is_open(tmp_path / "a"))

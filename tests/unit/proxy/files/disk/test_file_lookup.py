@@ -11,8 +11,27 @@ from balancer.proxy.files.disk import file_lookup as module
 from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import HASHED_MAX, IN_MEMORY_MAX
+from tests.support.running.kernel_cache import KERNEL_CACHE, close, described
 from tests.support.running.rows import failing
 from tests.support.running.users import KNOWN_OWNER
+
+
+@pytest.fixture(autouse=True, params=["thread", pytest.param("kernel", marks=KERNEL_CACHE)])
+def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With "kernel", tests get the result of the event loop if it has one. test_disks.py says when it must."""
+    in_thread = Lookup.find
+
+    def again_from_cache(lookup: Lookup, path: bytes) -> Look:
+        first, second = in_thread(lookup, path), lookup.find_cached(path, PrivateFiles())
+        if second is None:
+            return first
+        close(first)
+        assert described(second) == described(first)
+        return second
+
+    if request.param == "kernel":
+        monkeypatch.setattr("balancer.proxy.files.disk.disks._is_atime_due", lambda _: False)
+        monkeypatch.setattr(Lookup, "find", again_from_cache)
 
 
 @pytest.fixture

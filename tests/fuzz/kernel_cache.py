@@ -1,0 +1,68 @@
+"""`python -m tests.fuzz.kernel_cache`: call the extension for cached files with random paths and sizes.
+
+It may always decline. What it returns must agree with ordinary system calls, and lie in the folder.
+"""
+
+import errno
+import os
+import sys
+import tempfile
+from pathlib import Path
+from random import Random
+
+from balancer.proxy.files.disk import _kernel_cache as kernel
+from tests.fuzz.numbered import Campaign
+
+PIECES = (b"/file", b"/file", b"/in", b"/out", b"/sub", b"/sub/..", b"/", b"/.", b"x", b"/\xff", b"/" + b"n" * 5000)
+
+
+def judge(seed: int, number: int) -> str:
+    rng = Random(f"{seed}:{number}")
+    with tempfile.TemporaryDirectory() as parent:
+        site = Path(parent, "site").resolve()
+        (site / "sub").mkdir(parents=True)
+        (site / "file").write_bytes(rng.randbytes(rng.choice((0, 1, 4096, 70_000))))
+        os.utime(site / "file", (1, rng.choice((-1, 1, 10**9, 10**10))))
+        site.with_name("sitex").touch()
+        for name, target in (("in", "file"), ("out", "../sitex")):
+            (site / name).symlink_to(target)
+            os.utime(site / name, (2**31 - 1, 1), follow_symlinks=False)  # no access time is due
+        root, status = bytes(site), site.stat()
+        assert kernel.open_root(root, status.st_dev, status.st_ino + 1) < 0
+        folder = kernel.open_root(root, status.st_dev, status.st_ino)
+        if folder < 0:
+            return "declined"
+        try:
+            kernel.is_local(folder)
+            path = rng.choice((root, root, root, root[:-1])) + b"".join(rng.choices(PIECES, k=rng.randrange(3)))
+            return _open(rng, folder, root, path)
+        finally:
+            os.close(folder)
+
+
+def _open(rng: Random, folder: int, root: bytes, path: bytes) -> str:
+    exists = os.path.exists(path)
+    descriptor = kernel.open_below(folder, root, path, os.O_RDONLY)
+    if descriptor < 0:
+        assert not (exists and descriptor == -errno.ENOENT)
+        assert kernel.fstat(descriptor) is None
+        return errno.errorcode[-descriptor]
+    try:
+        assert (os.path.realpath(path) + b"/").startswith(root + b"/")
+        real = os.stat(path)
+        times = real.st_atime_ns, real.st_mtime_ns, real.st_ctime_ns
+        assert kernel.fstat(descriptor) in (None, (real.st_mode, real.st_dev, real.st_ino, real.st_size, *times))
+        size = rng.choice((real.st_size, rng.randint(0, real.st_size)))
+        assert kernel.read_cached(descriptor, real.st_size + 1, real.st_ctime_ns) is None
+        assert kernel.read_cached(descriptor, size, real.st_ctime_ns - 1) is None
+        content = kernel.read_cached(descriptor, size, real.st_ctime_ns)
+        assert not content or content == os.pread(descriptor, size, 0)
+        return "read" if content else "opened"
+    finally:
+        os.close(descriptor)
+
+
+CAMPAIGN = Campaign("tests.fuzz.kernel_cache", judge)
+
+if __name__ == "__main__":
+    sys.exit(CAMPAIGN.main(__doc__))
