@@ -42,7 +42,7 @@ proxy/downstream: client_connection client_connections client_handshake connecti
        handshakes http2_connection http2_ending http2_stream listeners protocol_choice request_turns tcp_connection
        tcp_exchange unread_responses
 proxy/udp: choice plan port session session_report udp_attempt
-proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files
+proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files stubs
 proxy/files: file_responses file_stream folder
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
 proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel

@@ -115,10 +115,13 @@ def warm_up(port: int) -> None:
     """Ask once for each of the many files. The first read writes an access time, and the kernel learns which
     precompressed copies do not exist. A short run would measure little else.
     """
-    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-        for number in range(MANY):
-            connection.request("GET", f"/many/{number % 100}/{number}.html")
-            connection.getresponse().read()
+    with ExitStack() as stack:
+        clients = [stack.enter_context(closing(HTTPConnection("127.0.0.1", port, timeout=60))) for _ in range(100)]
+        for first in range(0, MANY, len(clients)):
+            for folder, client in enumerate(clients):
+                client.request("GET", f"/many/{folder}/{first + folder}.html")
+            for client in clients:
+                client.getresponse().read()
 
 
 def measure(pid: int, port: int, path: str, folder: Path, seconds: float) -> float:

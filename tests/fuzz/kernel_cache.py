@@ -9,6 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from balancer.proxy.files.disk import _kernel_cache as kernel
 from tests.fuzz.numbered import Campaign
@@ -35,9 +36,21 @@ def judge(seed: int, number: int) -> str:
         try:
             kernel.is_local(folder)
             path = rng.choice((root, root, root, root[:-1])) + b"".join(rng.choices(PIECES, k=rng.randrange(3)))
+            _read_unchanged(rng, site, path[len(root) + 1 :])
             return _open(rng, folder, root, path)
         finally:
             os.close(folder)
+
+
+def _read_unchanged(rng: Random, site: Path, path: bytes) -> None:
+    file, folder = (site / "file").stat(), site.stat()
+    values = [file.st_dev, file.st_size, file.st_ino, file.st_ctime_ns, folder.st_ino, folder.st_ctime_ns]
+    version: Any = tuple(values)
+    assert kernel.read_unchanged(bytes(site), path, version, -1) in (None, (site / "file").read_bytes())
+    assert kernel.read_unchanged(bytes(site), b"n" * rng.randint(4094, 4097) + b"/file", version, -1) is None
+    values[rng.randrange(len(values))] += 1
+    version = tuple(values)
+    assert kernel.read_unchanged(bytes(site), path, version, -1) is None
 
 
 def _open(rng: Random, folder: int, root: bytes, path: bytes) -> str:
@@ -50,12 +63,13 @@ def _open(rng: Random, folder: int, root: bytes, path: bytes) -> str:
     try:
         assert (os.path.realpath(path) + b"/").startswith(root + b"/")
         real = os.stat(path)
-        times = real.st_atime_ns, real.st_mtime_ns, real.st_ctime_ns
+        times = real.st_mtime_ns, real.st_ctime_ns
         assert kernel.fstat(descriptor) in (None, (real.st_mode, real.st_dev, real.st_ino, real.st_size, *times))
         size = rng.choice((real.st_size, rng.randint(0, real.st_size)))
-        assert kernel.read_cached(descriptor, real.st_size + 1, real.st_ctime_ns) is None
-        assert kernel.read_cached(descriptor, size, real.st_ctime_ns - 1) is None
-        content = kernel.read_cached(descriptor, size, real.st_ctime_ns)
+        version = real.st_ino, real.st_ctime_ns
+        assert kernel.read_cached(descriptor, version, real.st_size + 1, -1) is None
+        assert kernel.read_cached(descriptor, (real.st_ino, real.st_ctime_ns - 1), size, -1) is None
+        content = kernel.read_cached(descriptor, version, size, rng.choice((-1, -1, 86_399)))
         assert not content or content == os.pread(descriptor, size, 0)
         return "read" if content else "opened"
     finally:

@@ -44,16 +44,13 @@ class Refusal(NamedTuple):
 class ReadyFile:
     """A complete response with status 200. It is sent many times, only with different dates."""
 
-    __slots__ = ("_after_date", "_before_date", "rest")
+    __slots__ = ("_after_date", "before_date", "rest")
 
     outcome: ClassVar[Outcome] = COMPLETED
     status: ClassVar[int] = 200
 
-    def __init__(self, found: Found, file: StoredFile, edit: "Edit | None") -> None:
-        """`edit` are the header changes of the route."""
-        lines = _lines(found, file)
-        self._before_date = STATUS_LINE[200] + (lines if edit is None else edit(lines))[2:] + b"\r\nDate: "
-        content = file.content or b""
+    def __init__(self, before_date: bytes, content: bytes) -> None:
+        self.before_date = before_date
         joined = len(content) <= JOINED_MAX
         self._after_date = b"\r\n\r\n" + content if joined else b"\r\n\r\n"
         self.rest = b"" if joined else content
@@ -62,7 +59,7 @@ class ReadyFile:
         """Return the response as it is sent. `head` means that the request has the method HEAD."""
         if close:
             date += b"\r\nConnection: close"
-        return b"".join((self._before_date, date, b"\r\n\r\n" if head else self._after_date))
+        return b"".join((self.before_date, date, b"\r\n\r\n" if head else self._after_date))
 
 
 class ReadyForms:
@@ -77,16 +74,27 @@ class ReadyForms:
     def __init__(self, found: Found, edit: "Edit | None", *, varies: bool, is_filtered: bool) -> None:
         self._found = found
         self._replies = {
-            file.coding: ReadyFile(found, file, edit)
+            file.coding: ReadyFile(_before_date(found, file, edit), file.content)
             for file in found.all_files()
             if file.content is not None and not varies and (file.coding or not is_filtered)
         }
 
     def reply(self, head: RequestHead) -> ReadyFile | None:
         """Return the response to a request, or None if no ready response fits."""
-        if head.method not in READING or not head.minor or _SELECTS.search(head.raw) is not None:
+        if not takes_ready(head):
             return None
         return self._replies.get(form_for(head, self._found).coding if self._found.compressed else b"")
+
+
+def takes_ready(head: RequestHead) -> bool:
+    """Whether a request asks for a whole file, without conditions."""
+    return head.method in READING and head.minor > 0 and _SELECTS.search(head.raw) is None
+
+
+def _before_date(found: Found, file: StoredFile, edit: "Edit | None") -> bytes:
+    """`edit` are the header changes of the route."""
+    lines = _lines(found, file)
+    return STATUS_LINE[200] + (lines if edit is None else edit(lines))[2:] + b"\r\nDate: "
 
 
 def form_for(head: RequestHead, found: Found) -> StoredFile:

@@ -13,7 +13,7 @@ from balancer.config.model import FilesAction
 from balancer.protocols.http1.target import normalise_path, split_query
 from balancer.proxy.files.disk.file_cache import Entries, Entry
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, Script
-from balancer.proxy.files.file_responses import READING, ReadyForms, Refusal, respond
+from balancer.proxy.files.file_responses import READING, ReadyFile, ReadyForms, Refusal, respond, takes_ready
 from balancer.proxy.files.file_stream import FileStream
 from balancer.proxy.files.folder_listing import FolderListing
 from balancer.proxy.upstream.request import ScriptFile
@@ -93,6 +93,8 @@ class Folder:
                 exchange.reply_at_once(reply)
                 return
         path = head.path_with_parameters
+        if path not in self._entries and self._send_stub(exchange, path):
+            return
         entry = exchange.server.files.get(self._entries, path, exchange.started)
         if entry is not None:
             self._answer(exchange, entry)
@@ -100,6 +102,16 @@ class Folder:
             self._answer(exchange, Entry(self._entries, path, Look(Nothing.MISSING, (), path), exchange.started))
         else:
             self._search(exchange, path, _name(exchange, path))
+
+    def _send_stub(self, exchange: "Exchange", path: bytes) -> bool:
+        """Answer without a lookup, if the file has a stub."""
+        files = exchange.server.files
+        if not files.passes_over() or exchange.edits is not exchange.route or not takes_ready(exchange.head):
+            return False
+        parts = files.stubs.read(self._lookup.mount, path, files.private)
+        if parts is not None:
+            exchange.reply_at_once(ReadyFile(parts[0], parts[1]))
+        return parts is not None
 
     def _search(self, exchange: "Exchange", key: bytes, name: bytes) -> None:
         """Look for the file `name`, and answer the request."""
@@ -196,7 +208,8 @@ class Folder:
 
     def _send(self, exchange: "Exchange", entry: Entry, found: Found) -> None:
         head = exchange.head
-        if entry.ready is None:
+        is_first = entry.ready is None
+        if is_first:
             route = exchange.route
             assert route is not None
             varies, is_filtered = route.varying is not None, route.filter is not None
@@ -204,6 +217,8 @@ class Folder:
         # `begin` did not find this entry, because the target has a query or escapes.
         reply = entry.ready.reply(head) if exchange.edits is exchange.route else None
         if reply is not None:
+            if is_first and entry.key != FALLBACK:
+                exchange.server.files.stubs.add(self._lookup.mount, entry.key, entry.facts, reply.before_date)
             exchange.reply_at_once(reply)
             return
         response = respond(head, found, exchange.server.rng)

@@ -17,28 +17,38 @@
 #include <sys/sysmacros.h>
 #include <sys/uio.h>
 #include <sys/vfs.h>
+#include <time.h>
 #include <unistd.h>
 
 #ifndef RESOLVE_CACHED /* headers before Linux 5.12 */
 #define RESOLVE_CACHED 0x20
 #endif
+#define BELOW (RESOLVE_BENEATH | RESOLVE_NO_XDEV)
+
+struct version {
+    unsigned long long inode;
+    long long changed; /* the ctime in nanoseconds */
+};
 
 static int open_cached(int folder, const char *path, int flags, unsigned resolve) {
     struct open_how how = {.flags = (unsigned)flags | O_CLOEXEC, .resolve = resolve | RESOLVE_CACHED};
     return (int)syscall(SYS_openat2, folder, path, &how, sizeof how);
 }
 
+/* A path may lead to a network by now. O_PATH and AT_STATX_DONT_SYNC keep its server from being asked. */
+static bool is_inode(int place, unsigned long long device, unsigned long long inode, struct statx *status) {
+    return statx(place, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO | STATX_CTIME, status) == 0 &&
+           status->stx_ino == inode && makedev(status->stx_dev_major, status->stx_dev_minor) == device;
+}
+
 static PyObject *open_root(PyObject *Py_UNUSED(module), PyObject *args) {
     const char *path;
     unsigned long long device, inode;
     if (!PyArg_ParseTuple(args, "yKK", &path, &device, &inode)) return NULL;
-    /* The path may lead to a network by now. O_PATH and AT_STATX_DONT_SYNC keep its server from being asked. */
     int root = open_cached(AT_FDCWD, path, O_PATH | O_DIRECTORY, 0);
     if (root < 0) return PyLong_FromLong(-errno);
     struct statx status;
-    if (statx(root, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO, &status) == 0 && status.stx_ino == inode &&
-        makedev(status.stx_dev_major, status.stx_dev_minor) == device)
-        return PyLong_FromLong(root);
+    if (is_inode(root, device, inode, &status)) return PyLong_FromLong(root);
     close(root);
     return PyLong_FromLong(-ESTALE);
 }
@@ -50,7 +60,7 @@ static PyObject *open_below(PyObject *Py_UNUSED(module), PyObject *args) {
     size_t length = strlen(root);
     if (strncmp(path, root, length) != 0 || (path[length] != '/' && path[length] != '\0')) return PyLong_FromLong(-EXDEV);
     const char *below = path + length + (path[length] == '/');
-    int descriptor = open_cached(folder, *below ? below : ".", flags, RESOLVE_BENEATH | RESOLVE_NO_XDEV);
+    int descriptor = open_cached(folder, *below ? below : ".", flags, BELOW);
     return PyLong_FromLong(descriptor < 0 ? -errno : descriptor);
 }
 
@@ -63,28 +73,85 @@ static PyObject *status_values(PyObject *Py_UNUSED(module), PyObject *args) {
     int descriptor;
     if (!PyArg_ParseTuple(args, "i", &descriptor)) return NULL;
     struct stat status;
-    long long accessed, modified, changed;
-    if (fstat(descriptor, &status) != 0 || !to_nanoseconds(status.st_atim, &accessed) ||
-        !to_nanoseconds(status.st_mtim, &modified) || !to_nanoseconds(status.st_ctim, &changed))
+    long long modified, changed;
+    if (fstat(descriptor, &status) != 0 || !to_nanoseconds(status.st_mtim, &modified) || !to_nanoseconds(status.st_ctim, &changed))
         Py_RETURN_NONE;
-    return Py_BuildValue("IKKLLLL", (unsigned)status.st_mode, (unsigned long long)status.st_dev,
-                         (unsigned long long)status.st_ino, (long long)status.st_size, accessed, modified, changed);
+    return Py_BuildValue("IKKLLL", (unsigned)status.st_mode, (unsigned long long)status.st_dev,
+                         (unsigned long long)status.st_ino, (long long)status.st_size, modified, changed);
+}
+
+static bool is_time(struct timespec time, long long expected) {
+    long long nanoseconds;
+    return to_nanoseconds(time, &nanoseconds) && nanoseconds == expected;
+}
+
+static bool is_after(struct timespec one, struct timespec other) {
+    return one.tv_sec != other.tv_sec ? one.tv_sec > other.tv_sec : one.tv_nsec > other.tv_nsec;
+}
+
+/* The rule of `relatime` in mount(8). Even with RWF_NOWAIT, a read that renews the access time can wait for the journal. */
+static bool is_atime_due(const struct stat *status, long lasts) {
+    return lasts >= 0 && (!is_after(status->st_atim, status->st_mtim) || !is_after(status->st_atim, status->st_ctim) ||
+                          status->st_atim.tv_sec <= time(NULL) - lasts);
+}
+
+/* A write sets the ctime before it changes the content, so the last check notices it. */
+static PyObject *read_version(int descriptor, struct version version, Py_ssize_t size, long atime_lasts) {
+    struct stat status;
+    if (fstat(descriptor, &status) != 0 || status.st_ino != version.inode || !is_time(status.st_ctim, version.changed)) Py_RETURN_NONE;
+    if (size > 0 && is_atime_due(&status, atime_lasts)) Py_RETURN_NONE;
+    PyObject *content = PyBytes_FromStringAndSize(NULL, size);
+    if (content == NULL) return NULL;
+    struct iovec place = {PyBytes_AS_STRING(content), (size_t)size};
+    if (preadv2(descriptor, &place, 1, 0, RWF_NOWAIT) == size && fstat(descriptor, &status) == 0 && is_time(status.st_ctim, version.changed))
+        return content;
+    Py_DECREF(content);
+    Py_RETURN_NONE;
 }
 
 static PyObject *read_cached(PyObject *Py_UNUSED(module), PyObject *args) {
     int descriptor;
+    struct version file;
     Py_ssize_t size;
-    long long before, after;
-    if (!PyArg_ParseTuple(args, "inL", &descriptor, &size, &before)) return NULL;
-    PyObject *content = PyBytes_FromStringAndSize(NULL, size);
-    if (content == NULL) return NULL;
-    struct iovec place = {PyBytes_AS_STRING(content), (size_t)size};
-    struct stat status;
-    if (preadv2(descriptor, &place, 1, 0, RWF_NOWAIT) == size && fstat(descriptor, &status) == 0 &&
-        to_nanoseconds(status.st_ctim, &after) && after == before)
-        return content;
-    Py_DECREF(content);
-    Py_RETURN_NONE;
+    long atime_lasts;
+    if (!PyArg_ParseTuple(args, "i(KL)nl", &descriptor, &file.inode, &file.changed, &size, &atime_lasts)) return NULL;
+    return read_version(descriptor, file, size, atime_lasts);
+}
+
+static bool is_folder_unchanged(int root, const char *file, unsigned long long device, struct version version) {
+    char path[PATH_MAX];
+    const char *slash = strrchr(file, '/');
+    if (slash != NULL) {
+        if (slash - file >= PATH_MAX) return false;
+        *(char *)mempcpy(path, file, (size_t)(slash - file)) = '\0';
+    }
+    int folder = open_cached(root, slash != NULL ? path : ".", O_PATH | O_DIRECTORY, BELOW);
+    if (folder < 0) return false;
+    struct statx status;
+    bool unchanged = is_inode(folder, device, version.inode, &status) &&
+                     is_time((struct timespec){.tv_sec = status.stx_ctime.tv_sec, .tv_nsec = status.stx_ctime.tv_nsec}, version.changed);
+    close(folder);
+    return unchanged;
+}
+
+static PyObject *read_unchanged(PyObject *Py_UNUSED(module), PyObject *args) {
+    const char *root_path, *path;
+    unsigned long long device;
+    struct version file, folder;
+    Py_ssize_t size;
+    long atime_lasts;
+    if (!PyArg_ParseTuple(args, "yy(KnKLKL)l", &root_path, &path, &device, &size, &file.inode, &file.changed, &folder.inode,
+                          &folder.changed, &atime_lasts))
+        return NULL;
+    int root = open_cached(AT_FDCWD, root_path, O_PATH | O_DIRECTORY, 0), descriptor = -1;
+    if (root < 0) Py_RETURN_NONE;
+    /* The folder is on the mount of the root, so its device also shows that the root is still local. */
+    if (is_folder_unchanged(root, path, device, folder)) descriptor = open_cached(root, path, O_RDONLY | O_NONBLOCK | O_NOCTTY, BELOW);
+    close(root);
+    if (descriptor < 0) Py_RETURN_NONE;
+    PyObject *content = read_version(descriptor, file, size, atime_lasts);
+    close(descriptor);
+    return content;
 }
 
 static PyObject *is_local(PyObject *Py_UNUSED(module), PyObject *args) {
@@ -103,6 +170,7 @@ static PyMethodDef functions[] = {
     {"open_below", open_below, METH_VARARGS, NULL},
     {"fstat", status_values, METH_VARARGS, NULL},
     {"read_cached", read_cached, METH_VARARGS, NULL},
+    {"read_unchanged", read_unchanged, METH_VARARGS, NULL},
     {"is_local", is_local, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

@@ -6,11 +6,18 @@ def open_below(folder: int, root: bytes, path: bytes, flags: int, /) -> int:
     must be cached, and leave neither the folder nor its mount.
     """
 
-def fstat(descriptor: int, /) -> tuple[int, int, int, int, int, int, int] | None:
+def fstat(descriptor: int, /) -> tuple[int, int, int, int, int, int] | None:
     """Return the values of a `Status`, or None. Unlike `os.fstat`, this keeps the GIL."""
 
-def read_cached(descriptor: int, size: int, changed_ns: int, /) -> bytes | None:
-    """Return the first `size` bytes of a file, if all are in the page cache and its ctime is still `changed_ns`."""
+def read_cached(descriptor: int, version: tuple[int, int], size: int, atime_lasts: int, /) -> bytes | None:
+    """Return the first `size` bytes of a file, if all are in the page cache, its inode and ctime are `version`, and the
+    read writes no access time. That lasts `atime_lasts` seconds; -1 means that the mount writes none.
+    """
+
+def read_unchanged(
+    root: bytes, path: bytes, version: tuple[int, int, int, int, int, int], atime_lasts: int, /
+) -> bytes | None:
+    """Do all of the above for a `path` that is relative to `root`. Return None unless it has this `Version`."""
 
 def is_local(descriptor: int, /) -> bool:
     """Whether the file system is ext4, XFS or Btrfs. This function blocks."""

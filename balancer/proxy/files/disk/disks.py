@@ -22,8 +22,12 @@ else:
 _OPEN: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY
 _PLACE: Final = os.O_PATH | os.O_CLOEXEC
 _NO_SUCH_FILE: Final = -errno.ENOENT
-_ATIME_LASTS_NS: Final = 86_399_000_000_000  # `relatime` renews an access time after a day, counted in whole seconds
+_ATIME_LASTS: Final = 86_399  # seconds; `relatime` renews an access time after a day
+_FOR_EVER: Final = -1
 _EXAMINED_AFTER: Final = 1.0  # seconds
+
+Version = tuple[int, int, int, int, int, int]
+"""The device, size, inode and ctime of a file, and the inode and ctime of its folder."""
 
 
 class UncachedError(Exception):
@@ -33,14 +37,14 @@ class UncachedError(Exception):
 class Status:
     """What stat(2) says about a file or folder."""
 
-    __slots__ = ("accessed_ns", "changed_ns", "device", "inode", "mode", "modified_ns", "size")
+    __slots__ = ("changed_ns", "device", "inode", "mode", "modified_ns", "size")
 
-    def __init__(self, values: tuple[int, int, int, int, int, int, int]) -> None:
-        self.mode, self.device, self.inode, self.size, self.accessed_ns, self.modified_ns, self.changed_ns = values
+    def __init__(self, values: tuple[int, int, int, int, int, int]) -> None:
+        self.mode, self.device, self.inode, self.size, self.modified_ns, self.changed_ns = values
 
 
 def status_of(of: os.stat_result) -> Status:
-    return Status((of.st_mode, of.st_dev, of.st_ino, of.st_size, of.st_atime_ns, of.st_mtime_ns, of.st_ctime_ns))
+    return Status((of.st_mode, of.st_dev, of.st_ino, of.st_size, of.st_mtime_ns, of.st_ctime_ns))
 
 
 class Disk:
@@ -89,12 +93,12 @@ class CachedDisk(Disk):
     its mount. `root` is the path of the folder, without a slash at the end.
     """
 
-    __slots__ = ("_folder", "_opened", "_root", "_writes_atime")
+    __slots__ = ("_atime_lasts", "_folder", "_opened", "_root")
 
-    def __init__(self, root: bytes, folder: int, *, writes_atime: bool) -> None:
+    def __init__(self, root: bytes, folder: int, atime_lasts: int) -> None:
         self._root = root
         self._folder = folder
-        self._writes_atime = writes_atime
+        self._atime_lasts = atime_lasts
         self._opened: list[int] = []
 
     def open(self, path: bytes) -> int:
@@ -129,10 +133,7 @@ class CachedDisk(Disk):
             os.close(descriptor)
 
     def read(self, descriptor: int, status: Status, size: int) -> bytes:
-        # Even with RWF_NOWAIT, a read that renews the access time can wait for the journal.
-        if self._writes_atime and size and _is_atime_due(status):
-            raise UncachedError
-        content = kernel.read_cached(descriptor, size, status.changed_ns)
+        content = kernel.read_cached(descriptor, (status.inode, status.changed_ns), size, self._atime_lasts)
         if content is None:
             raise UncachedError
         return content
@@ -153,12 +154,6 @@ class CachedDisk(Disk):
             os.close(descriptor)
 
 
-def _is_atime_due(status: Status) -> bool:
-    """The rule of `relatime` in mount(8)."""
-    accessed = status.accessed_ns
-    return accessed <= max(status.modified_ns, status.changed_ns) or time.time_ns() - accessed >= _ATIME_LASTS_NS
-
-
 class Mount:
     """Knows whether the file system of the folder at `path` allows a CachedDisk.
 
@@ -170,7 +165,7 @@ class Mount:
     def __init__(self, path: bytes) -> None:
         self._path = path
         self._examined = float("-inf")
-        self._local: tuple[int, int, bool] | None = None  # device, inode, and whether reads write access times
+        self._local: tuple[int, int, int] | None = None  # device, inode, and how long an access time lasts
 
     def examine(self) -> None:
         """Ask for the folder's file system, unless this was just done. This method blocks."""
@@ -187,12 +182,24 @@ class Mount:
         local = self._local
         if local is None:
             return None
-        device, inode, writes_atime = local
+        device, inode, atime_lasts = local
         folder = kernel.open_root(self._path or b"/", device, inode)
-        return CachedDisk(self._path, folder, writes_atime=writes_atime) if folder >= 0 else None
+        return CachedDisk(self._path, folder, atime_lasts) if folder >= 0 else None
+
+    def is_local(self, device: int) -> bool:
+        local = self._local
+        return local is not None and local[0] == device
+
+    def relative(self, path: bytes) -> bytes:
+        return path[len(self._path) + 1 :]
+
+    def read_unchanged(self, path: bytes, version: Version) -> bytes | None:
+        """Return the content at a relative path, if the kernel has cached this version. Its device must be local."""
+        local = self._local
+        return None if local is None else kernel.read_unchanged(self._path or b"/", path, version, local[2])
 
 
-def _local_folder(path: bytes) -> tuple[int, int, bool] | None:
+def _local_folder(path: bytes) -> tuple[int, int, int] | None:
     folder = os.open(path, _PLACE)
     try:
         if not DISK.is_local(folder):
@@ -200,7 +207,7 @@ def _local_folder(path: bytes) -> tuple[int, int, bool] | None:
         status, options = os.fstat(folder), os.fstatvfs(folder).f_flag
     finally:
         os.close(folder)
-    writes_atime = not options & (os.ST_NOATIME | os.ST_RDONLY)
-    if writes_atime and not options & os.ST_RELATIME:  # with `strictatime`, each read writes
-        return None
-    return status.st_dev, status.st_ino, writes_atime
+    if options & (os.ST_NOATIME | os.ST_RDONLY):
+        return status.st_dev, status.st_ino, _FOR_EVER
+    # With `strictatime`, each read writes.
+    return (status.st_dev, status.st_ino, _ATIME_LASTS) if options & os.ST_RELATIME else None

@@ -19,6 +19,7 @@ from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Re
 from balancer.proxy.files.disk.listing_pages import LargePages
 from balancer.proxy.files.disk.private_files import PrivateFiles
 from balancer.proxy.files.disk.stored_file import JOINED_MAX
+from balancer.proxy.files.disk.stubs import COPIED_MAX, Stubs
 from balancer.proxy.files.disk.threads import FileThreads
 
 CHECK_SECONDS: Final = 1.0
@@ -26,7 +27,7 @@ FRESH_SECONDS: Final = 5.0
 IDLE_CHECKS: Final = 60
 """An entry is dropped if it stays unused for this many checks, because each check of a file costs 2 to 5 us."""
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""The maximum size of the content in memory per worker. This is enough for the scripts, styles and small images of
+"""The maximum size of the entries and stubs per worker. This is enough for the scripts, styles and small images of
 several sites. The system keeps other files in its own cache.
 """
 ENTRIES_MAX: Final = 8192
@@ -39,9 +40,9 @@ SCANS_MAX: Final = 2
 """The maximum number of folders that a worker reads for listings at the same time. The other threads stay free for
 files.
 """
-ADMITTED_ONE_IN: Final = 32
-"""A full cache admits only one in this many small results that needed no thread. Replacing an entry costs about as much
-as such a lookup, and a popular file still gets in soon.
+ADMITTED_ONE_IN: Final = 128
+"""A full cache admits only one in this many small results that needed no thread. Replacing an entry costs several
+times as much as using a stub, and a popular file still gets in soon.
 """
 _OVERHEAD: Final = 1024  # bytes of an entry without its key and its content
 _OUTDATED: Final = float("-inf")  # the time `fresh_until` of an entry that must not be used any more
@@ -118,8 +119,8 @@ class _Search:
 
 
 def _is_shared(result: Result) -> bool:
-    """Whether responses use the content or descriptor itself. Without an entry, each slow client would hold its own."""
-    return isinstance(result, Found) and any(file.size > JOINED_MAX for file in result.all_files())
+    """Without an entry, each slow client of a large file would hold its own content or descriptor."""
+    return isinstance(result, Found) and any(file.size > COPIED_MAX for file in result.all_files())
 
 
 class FileCache:
@@ -129,6 +130,7 @@ class FileCache:
         self.threads = FileThreads(loop)
         self.scans = asyncio.Semaphore(SCANS_MAX)
         self.large_pages = LargePages()
+        self.stubs = Stubs()
         self._loop = loop
         self.private = PrivateFiles()
         self._all: OrderedDict[Entry, None] = OrderedDict()  # in the order in which they were added or kept
@@ -136,12 +138,13 @@ class FileCache:
         self._descriptors = 0
         self._waiting: dict[tuple[int, bytes], list[asyncio.Future[Entry]]] = {}
         self._checking = False
-        self._candidates = 0
+        self._passed_over = 0
 
     def withhold(self, paths: Sequence[str]) -> None:
         """Never send the files at `paths` (see PrivateFiles). Cached paths are looked up again."""
         if self.private.paths != tuple(paths):
             self.private = PrivateFiles(paths)
+            self.stubs.clear()
             for entry in self._all:
                 entry.fresh_until = _OUTDATED
 
@@ -163,13 +166,15 @@ class FileCache:
     def offer(self, entries: Entries, path: bytes, look: Look, now: float) -> Entry:
         """Return an entry for a result of `Lookup.find_cached`. The cache may keep it."""
         entry = Entry(entries, path, look, now)
-        is_full = self._size + entry.size > BYTES_MAX or len(self._all) >= ENTRIES_MAX
-        if is_full and not _is_shared(look.result):
-            self._candidates += 1
-            if self._candidates % ADMITTED_ONE_IN:
-                return entry
-        self._add(entry)
+        if _is_shared(look.result) or not self.passes_over():
+            self._add(entry)
         return entry
+
+    def passes_over(self) -> bool:
+        """Whether a small file gets no entry this time. A turn to be admitted lasts until an entry is added."""
+        self._passed_over += 1
+        is_full = self._size + self.stubs.size + COPIED_MAX > BYTES_MAX or len(self._all) >= ENTRIES_MAX
+        return is_full and self._passed_over < ADMITTED_ONE_IN
 
     def load(self, entries: Entries, path: bytes, find: Callable[[], Look]) -> "asyncio.Future[Entry]":
         """Return a new entry for `path`. `find` runs in a thread, once for all requests that wait for the same path.
@@ -203,6 +208,8 @@ class FileCache:
             self._drop(known)
         entry.owner[entry.key] = entry
         self._all[entry] = None
+        if self._passed_over >= ADMITTED_ONE_IN:
+            self._passed_over = 0
         self._size += entry.size
         self._descriptors += entry.descriptors
         if isinstance(entry.result, Found):
@@ -215,7 +222,8 @@ class FileCache:
 
     def _make_room(self, added: Entry) -> None:
         """Drop entries until the cache is within its limits. Recently used entries are kept longer."""
-        while self._size > BYTES_MAX or len(self._all) > ENTRIES_MAX or self._descriptors > DESCRIPTORS_MAX:
+        room = BYTES_MAX - self.stubs.size
+        while self._size > room or len(self._all) > ENTRIES_MAX or self._descriptors > DESCRIPTORS_MAX:
             oldest = next(iter(self._all))
             if oldest is added and len(self._all) == 1:
                 return
@@ -243,6 +251,7 @@ class FileCache:
             self._drop(entry)
         if not self._all:
             self._checking = False
+            self.stubs.clear()
             return
         now = monotonic()
         entries = list(self._all)

@@ -37,7 +37,7 @@ _SETTLED_NS: Final = 2_000_000_000
 file that is newer than this is therefore checked again later.
 """
 _ABSENT: Final = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP)
-_HASHED_IN_LOOP: Final = 128 * 1024  # hashing more bytes takes longer than the way through a thread
+_HASHED_IN_LOOP: Final = 64 * 1024  # hashing more bytes takes about as long as the way through a thread
 _START: Final = 64 * 1024  # the charset of a large file is detected from this many bytes at its start
 _WELL_KNOWN: Final = b"/.well-known/"
 _CONTROLS: Final = re.compile(rb"[\x00-\x1f\x7f]")
@@ -161,7 +161,7 @@ class Lookup:
     are sent, too. Precompressed copies are not used in this mode, because they may belong to another user.
     """
 
-    __slots__ = ("_by_owner", "_exact", "_extension", "_index", "_mount", "_real_root", "_root", "_scripts")
+    __slots__ = ("_by_owner", "_exact", "_extension", "_index", "_real_root", "_root", "_scripts", "mount")
 
     def __init__(
         self,
@@ -174,7 +174,7 @@ class Lookup:
         exact: bool = False,
     ) -> None:
         self._root = os.fsencode(os.path.abspath(root)).rstrip(b"/")
-        self._mount = Mount(self._root)
+        self.mount = Mount(self._root)
         self._index = [os.fsencode(name) for name in index if scripts or not _SOURCE.search(os.fsencode(name))]
         self._extension = os.fsencode(extension)
         self._scripts = scripts
@@ -190,12 +190,12 @@ class Lookup:
         """Return the result for `path`, which is normalised and decoded. An empty path is the folder itself, without a
         slash at the end. Raises OSError if the system cannot open more files, or if a disk fails.
         """
-        self._mount.examine()
+        self.mount.examine()
         return self._find(DISK, path)
 
     def find_cached(self, path: bytes, private: PrivateFiles) -> Look | None:
         """Return what `find` and `without_private` would, or None if that needs a thread."""
-        disk = self._mount.cached_disk()
+        disk = self.mount.cached_disk()
         if disk is None:
             return None
         try:
@@ -414,14 +414,16 @@ def _stored(disk: Disk, descriptor: int, status: Status, now_ns: int, coding: by
     """Read a small file, or keep the descriptor of a large one."""
     size, modified = status.size, status.modified_ns
     reliable = abs(status.changed_ns - modified) < _SETTLED_NS
-    # Only a local file system is sure to give each version another ctime.
-    etag = known_tag(status) if isinstance(disk, CachedDisk) else None
-    if etag is None and size > _HASHED_IN_LOOP:
-        disk.require_thread()
+    etag = None
+    if size > _HASHED_IN_LOOP:
+        # Only a local file system is sure to give each version another ctime.
+        etag = known_tag(status) if isinstance(disk, CachedDisk) else None
+        if etag is None:
+            disk.require_thread()
     content = disk.read(descriptor, status, size) if size <= IN_MEMORY_MAX else None
     if etag is None:
         etag = entity_tag_of_large(descriptor, size, modified // 10**9) if content is None else entity_tag(content)
-        if _is_settled(status, now_ns):
+        if size > _HASHED_IN_LOOP and _is_settled(status, now_ns):
             remember_tag(status, etag)
     if content is not None:
         return StoredFile(len(content), modified, etag, reliable, coding, content)

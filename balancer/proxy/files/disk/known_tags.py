@@ -1,4 +1,4 @@
-"""The entity tags of the files that this process has hashed, so that the event loop need not hash them again.
+"""The entity tags of the large files that threads have hashed, so that the event loop need not hash them again.
 
 Invariant: a tag belongs to one version of one inode. Threads and the event loop share the table; each access is one
 operation of a dictionary.
@@ -9,7 +9,7 @@ from typing import Final
 
 from balancer.proxy.files.disk.disks import Status
 
-TAGS_MAX: Final = 40_000  # about 7 MiB
+TAGS_MAX: Final = 16_384  # about 3 MiB
 _PACK: Final = struct.Struct("QQQQ").pack
 _TIME_BITS: Final = 2**62 - 1  # a file system can report a time that does not fit into 64 bits
 _TAGS: Final[dict[bytes, bytes]] = {}

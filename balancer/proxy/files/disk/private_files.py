@@ -42,7 +42,7 @@ class PrivateFiles:
         if `renew` is set.
         """
         now = time.monotonic()
-        if renew or now - self._renewed >= max(_RENEWED_AFTER, len(self.paths) / _PATHS_PER_SECOND):
+        if renew or self._is_outdated(now):
             disk.require_thread()
             self._inodes = frozenset(inode for path in self.paths for each in matching(path) for inode in _inodes(each))
             self._renewed = now
@@ -55,10 +55,23 @@ class PrivateFiles:
         """
         return bool(self.paths) and (file in self.inodes(renew=is_new, disk=disk) or self._is_copy(disk, path))
 
+    def may_include(self, file: Inode) -> bool:
+        """Whether an old file that is no copy is private, or only a new search can tell. This method never blocks."""
+        return bool(self.paths) and (self._is_outdated(time.monotonic()) or file in self._inodes)
+
+    def _is_outdated(self, now: float) -> bool:
+        return now - self._renewed >= max(_RENEWED_AFTER, len(self.paths) / _PATHS_PER_SECOND)
+
     def _is_copy(self, disk: Disk, path: bytes) -> bool:
-        ending = _COPIED.search(path, path.rfind(b"/") + 1)
-        original = None if ending is None else disk.stat(path[: ending.start()])
+        name = original_of(path)
+        original = None if name is None else disk.stat(name)
         return original is not None and (original.device, original.inode) in self._inodes
+
+
+def original_of(path: bytes) -> bytes | None:
+    """Return the path of the original, if `path` has the name of a copy."""
+    ending = _COPIED.search(path, path.rfind(b"/") + 1)
+    return None if ending is None else path[: ending.start()]
 
 
 def matching(path: str) -> Sequence[str]:

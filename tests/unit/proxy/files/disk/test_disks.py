@@ -2,7 +2,6 @@
 
 import errno
 import os
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -142,8 +141,8 @@ def test_only_a_thread_renews_an_access_time(lookup: Lookup, root: Path, monkeyp
     lookup.find(b"/key")
     os.utime(root / "key", (1, 1))
     assert needs_thread(lookup, b"/key")
-    tomorrow = time.time_ns() + DAY
-    monkeypatch.setattr(time, "time_ns", lambda: tomorrow)
+    monkeypatch.setattr(disks, "_ATIME_LASTS", 0)
+    lookup.find(b"/none")
     assert needs_thread(lookup, b"/a.txt")
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_flag=os.ST_NOATIME))
     assert content(lookup, b"/a.txt") == b"a.txt"
@@ -151,12 +150,17 @@ def test_only_a_thread_renews_an_access_time(lookup: Lookup, root: Path, monkeyp
 
 def test_only_a_thread_hashes_a_large_file(lookup: Lookup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(known_tags, "TAGS_MAX", 1)
+    monkeypatch.setattr(file_lookup, "_HASHED_IN_LOOP", 0)
     found_without_thread(lookup, b"/large")
     lookup.find(b"/a.txt")
     assert needs_thread(lookup, b"/large")
 
 
-def test_a_rewritten_file_with_the_same_size_and_date_gets_a_new_tag(lookup: Lookup, root: Path) -> None:
+def test_a_rewritten_file_with_the_same_size_and_date_gets_a_new_tag(
+    lookup: Lookup, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_lookup, "_HASHED_IN_LOOP", 0)
+    lookup.find(b"/a.txt")
     file = root / "a.txt"
     before = file.stat()
     while file.stat().st_ctime_ns == before.st_ctime_ns:
@@ -169,8 +173,8 @@ def test_a_rewritten_file_with_the_same_size_and_date_gets_a_new_tag(lookup: Loo
 
 def test_the_tag_of_a_new_file_is_not_remembered(lookup: Lookup, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_lookup, "_SETTLED_NS", DAY)
-    assert content(lookup, b"/key") == b"key"
-    assert known_tags.known_tag(disks.status_of((root / "key").stat())) is None
+    close(lookup.find(b"/large"))
+    assert known_tags.known_tag(disks.status_of((root / "large").stat())) is None
 
 
 def test_a_file_with_a_date_in_the_far_future_is_served(lookup: Lookup, root: Path) -> None:

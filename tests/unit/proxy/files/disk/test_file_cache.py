@@ -14,6 +14,7 @@ from balancer.proxy.files.disk import file_lookup as lookup
 from balancer.proxy.files.disk import stored_file
 from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing
+from balancer.proxy.files.disk.stubs import COPIED_MAX
 
 PATIENCE = 20.0
 
@@ -223,15 +224,16 @@ async def test_all_waiting_requests_get_the_error_of_a_failing_disk(tmp_path: Pa
 
 @pytest.mark.parametrize(
     ("size", "requests"),
-    [(1, module.ADMITTED_ONE_IN), (stored_file.JOINED_MAX + 1, 1), (stored_file.IN_MEMORY_MAX + 1, 1)],
+    [(1, module.ADMITTED_ONE_IN), (COPIED_MAX + 1, 1), (stored_file.IN_MEMORY_MAX + 1, 1)],
 )
 async def test_a_full_cache_admits_popular_files_and_those_that_clients_share(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, requests: int
 ) -> None:
     monkeypatch.setattr(module, "ENTRIES_MAX", 1)
+    monkeypatch.setattr(module, "CHECK_SECONDS", 1000.0)
     (tmp_path / "a").write_bytes(bytes(size))
     folder = Folder(tmp_path)
-    folder.cache.offer(folder.entries, b"/none", folder.find(b"/none"), monotonic())
+    await folder.load(b"/none")
     for _ in range(requests):
         assert list(folder.entries) == [b"/none"]
         assert isinstance(folder.cache.offer(folder.entries, b"/a", folder.find(b"/a"), monotonic()).result, Found)

@@ -30,7 +30,7 @@ def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None
         return second
 
     if request.param == "kernel":
-        monkeypatch.setattr("balancer.proxy.files.disk.disks._is_atime_due", lambda _: False)
+        monkeypatch.setattr("balancer.proxy.files.disk.disks._ATIME_LASTS", -1)  # the files are too new to have one
         monkeypatch.setattr(Lookup, "find", again_from_cache)
 
 
