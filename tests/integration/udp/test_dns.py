@@ -10,6 +10,7 @@ from tests.support.daemons.scripted import Scene, eventually
 from tests.support.real_parts.programs import require_program
 
 CLIENTS = 4
+UNSANITIZED = ("env", "-u", "LD_PRELOAD")  # dnsmasq hangs with the library that tests.fuzz.sanitized_daemons preloads
 
 
 def dig(port, *arguments):
@@ -22,11 +23,11 @@ def start_server(stack, number):
         with socket.create_server(("127.0.0.1", 0)) as probe:
             port = probe.getsockname()[1]
         options = f"-k -C /dev/null -R -h -z -a 127.0.0.1 -p {port} -A /test/192.0.2.{number} --pid-file"
-        server = stack.enter_context(subprocess.Popen([require_program("dnsmasq"), *options.split()]))
+        server = stack.enter_context(subprocess.Popen([*UNSANITIZED, require_program("dnsmasq"), *options.split()]))
         stack.callback(server.kill)
 
         def has_answered_or_ended(port=port, server=server):
-            asked = subprocess.run(dig(port, "a.test"), capture_output=True, check=False)
+            asked = subprocess.run([*UNSANITIZED, *dig(port, "a.test")], capture_output=True, check=False)
             return asked.stdout.startswith(b"192.") or server.poll() is not None
 
         assert eventually(has_answered_or_ended)
@@ -49,7 +50,8 @@ def test_no_query_fails_while_one_of_three_servers_is_killed(tmp_path, count):
         stack.callback(scene.close)
         # Each client has an address of its own, because two `dig` may choose the same port and steal their answers.
         commands = [dig(scene.daemon.address("dns")[1], "-b", f"127.0.0.{2 + n}", "-f", names) for n in range(CLIENTS)]
-        clients = [subprocess.Popen(["stdbuf", "-oL", *each], stdout=subprocess.PIPE, text=True) for each in commands]
+        by_line = [*UNSANITIZED, "stdbuf", "-oL"]
+        clients = [subprocess.Popen([*by_line, *each], stdout=subprocess.PIPE, text=True) for each in commands]
         for client in clients:
             stack.enter_context(client)
             stack.callback(client.kill)

@@ -59,7 +59,7 @@ class UdpClient:
         self.sock = _socket(address[0])
         if source:
             self.sock.bind((source, 0))
-        self.sock.connect(address)
+        self.sock.connect(socket.getaddrinfo(*address, self.sock.family)[0][4])  # with the zone, if any
         self.sock.settimeout(PATIENCE)
         self.port: int = self.sock.getsockname()[1]
 
