@@ -239,6 +239,7 @@ class ProxyServer(ConnectionServer):
         self.live.each_second(now)
         self.recorder.each_second()
         self.busiest.each_second(self.downstreams, now)
+        self.udp.close_spares()
         if self._snapshot is not None:
             self.reports.succeeded(self._snapshot.backends.values())
 

@@ -16,6 +16,7 @@ from tests.installed import copy_checkout
 EXTENSIONS = (*(name for name, _ in sanitized.PEERS.values()), "balancer.transport.sockets._datagram_calls")
 USUAL = (
     *("tests/unit/transport/sockets/test_datagram_calls.py", "tests/integration/udp/test_reply_address.py"),
+    "tests/unit/transport/sockets/test_spare_sockets.py",
     *("tests/integration/udp/test_dns.py", "tests/conformance", "tests/integration/tls", "tests/integration/tcp"),
     *("tests/integration/http/test_exchanges.py", "tests/integration/http/test_large_bodies.py"),
     *("tests/integration/http/test_zero_copy.py", "tests/integration/sites/test_files.py"),

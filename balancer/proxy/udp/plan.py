@@ -38,6 +38,7 @@ class UdpPlan:
         "destination",
         "gauge",
         "generation",
+        "has_one_answer",
         "has_queries",
         "idle",
         "listener",
@@ -57,6 +58,7 @@ class UdpPlan:
         self.pool = self.destination.pool
         self.clients = access_list(listener.allow, listener.deny)
         self.has_queries = udp.mode == "query"
+        self.has_one_answer = self.has_queries and udp.answers == 1
         self.spreads = udp.mode == "datagram"
         self.idle = udp.idle
         self.answers = udp.answers

@@ -180,12 +180,15 @@ class UdpPort:
         plan.count_drop(Drop.SESSIONS_FULL if is_full else Drop.NO_SOCKET)
         return False
 
+    def socket_for(self, backend: Address) -> socket.SocketType:
+        return self._poller.socket_for(backend.host)
+
     def watch(self, attempt: UdpAttempt) -> None:
         self._poller.add(attempt.sock.fileno(), attempt)
         self._count_sockets(1)
 
-    def unwatch(self, attempt: UdpAttempt) -> None:
-        self._poller.remove(attempt.sock.fileno())
+    def release(self, attempt: UdpAttempt, *, is_reusable: bool) -> None:
+        self._poller.release(attempt.sock, is_reusable=is_reusable)
         self._count_sockets(-1)
 
     def _count_sockets(self, more: int) -> None:

@@ -145,6 +145,10 @@ class UdpPorts:
             self._server.loop.call_soon(self._step, work)
             return
 
+    def close_spares(self) -> None:
+        if self._poller is not None:
+            self._poller.close_spares()
+
     def count_kernel_drops(self) -> None:
         for held in self._held.values():
             if held.is_read:

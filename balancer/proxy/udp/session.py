@@ -19,7 +19,7 @@ from balancer.proxy.udp.udp_attempt import SHORTAGES, UdpAttempt
 from balancer.telemetry.dropped_datagrams import Drop
 from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.datagram_calls import Ancillary, Peer
-from balancer.transport.sockets.datagrams import enlarge_buffers, new_bare_socket, peer_of, sent_from
+from balancer.transport.sockets.datagrams import enlarge_buffers, peer_of, sent_from
 
 if TYPE_CHECKING:
     from balancer.proxy.udp.port import UdpPort
@@ -132,13 +132,13 @@ class Session(Watched):
         if not self.port.make_room(self, now):
             return None
         try:
-            attempt = self.attach(backend, new_bare_socket(backend.address.host), now)
+            attempt = self.attach(backend, self.port.socket_for(backend.address), now)
         except OSError:
             self.plan.count_drop(Drop.NO_SOCKET)
             return None
         self._expect_result(attempt, choice, now)
         try:
-            if not self.plan.has_queries or self.plan.answers > 1:  # a single answer always fits
+            if not self.plan.has_one_answer:  # a single answer always fits
                 enlarge_buffers(attempt.sock)
             attempt.sock.connect(peer_of(backend.address.host, backend.address.port))
         except OSError as error:  # `connect` sends nothing, so the error is one of this machine
@@ -272,8 +272,7 @@ class Session(Watched):
         self._pinned = None
         attempt.withdraw(now)
         attempt.leave(now)
-        self.port.unwatch(attempt)
-        attempt.sock.close()
+        self.port.release(attempt, is_reusable=self.plan.has_one_answer and self.answered_after >= 0.0)
 
     def _end_if_empty(self, now: float) -> None:
         if not self.attempts:

@@ -8,10 +8,12 @@
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <stdbool.h>
+#include <sys/epoll.h>
 #include <sys/socket.h>
 
 #define AT_ONCE 4 /* datagrams; few, because a reader must forward all of them before it can end its turn */
 #define DATAGRAM_MAX 65535
+#define SOCKETS_PER_TURN 128
 
 typedef union {
     struct sockaddr_in6 v6;
@@ -34,6 +36,25 @@ static bool read_descriptor(PyObject *sock, int *fd) {
 }
 
 /* ---- receiving */
+
+static PyObject *ready(PyObject *Py_UNUSED(module), PyObject *epoll) {
+    struct epoll_event events[SOCKETS_PER_TURN];
+    int fd;
+    if (!read_descriptor(epoll, &fd))
+        return NULL;
+    int count = epoll_wait(fd, events, SOCKETS_PER_TURN, 0);
+    if (count < 0)
+        return errno == EINTR ? PyList_New(0) : PyErr_SetFromErrno(PyExc_OSError);
+    PyObject *found = PyList_New(count);
+    for (int at = 0; found != NULL && at < count; at++) {
+        PyObject *number = PyLong_FromLong(events[at].data.fd);
+        if (number == NULL)
+            Py_CLEAR(found);
+        else
+            PyList_SET_ITEM(found, at, number);
+    }
+    return found;
+}
 
 /* `inet_ntop` would call `sprintf`, which is slow. */
 static PyObject *new_ipv4_host(const uint8_t *bytes) {
@@ -162,7 +183,22 @@ static PyObject *send_to(PyObject *Py_UNUSED(module), PyObject *const *args, Py_
     return sent < 0 ? PyErr_SetFromErrno(PyExc_OSError) : PyLong_FromSsize_t(sent);
 }
 
+/* ---- reuse */
+
+/* Linux frees a port that it has chosen itself (`__udp_disconnect`). connect(2) does not promise that, so we check. */
+static PyObject *disconnect(PyObject *Py_UNUSED(module), PyObject *sock) {
+    Address nobody = {.any.sa_family = AF_UNSPEC}, own;
+    int fd;
+    if (!read_descriptor(sock, &fd))
+        return NULL;
+    if (connect(fd, &nobody.any, sizeof nobody.any) < 0 || getsockname(fd, &own.any, &(socklen_t){sizeof own}) < 0)
+        Py_RETURN_FALSE;
+    return PyBool_FromLong((own.any.sa_family == AF_INET ? own.v4.sin_port : own.v6.sin6_port) == 0);
+}
+
 static PyMethodDef functions[] = {
+    {"disconnect", disconnect, METH_O, NULL},
+    {"ready", ready, METH_O, NULL},
     {"receive", (PyCFunction)(void (*)(void))receive, METH_FASTCALL, NULL},
     {"receive_from", receive_from, METH_O, NULL},
     {"send_to", (PyCFunction)(void (*)(void))send_to, METH_FASTCALL, NULL},

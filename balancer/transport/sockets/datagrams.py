@@ -25,6 +25,8 @@ AT_ONCE: Final[int] = _CALLS.AT_ONCE
 receive: Final[Callable[[socket.SocketType, int], list[bytes]]] = _CALLS.receive
 receive_from: Final[Callable[[socket.SocketType], list[tuple[bytes, Peer, bytes]]]] = _CALLS.receive_from
 send_to: Final[Callable[[socket.SocketType, bytes, Peer | None], int]] = _CALLS.send_to
+_ready: Final[Callable[[select.epoll], list[int]]] = _CALLS.ready
+_disconnect: Final[Callable[[socket.SocketType], bool]] = _CALLS.disconnect
 
 WILDCARDS: Final = ("0.0.0.0", "::")
 # Bytes for each direction of a socket. Linux's default of 208 KiB is too small for bursts. Only waiting datagrams take
@@ -32,7 +34,7 @@ WILDCARDS: Final = ("0.0.0.0", "::")
 BUFFER_BYTES: Final = 4 * 1024 * 1024
 DATAGRAM_MAX: Final = datagram_calls.DATAGRAM_MAX
 BATCH: Final = 64  # datagrams of one socket in one turn of the event loop, so that other clients are still served
-SOCKETS_PER_TURN: Final = 128
+SPARES: Final = BATCH  # idle sockets of a `Poller`; enough for the queries of one turn
 DATAGRAMS_PER_TURN: Final = 256  # of all sockets in a `Poller`
 TURN_SECONDS: Final = 0.01  # a turn ends early after this time, because backends that refuse make datagrams costly
 _IPV4: Final = int(socket.AF_INET)
@@ -85,9 +87,11 @@ def new_socket(host: str) -> socket.socket:
     return socket.socket(_IPV6 if ":" in host else _IPV4, _NONBLOCKING_UDP)
 
 
-def new_bare_socket(host: str) -> socket.SocketType:
-    """Like `new_socket`, without the subclass that runs Python code to open and close it."""
-    return socket.SocketType(_IPV6 if ":" in host else _IPV4, _NONBLOCKING_UDP)
+def _is_empty(sock: socket.SocketType) -> bool:
+    try:
+        return not receive(sock, 1)
+    except OSError:
+        return False
 
 
 def peer_of(host: str, port: int) -> Peer:
@@ -104,35 +108,70 @@ class Reader:
 
 
 class Poller:
-    """Watches connected sockets. uvloop's `add_reader` would silently stop watching a socket after an ICMP error."""
+    """Watches connected sockets. uvloop's `add_reader` would silently stop watching a socket after an ICMP error.
+
+    Opening, registering and closing a socket is costly, so a few stay registered as spares. A spare is as good as a new
+    socket: it has no port, no datagram and no error.
+    """
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._readers: dict[int, Reader] = {}
+        self._spares: dict[int, socket.SocketType] = {}  # by descriptor, oldest first
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._epoll.fileno(), self._run)
 
     def __len__(self) -> int:
         return len(self._readers)
 
+    def socket_for(self, host: str) -> socket.SocketType:
+        """Return an unconnected socket, which the caller must `add` at once. Raises OSError."""
+        family = _IPV6 if ":" in host else _IPV4
+        for descriptor, spare in self._spares.items():
+            if spare.family == family and _is_empty(spare):
+                return spare
+            self._close_spare(descriptor)  # so spares take no descriptor that a reader needs
+            break
+        return socket.SocketType(family, _NONBLOCKING_UDP)  # `socket.socket` runs Python code to open and close
+
     def add(self, descriptor: int, reader: Reader) -> None:
-        self._epoll.register(descriptor, select.EPOLLIN)
+        if descriptor in self._spares:
+            del self._spares[descriptor]
+        else:
+            self._epoll.register(descriptor, select.EPOLLIN)
         self._readers[descriptor] = reader
 
-    def remove(self, descriptor: int) -> None:
-        self._epoll.unregister(descriptor)
+    def release(self, sock: socket.SocketType, *, is_reusable: bool) -> None:
+        """Close a socket, or keep it as a spare. It is reusable if no answer is due, and no other process has it."""
+        descriptor = sock.fileno()
         del self._readers[descriptor]
+        if is_reusable and len(self._spares) < SPARES and _disconnect(sock):
+            self._spares[descriptor] = sock
+        else:
+            self._epoll.unregister(descriptor)
+            sock.close()
+
+    def close_spares(self) -> None:
+        for descriptor in list(self._spares):
+            self._close_spare(descriptor)
+
+    def _close_spare(self, descriptor: int) -> None:
+        self._epoll.unregister(descriptor)
+        self._spares.pop(descriptor).close()
 
     def close(self) -> None:
+        self.close_spares()
         self._loop.remove_reader(self._epoll.fileno())
         self._epoll.close()
 
     def _run(self) -> None:
-        ready = self._epoll.poll(0, SOCKETS_PER_TURN)
+        ready = _ready(self._epoll)
         now, most = monotonic(), min(DATAGRAMS_PER_TURN // (len(ready) or 1), BATCH)
-        for descriptor, _ in ready:
+        for descriptor in ready:
             reader = self._readers.get(descriptor)
-            if reader is not None:  # otherwise an earlier reader has closed it
+            if reader is not None:
                 reader.read(most, now)
+            elif descriptor in self._spares:  # otherwise an earlier reader has closed it
+                self._close_spare(descriptor)
             if len(ready) > 1 and monotonic() > now + TURN_SECONDS:
                 return

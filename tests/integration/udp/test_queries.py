@@ -14,7 +14,9 @@ QUERY = {"mode": "query", "retry_after": "100ms"}
 def test_each_query_of_a_client_is_balanced_and_leaves_nothing(open_site):
     site = open_site(udp={"mode": "query", "retry_after": "1h"})
     client = site.client()
-    assert {client.way()[0] for _ in range(6)} == {origin.port for origin in site.origins}
+    backends, source_ports = zip(*(client.way() for _ in range(6)), strict=True)
+    assert set(backends) == {origin.port for origin in site.origins}
+    assert len(set(source_ports)) > 3  # they are random, also if the socket is reused
     site.assert_at_rest()
     assert eventually(lambda: [line["reason"] for line in site.scene.log()] == ["ok"] * 6)
 

@@ -1,6 +1,7 @@
 """The extension and its specification receive and send alike."""
 
 import errno
+import select
 import socket
 import sys
 from contextlib import ExitStack
@@ -67,6 +68,22 @@ def test_datagrams_over_the_limit_wait_for_the_next_call(calls, bound):
     for _ in range(2):
         calls.send_to(sock, b"x", sock.getsockname())
     assert [calls.receive(readable(sock), 1) for _ in range(2)] == [[b"x"], [b"x"]]
+
+
+def test_only_sockets_with_an_event_are_ready(calls, bound):
+    quiet, asked = bound(), bound()
+    with select.epoll() as epoll:
+        for sock in (quiet, asked):
+            epoll.register(sock, select.EPOLLIN)
+        assert calls.ready(epoll) == []
+        calls.send_to(quiet, b"x", asked.getsockname())
+        assert [readable(asked).fileno()] == calls.ready(epoll)
+
+
+def test_a_closed_socket_cannot_be_disconnected(calls, bound):
+    sock = bound()
+    sock.close()
+    assert not calls.disconnect(sock)
 
 
 def test_errors_of_the_kernel_are_raised(calls, bound):
