@@ -25,7 +25,7 @@ from balancer.version import COMMIT, commit, version
 DATA_PATH = """
 clock
 transport/scheduling: timers turns
-transport/sockets: acceptor datagrams splicing transports
+transport/sockets: acceptor datagrams sendfile splicing transports
 protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
        plain_heads proxy_fields request request_fields response trusted_proxies
 protocols: grpc

@@ -31,7 +31,7 @@ FIRST_MAX: Final = 64 * 1024
 class FileStream(LocalStream):
     """`_parts` are the literal bytes and the ranges of the file that are still to be sent."""
 
-    __slots__ = ("_busy", "_file", "_parts", "_sendfile", "_threads")
+    __slots__ = ("_busy", "_file", "_parts", "_sendfile", "_sent_until", "_threads")
 
     def __init__(self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse") -> None:
         super().__init__(wheel)
@@ -45,6 +45,7 @@ class FileStream(LocalStream):
         self.prepare(response.head, first)
         self._busy = False  # whether a thread has the file
         self._sendfile: Sendfile | None = None
+        self._sent_until = -1  # the position where `sendfile` has stopped
         threads.hold(file)
 
     def free(self) -> None:
@@ -89,11 +90,17 @@ class FileStream(LocalStream):
         if self.closed:
             self._threads.release(self._file)
             return
+        self._sent_until = start + size
         self._parts.appendleft((start + size, end))
         self.note_spliced(size)
         self._send_next()
 
     def _read(self, start: int, stop: int) -> None:
+        # `sendfile` has just had this page. Other reads could start to read ahead, which may wait for the disk.
+        follows_sendfile = stop - start == 1 and start == self._sent_until
+        if follows_sendfile and self._file.is_local and (last := _cached_byte(self._file.descriptor, start)):
+            self._was_read(start, stop, last, None)
+            return
         self._busy = True
         read = partial(os.pread, self._file.descriptor, stop - start, start)
         self._threads.run(read, partial(self._was_read, start, stop))
@@ -111,3 +118,12 @@ class FileStream(LocalStream):
                 self._parts.appendleft((start + len(data), stop))
             self._parts.appendleft(data)
             self._send_next()
+
+
+def _cached_byte(descriptor: int, position: int) -> bytes:
+    """Return b"" if a thread must read it. That read also reports errors."""
+    byte = bytearray(1)
+    try:
+        return bytes(byte) if os.preadv(descriptor, [byte], position, os.RWF_NOWAIT) else b""
+    except (OSError, AttributeError):  # a Python that was built for an old glibc lacks the call
+        return b""
