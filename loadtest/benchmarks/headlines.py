@@ -16,6 +16,7 @@ _SMALL = {
     "http2_single": "with one stream of HTTP/2",
 }
 _LARGE = {"get1m": "the CPU time of the better peer with default buffers", "get1m buffers": "if the peers are tuned"}
+_FAULTS = {"one_hangs": "one of three backends hangs", "w1 failed": "a backend turns slow, with `strategy: adaptive`"}
 _CLUSTER = {"puts 1": "as fast with one connection", "puts 64": "with 64 connections"}
 
 
@@ -75,7 +76,7 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
 
     faults = of("faults", rows.FAULTS) | of("capacity", rows.CAPACITY) | of("uneven", rows.UNEVEN)
     faults = {key: one for key, one in faults.items() if one.measure.unit in ("%", "% failed")}
-    for key, case in {"one_hangs": "one of three backends hangs", "w1 failed": "a backend turns slow"}.items():
+    for key, case in _FAULTS.items():
         if key in faults:
             yield f"Failed requests if {case}", _of_medians(faults[key])
     if faults:
@@ -84,7 +85,7 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
 
     udp = of("udp", rows.UDP)
     costs = of("cpu", rows.CPU) | udp
-    titles = {"get64": "CPU time of a small request", "get1m": "CPU time of a response of 1 MiB, default buffers"}
+    titles = {"get64": "CPU time of a small request", "get1m": "CPU time of a response of 1 MiB, peers not tuned"}
     if costs:
         key = max(costs, key=lambda key: costs[key].ratio().value)
         titles[key] = f"CPU time, **worst row** ({'UDP: ' if key in udp else ''}{costs[key].measure.title})"

@@ -103,7 +103,7 @@ def test_the_readme_works_with_plain_servers_for_a_reader_who_never_waits(projec
             reader.expect(f"curl -fI 127.0.0.1:{port}")
         assert reader.follow(project / "README.md", patience=0) > 10
     first, second = ((reader.folder / f"{port}.log").read_text() for port in (9001, 9002))
-    assert (first + second).count('"GET / HTTP/1.1" 200') == 2  # with and without TLS
+    assert re.findall(r'"status": ?(\d+)', (reader.folder / "balancer.log").read_text()) == ["200"] * 10
     assert (first.count('"GET /?'), second.count('"GET /?')) == (6, 2)
 
 

@@ -82,7 +82,7 @@ def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     assert "| 4 | - | 1 | - | **worse** |" in text
     assert "better in 0, equal in 1 and worse in 1. If a backend turns slow, 4 % of the requests fail" in text
     assert "unreliable" not in text.lower()
-    assert "| Failed requests if a backend turns slow | 4.00 |" in readme
+    assert "| Failed requests if a backend turns slow, with `strategy: adaptive` | 4.00 |" in readme
     assert "\nold\n" not in readme
     assert readme.endswith("\n<!-- /benchmarks -->\nb")
 
