@@ -3,7 +3,7 @@
 A large file goes through `Sendfile` if nothing needs to see its bytes. Otherwise it is read one piece after the other,
 so each client needs memory for only one piece. All clients share the file's descriptor.
 
-Invariant: the last byte of each range is read, so a file that has become shorter cuts the response.
+Invariant: the last byte of each range waits for a check that the file still has it. Otherwise the response is cut.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ FIRST_MAX: Final = 64 * 1024
 class FileStream(LocalStream):
     """`_parts` are the literal bytes and the ranges of the file that are still to be sent."""
 
-    __slots__ = ("_busy", "_file", "_parts", "_sendfile", "_sent_until", "_threads")
+    __slots__ = ("_busy", "_file", "_last_byte", "_parts", "_sendfile", "_threads")
 
     def __init__(self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse") -> None:
         super().__init__(wheel)
@@ -45,7 +45,7 @@ class FileStream(LocalStream):
         self.prepare(response.head, first)
         self._busy = False  # whether a thread has the file
         self._sendfile: Sendfile | None = None
-        self._sent_until = -1  # the position where `sendfile` has stopped
+        self._last_byte = b""  # of the range that `_sendfile` is sending
         threads.hold(file)
 
     def free(self) -> None:
@@ -79,26 +79,34 @@ class FileStream(LocalStream):
 
     def _send_directly(self, start: int, end: int) -> bool:
         if self._sendfile is None and end - start > PIECE and self.receiver is not None:
-            self._sendfile = sendfile_to(self.receiver.splice_target(), self._threads.run)
+            self._sendfile = sendfile_to(self.receiver.splice_target())
         if self._sendfile is not None:
-            done = partial(self._was_sent, start, end)
-            self._busy = self._sendfile.begin(self._file.descriptor, start, end - 1, done)
+            self._busy = self._sendfile.begin(end - 1 - start)
+        if self._busy:
+            self._threads.run(partial(self._send_in_thread, start, end), partial(self._was_sent, start, end))
         return self._busy
 
-    def _was_sent(self, start: int, end: int, size: int) -> None:
+    def _send_in_thread(self, start: int, end: int) -> int:
+        assert self._sendfile is not None
+        if self._file.is_local and not self._last_byte:  # saves a second way through a thread
+            self._last_byte = os.pread(self._file.descriptor, 1, end - 1)
+        return self._sendfile.send(self._file.descriptor, start)
+
+    def _was_sent(self, start: int, end: int, sent: int | None, error: OSError | None) -> None:
+        assert self._sendfile is not None
+        size = sent or 0
+        self._sendfile.end(size, error)
         self._busy = False
         if self.closed:
             self._threads.release(self._file)
             return
-        self._sent_until = start + size
         self._parts.appendleft((start + size, end))
         self.note_spliced(size)
         self._send_next()
 
     def _read(self, start: int, stop: int) -> None:
-        # `sendfile` has just had this page. Other reads could start to read ahead, which may wait for the disk.
-        follows_sendfile = stop - start == 1 and start == self._sent_until
-        if follows_sendfile and self._file.is_local and (last := _cached_byte(self._file.descriptor, start)):
+        last, self._last_byte = self._last_byte, b""
+        if last and stop - start == 1 and _local_size(self._file.descriptor) >= stop:
             self._was_read(start, stop, last, None)
             return
         self._busy = True
@@ -120,10 +128,9 @@ class FileStream(LocalStream):
             self._send_next()
 
 
-def _cached_byte(descriptor: int, position: int) -> bytes:
-    """Return b"" if a thread must read it. That read also reports errors."""
-    byte = bytearray(1)
+def _local_size(descriptor: int) -> int:
+    """A local file system has the size of an open file in memory."""
     try:
-        return bytes(byte) if os.preadv(descriptor, [byte], position, os.RWF_NOWAIT) else b""
-    except (OSError, AttributeError):  # a Python that was built for an old glibc lacks the call
-        return b""
+        return os.fstat(descriptor).st_size
+    except OSError:
+        return 0  # the read that follows reports the error

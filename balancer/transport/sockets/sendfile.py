@@ -9,9 +9,7 @@ Invariant: nothing else is written to the socket while a thread has it.
 import asyncio
 import os
 import socket
-from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from balancer.transport.sockets.socket_state import held_back, limit_unsent
@@ -21,47 +19,47 @@ if TYPE_CHECKING:
     from balancer.transport.sockets.layer._layer import Transport
 
 CALL_MAX: Final = 4 * 1024 * 1024  # bytes, so that one fast client does not keep a thread from the others
-InThread = Callable[[Callable[[], int], Callable[[int | None, OSError | None], None]], None]
-"""Calls its first argument in a thread, and then the second in the event loop, with the result or the error."""
 
 
 class Sendfile:
     """After an error or an early end of the file, `begin` refuses. Reading and writing then show which side failed."""
 
-    __slots__ = ("_awaits_drain", "_copy", "_in_thread", "_transport", "_works")
+    __slots__ = ("_awaits_drain", "_copy", "_transport", "_wanted", "_works")
 
-    def __init__(self, in_thread: InThread, transport: "Transport") -> None:
-        self._in_thread = in_thread
+    def __init__(self, transport: "Transport") -> None:
+        self._wanted = 0
         self._transport = transport
         self._copy = -1  # the thread's descriptor of the socket; that of the transport may be closed and reused
         self._works = True
         self._awaits_drain = False
 
-    def begin(self, file: int, start: int, end: int, done: Callable[[int], None]) -> bool:
-        """Send a beginning of this range, and call `done` with its size. Return False if the caller must send it."""
+    def begin(self, size: int) -> bool:
+        """Return False if the caller must copy the bytes. Otherwise a thread calls `send`, and then the loop `end`."""
         if self._awaits_drain:
             self._awaits_drain = False
             limit_unsent(self._transport, 0)  # the system's default
-        if start == end or not self._works or not self._transport.takes_direct_output():
+        if not size or not self._works or not self._transport.takes_direct_output():
             return False
         try:
             self._copy = os.dup(self._transport.fileno())
         except OSError:  # no descriptor is free
             return False
-        call = partial(os.sendfile, self._copy, file, start, min(end - start, CALL_MAX))
-        self._in_thread(call, partial(self._ended, end - start, done))
+        self._wanted = size
         return True
 
-    def _ended(self, wanted: int, done: Callable[[int], None], size: int | None, error: OSError | None) -> None:
+    def send(self, file: int, start: int) -> int:
+        """Return how many bytes the socket has taken. Blocks."""
+        return os.sendfile(self._copy, file, start, min(self._wanted, CALL_MAX))
+
+    def end(self, size: int, error: OSError | None) -> None:
         os.close(self._copy)
         self._copy = -1
         if not size and not isinstance(error, BlockingIOError):
             self._works = False
-        elif self._works and size == wanted:
+        elif self._works and size == self._wanted:
             self._await_drain()
         elif self._works and size != CALL_MAX:
             self._transport.pause_until_writable()
-        done(size or 0)
 
     def _await_drain(self) -> None:
         """The socket only refers to the file's pages, and a truncation fills a part of them with zeros. So the caller
@@ -82,9 +80,9 @@ class Sendfile:
             copy.detach()
 
 
-def sendfile_to(target: asyncio.Transport | None, in_thread: InThread) -> Sendfile | None:
+def sendfile_to(target: asyncio.Transport | None) -> Sendfile | None:
     if target is None or not is_layer(target):
         return None
     transport = cast("Transport", target)
     is_plain_tcp = transport.family != socket.AF_UNIX and transport.takes_direct_output()
-    return Sendfile(in_thread, transport) if is_plain_tcp else None
+    return Sendfile(transport) if is_plain_tcp else None

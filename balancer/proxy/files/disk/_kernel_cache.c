@@ -16,6 +16,7 @@
 #include <sys/syscall.h>
 #include <sys/sysmacros.h>
 #include <sys/uio.h>
+#include <sys/utsname.h>
 #include <sys/vfs.h>
 #include <time.h>
 #include <unistd.h>
@@ -23,6 +24,10 @@
 #ifndef RESOLVE_CACHED /* headers before Linux 5.12 */
 #define RESOLVE_CACHED 0x20
 #endif
+#ifndef SYS_cachestat /* headers before Linux 6.5; new calls have the same order on all architectures */
+#define SYS_cachestat (SYS_openat2 + 14)
+#endif
+#define COUNTED_MAX (8 * 1024 * 1024) /* bytes; `cachestat` visits each page */
 #define BELOW (RESOLVE_BENEATH | RESOLVE_NO_XDEV)
 
 struct version {
@@ -95,11 +100,24 @@ static bool is_atime_due(const struct stat *status, long lasts) {
                           status->st_atim.tv_sec <= time(NULL) - lasts);
 }
 
+/* Since Linux 6.12, RWF_NOWAIT starts to read what is missing, and that waits if the disk hangs. So all of the file must
+ * be cached. `cachestat` tells this only to users who own the file or may write it. */
+static bool reads_without_disk(int descriptor, off_t size) {
+    struct { uint64_t offset, length; } range = {0, (uint64_t)size};
+    struct { uint64_t cached, others[4]; } pages;
+    if (size > COUNTED_MAX) return false;
+    if (syscall(SYS_cachestat, descriptor, &range, &pages, 0) == 0) return pages.cached * (uint64_t)getpagesize() >= range.length;
+    bool has_call = errno != ENOSYS;
+    struct utsname system;
+    if (uname(&system) != 0 || strverscmp(system.release, "6.12") >= 0) return false;
+    return !has_call || strverscmp(system.release, "6.5") >= 0; /* an older kernel with the call has other backports too */
+}
+
 /* A write sets the ctime before it changes the content, so the last check notices it. */
 static PyObject *read_version(int descriptor, struct version version, Py_ssize_t size, long atime_lasts) {
     struct stat status;
     if (fstat(descriptor, &status) != 0 || status.st_ino != version.inode || !is_time(status.st_ctim, version.changed)) Py_RETURN_NONE;
-    if (size > 0 && is_atime_due(&status, atime_lasts)) Py_RETURN_NONE;
+    if (size > 0 && (is_atime_due(&status, atime_lasts) || !reads_without_disk(descriptor, status.st_size))) Py_RETURN_NONE;
     PyObject *content = PyBytes_FromStringAndSize(NULL, size);
     if (content == NULL) return NULL;
     struct iovec place = {PyBytes_AS_STRING(content), (size_t)size};

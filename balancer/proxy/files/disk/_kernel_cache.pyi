@@ -10,8 +10,8 @@ def fstat(descriptor: int, /) -> tuple[int, int, int, int, int, int] | None:
     """Return the values of a `Status`, or None. Unlike `os.fstat`, this keeps the GIL."""
 
 def read_cached(descriptor: int, version: tuple[int, int], size: int, atime_lasts: int, /) -> bytes | None:
-    """Return the first `size` bytes of a file, if all are in the page cache, its inode and ctime are `version`, and the
-    read writes no access time. That lasts `atime_lasts` seconds; -1 means that the mount writes none.
+    """Return the first `size` bytes of a file, if all of it is known to be cached, its inode and ctime are `version`,
+    and the read writes no access time. That lasts `atime_lasts` seconds; -1 means that the mount writes none.
     """
 
 def read_unchanged(

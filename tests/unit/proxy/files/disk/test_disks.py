@@ -2,6 +2,7 @@
 
 import errno
 import os
+import resource
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -110,6 +111,19 @@ def test_a_deploy_that_replaces_the_folder_applies_at_once(root: Path, *, by_lin
     found_without_thread(Lookup(str(current), [], scripts=False), b"/a.txt")
     assert needs_thread(lookup, b"/a.txt"), "the new folder may be on a network"
     assert content(lookup, b"/a.txt") == b"new"
+
+
+def test_the_event_loop_starts_no_read_of_the_disk(lookup: Lookup, root: Path) -> None:
+    """Even a read that does not wait for the content waits for a place in the queue of a disk that hangs."""
+    with (root / "a.txt").open() as file:
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    before = resource.getrusage(resource.RUSAGE_THREAD)
+    lookup.find_cached(b"/a.txt", PrivateFiles())
+    after = resource.getrusage(resource.RUSAGE_THREAD)
+    has_loaded_code = after.ru_majflt > before.ru_majflt
+    assert after.ru_inblock == before.ru_inblock or has_loaded_code
+    assert content(lookup, b"/a.txt") == b"a.txt"
 
 
 def test_a_name_that_the_kernel_has_not_seen_needs_a_thread(lookup: Lookup) -> None:
