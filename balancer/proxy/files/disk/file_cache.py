@@ -142,9 +142,9 @@ class FileCache:
 
     def withhold(self, paths: Sequence[str]) -> None:
         """Never send the files at `paths` (see PrivateFiles). Cached paths are looked up again."""
+        self.stubs.clear()  # each reload calls this method, and its routes cannot use the old stubs
         if self.private.paths != tuple(paths):
             self.private = PrivateFiles(paths)
-            self.stubs.clear()
             for entry in self._all:
                 entry.fresh_until = _OUTDATED
 
