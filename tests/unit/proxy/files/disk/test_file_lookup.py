@@ -335,6 +335,7 @@ def test_each_change_is_noticed(root: Path, change: str, monkeypatch: pytest.Mon
     paths = {"a.txt": "/a.txt", "a.txt.gz": "/a.txt", "bare/index.html": "/bare/", "none": "/none/x"}
     paths |= {"docs/index.php": "/docs/", "in.txt": "/in.txt"}
     action, name = change.split()
+    os.utime(root, (1, 1))  # otherwise a change in the same tick of the clock would leave its times as they are
     looks = [find(root, path, scripts=True).facts for path in ("/index.html", paths[name])]
     assert changed(looks) == []
     if action == "write":
