@@ -260,8 +260,7 @@ class Driver(Outlet):
         self._pace.synced(seconds)
         if not self._closed:
             self._do(self.replica.persisted, number, monotonic())
-            if not self._pumping:
-                self._pump()
+            self.poke()
 
     def _do(self, work: Callable[..., None], *arguments: object) -> None:
         """Call a function that changes the replica. If the call fails, stop the member: its state is unreliable."""

@@ -84,7 +84,8 @@ class GrpcConnection:
     # ---- called by the server
 
     def data_received(self, data: bytes) -> None:
-        self._flush_if_planned()  # the session takes many unsent heads for a flood
+        if self._flushing:
+            self._flush()  # the session takes many unsent heads for a flood
         if self._over:
             return
         if self._blocked or self._postponed:
@@ -194,8 +195,6 @@ class GrpcConnection:
         else:
             call.end()
         del self._tasks[call.number]
-        if len(self._calls) == 1 and not call.unread:  # a short answer, and no other one could share the write
-            self._flush()
 
     def _done(self, call: Call, task: asyncio.Task[None]) -> None:
         self._all_tasks.discard(task)
@@ -227,11 +226,7 @@ class GrpcConnection:
         """All calls that are answered in one turn of the event loop share one write."""
         if not self._flushing:
             self._flushing = True
-            self._loop.call_soon(self._flush_if_planned)
-
-    def _flush_if_planned(self) -> None:
-        if self._flushing:
-            self._flush()
+            self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._flushing = False
