@@ -56,9 +56,9 @@ class Bug(NamedTuple):
 
 
 BUGS = (
-    Bug(confirm_by_index, "was confirmed", {"raft": 13, "paxos": 0}),
-    Bug(overlook_hung_disks, "status exits with 0, although writes have been impossible", {"raft": 2, "paxos": 0}),
-    Bug(forget_connected_members, "catches up", {"raft": 31, "paxos": 41}),
+    Bug(confirm_by_index, "was confirmed", {"raft": 17, "paxos": 6}),
+    Bug(overlook_hung_disks, "status exits with 0, although writes have been impossible", {"raft": 2, "paxos": 2}),
+    Bug(forget_connected_members, "catches up", {"raft": 31, "paxos": 49}),
 )
 
 
