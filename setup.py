@@ -26,6 +26,8 @@ DATA_PATH = """
 clock
 transport/scheduling: timers turns
 transport/sockets: acceptor datagrams sendfile splicing transports
+transport/sockets/layer: handshake
+transport/tls: handshake_queue
 protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
        plain_heads proxy_fields request request_fields response trusted_proxies
 protocols: grpc

@@ -23,7 +23,7 @@ from contextlib import ExitStack, suppress
 from random import Random
 
 from balancer.transport.sockets.layer import _layer, extension
-from balancer.transport.sockets.layer.opening import Handshake
+from balancer.transport.sockets.layer.handshake import Handshake
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign
 from tests.support.network.tls_records import HANDSHAKE

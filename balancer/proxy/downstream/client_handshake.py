@@ -4,7 +4,7 @@
     QUEUED, SHAKING -> FAILED (the client may read the alert or the answer) -> closed
 
 SILENT and SHAKING may each take `timeouts.head`, or twice that if the delay may be our fault. QUEUED has no time limit,
-and reads nothing.
+and reads nothing. It holds one read of at most 72 KiB, which is less than OpenSSL keeps of an incomplete ClientHello.
 
 Invariant: the owner counts the connection from `connection_made` until its protocol has it or it is closed.
 """
@@ -20,12 +20,12 @@ from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.last_answer import LINGER
 from balancer.transport.sockets.loop_transports import Factory
 from balancer.transport.sockets.socket_state import hung_up, readable
-from balancer.transport.tls.listener_context import HandshakeError
+from balancer.transport.tls.listener_context import HandshakeError, ListenerContext
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.handshakes import Handshakes
     from balancer.transport.sockets.layer._layer import Transport
-    from balancer.transport.sockets.layer.opening import Handshake
+    from balancer.transport.sockets.layer.handshake import Handshake
 
 SILENT: Final = 0
 QUEUED: Final = 1
@@ -121,14 +121,17 @@ class ClientHandshake(Watched):
             transport.abort()
         else:
             assert owner.layer is not None
-            assert plan.tls is not None
+            assert isinstance(plan.tls, ListenerContext)
             self._tls = owner.layer.server_handshake(plan.tls)
-            self._shake(first)
+            self._shake(first, is_usual_hello=not plan.tls.validations)
         return False
 
-    def _shake(self, data: bytes) -> None:
+    def _shake(self, data: bytes, *, is_usual_hello: bool = False) -> None:
         transport = self._transport
         try:
+            if is_usual_hello:
+                self._tls.answer_hello(transport, data)
+                return
             if not self._tls.advance(transport, data):
                 return
         except HandshakeError as error:

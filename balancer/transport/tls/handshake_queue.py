@@ -11,12 +11,13 @@ import socket
 from collections.abc import Callable
 from functools import partial
 from operator import call
+from typing import Final
 
 from balancer.transport.scheduling.turns import Turns
 from balancer.transport.sockets.socket_state import readable
 
-HANDSHAKES_PER_TURN = 4
-_PEEKED = 16  # bytes, which are enough to recognise a protocol
+HANDSHAKES_PER_TURN: Final = 4
+_PEEKED: Final = 16  # bytes, which are enough to recognise a protocol
 
 
 class TlsHandshakeQueue:

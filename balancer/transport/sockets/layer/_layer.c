@@ -256,7 +256,20 @@ static PyObject *take_newest(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(no
     return PyLong_FromVoidPtr(ssl);
 }
 
+/* It uses none of the shared buffers, so other threads may run, and so may the callbacks of Python's `ssl`. */
+static PyObject *begin_handshake(PyObject *Py_UNUSED(module), PyObject *address) {
+    SSL *ssl = PyLong_AsVoidPtr(address);
+    if (ssl == NULL || buffers == NULL)
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_ValueError, "there is no such connection");
+    int kind;
+    Py_BEGIN_ALLOW_THREADS
+    kind = openssl.SSL_get_error(ssl, openssl.SSL_do_handshake(ssl));
+    Py_END_ALLOW_THREADS
+    return kind == SSL_ERROR_WANT_READ ? Py_NewRef(Py_None) : PyObject_CallFunction(make_tls_error, "s", take_reason());
+}
+
 static PyMethodDef functions[] = {
+    METHOD("begin_handshake", begin_handshake, METH_O),
     METHOD("load", load, METH_VARARGS),
     METHOD("take_newest", take_newest, METH_NOARGS),
     {NULL},

@@ -10,6 +10,9 @@ def load(path: bytes, make_error: Callable[[str], ssl.SSLError], /) -> str:
 def take_newest() -> int:
     """Return the address of the TLS connection that this thread has created since the last call, or 0."""
 
+def begin_handshake(address: int, /) -> ssl.SSLError | None:
+    """Let a new TLS connection process its input. Return the error, or None if it needs more input."""
+
 class Transport(asyncio.Transport):
     """It is its own `get_extra_info("socket")`. A write after `close` or `connection_lost` does nothing.
 

@@ -29,6 +29,7 @@ enum { CRYPTO_EX_INDEX_SSL = 0 };
     F(unsigned long, ERR_peek_error, (void))                                                                           \
     F(unsigned long, ERR_peek_last_error, (void))                                                                      \
     F(const char *, ERR_reason_error_string, (unsigned long))                                                          \
+    F(int, SSL_do_handshake, (SSL *))                                                                                  \
     F(int, SSL_get_error, (const SSL *, int))                                                                          \
     F(int, SSL_in_init, (const SSL *))                                                                                 \
     F(int, SSL_read, (SSL *, void *, int))                                                                             \

@@ -1,4 +1,4 @@
-"""Leads a new connection of the socket layer to the point at which its protocol can have it.
+"""Leads a new connection to a backend to the point at which its protocol can have it.
 
 Python's `ssl` makes the handshake, so contexts, names, verification and errors are the same as with the event loop's
 transports. The layer takes over the records afterwards.
@@ -9,35 +9,7 @@ import ssl
 from collections.abc import Callable
 
 from balancer.transport.sockets.layer import _layer
-from balancer.transport.tls.listener_context import HandshakeError
-
-
-class Handshake:
-    """One side of a TLS handshake. A server has no `name`."""
-
-    __slots__ = ("address", "incoming", "outgoing", "tls")
-
-    def __init__(self, context: ssl.SSLContext, *, server_side: bool, name: str | None = None) -> None:
-        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = context.wrap_bio(self.incoming, self.outgoing, server_side=server_side, server_hostname=name)
-        self.address = _layer.take_newest()
-
-    def advance(self, transport: _layer.Transport, data: bytes) -> bool:
-        """Answer the peer's `data`. Return True if the handshake is complete, and `transport` encrypts from now on.
-        Raises ssl.SSLError after it has sent the alert.
-        """
-        self.incoming.write(data)
-        try:
-            self.tls.do_handshake()
-        except ssl.SSLWantReadError:
-            transport.write(self.outgoing.read())
-            return False
-        except ssl.SSLError as error:
-            transport.write(error.alert if isinstance(error, HandshakeError) else self.outgoing.read())
-            raise
-        transport.write(self.outgoing.read())
-        transport.start_tls(self.tls, self.address, self.incoming.read())
-        return True
+from balancer.transport.sockets.layer.handshake import Handshake
 
 
 class Opening(asyncio.Protocol):

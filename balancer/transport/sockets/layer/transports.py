@@ -8,7 +8,8 @@ import ssl
 
 from balancer.transport.sockets.layer import _layer
 from balancer.transport.sockets.layer.extension import TLS_MISSING
-from balancer.transport.sockets.layer.opening import Handshake, Opening
+from balancer.transport.sockets.layer.handshake import Handshake
+from balancer.transport.sockets.layer.opening import Opening
 from balancer.transport.sockets.loop_transports import Factory, LoopTransports, Target, new_socket
 
 
