@@ -117,8 +117,8 @@ class ClientHandshake(Watched):
         if other := protocol_of(first):
             transport.write(owner.wrong_protocol(plan, self._client, other))
             self._linger()
-        elif hung_up(transport.fileno(), half_close=False):  # the client gave up while it waited
-            transport.abort()
+        elif transport.may_have_ended() and hung_up(transport.fileno(), half_close=False):
+            transport.abort()  # the client gave up while it waited
         else:
             assert owner.layer is not None
             assert isinstance(plan.tls, ListenerContext)

@@ -32,6 +32,9 @@ class Transport(asyncio.Transport):
     def start_tls(self, tls: ssl.SSLObject, address: int, early: bytes, /) -> None:
         """Encrypt from now on. `tls` has completed its handshake, and `early` has arrived behind it."""
 
+    def may_have_ended(self) -> bool:
+        """Whether epoll has reported a FIN, an error or urgent data. It also does that while reading is paused."""
+
     def write_last(self, data: bytes, /) -> None:
         """`write`, and without TLS `write_eof`."""
 

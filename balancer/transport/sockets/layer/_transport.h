@@ -163,6 +163,7 @@ static PyObject *close_in_order(Transport *self, PyObject *Py_UNUSED(nothing)) {
 static PyObject *close_now(Transport *self, PyObject *Py_UNUSED(nothing)) { return none_unless(lose(self, NULL)); }
 static PyObject *is_closing(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->closing); }
 static PyObject *is_reading(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->reading); }
+static PyObject *may_have_ended(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->has_mark); }
 static PyObject *unsent(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromSize_t(buffered(self)); }
 static PyObject *descriptor(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromLong(self->fd); }
 
@@ -273,6 +274,7 @@ static PyMethodDef transport_methods[] = {
     METHOD("get_write_buffer_size", unsent, METH_NOARGS),
     METHOD("is_closing", is_closing, METH_NOARGS),
     METHOD("is_reading", is_reading, METH_NOARGS),
+    METHOD("may_have_ended", may_have_ended, METH_NOARGS),
     METHOD("pause_reading", pause_reading, METH_NOARGS),
     METHOD("pause_until_writable", pause_until_writable, METH_NOARGS),
     METHOD("resume_reading", resume_reading, METH_NOARGS),

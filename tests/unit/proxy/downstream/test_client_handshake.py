@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 import uvloop
@@ -47,7 +48,6 @@ class Worker:
         server.commit(server.prepare(config, [], {"c": keys.cert, "k": keys.key}, generation=1, columns={"web": 1}))
         server.wheel.stop()
         [self.sock] = bind_sockets(bind, 1)
-        self.is_blocked = False
         self._skipped = 0.0
 
     @property
@@ -141,6 +141,22 @@ def test_the_time_in_the_queue_does_not_count() -> None:
         for _ in range(3):
             worker.time_out()
         await worker.served(peer)
+
+    run(story)
+
+
+def test_a_client_that_leaves_the_queue_costs_no_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(worker: Worker) -> None:
+        queued: list[Any] = []
+        monkeypatch.setattr(worker.server.hellos, "enter", queued.append)
+        sock = hello(worker.dial()).sock
+        await until(lambda: queued)
+        [take_turn] = queued
+        sock.shutdown(socket.SHUT_WR)
+        await until(take_turn.__self__._transport.may_have_ended)
+        take_turn()
+        await until(lambda: is_readable(sock, 0))
+        assert (sock.recv(1), worker.failures(TLS_CLIENT_GONE)) == (b"", 1)
 
     run(story)
 
