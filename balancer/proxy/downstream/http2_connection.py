@@ -508,6 +508,8 @@ class Http2Connection(EndingConnection):
 
     def eof_received(self) -> bool:
         """Called when the client has sent a FIN. Unless `half_close` allows it, the client counts as gone."""
+        if self._flushing:  # a response may have ended in this turn
+            self._flush()
         under_way = self._streams or self._later
         if under_way and self._state != LINGERING and self._serves_half_closed():
             self._end(monotonic())

@@ -132,6 +132,19 @@ def test_a_worker_that_stops_ends_all_streams_of_lost_connections() -> None:
     run(story, PATIENT)
 
 
+def test_a_fin_does_not_overtake_a_response_that_waits_for_the_next_turn() -> None:
+    async def story(proxy: Proxy) -> None:
+        client = Client(proxy)
+        client.connection.send_soon()
+        client.connection.data_received(client.request(1, "/own"))
+        assert b"own" not in client.wire.written
+        assert not client.connection.eof_received()
+        assert b"own" in client.wire.written
+        client.lose()
+
+    run(story, CONFIG)
+
+
 def test_no_frame_is_sent_after_a_flood_has_ended_the_connection() -> None:
     """A response waits for the next turn of the event loop when the flood arrives."""
 
