@@ -24,8 +24,10 @@ COMPILED_PARTS = {
     "socket_layer": not socket_layer.MISSING,
     "socket_layer_tls": not socket_layer.TLS_MISSING,
     "http2": not session.MISSING,
-    # The extension is not loaded here, because most supervisors never need it.
+    # These extensions are not loaded here, because most supervisors never need them.
     "http2_backends": not session.MISSING and find_spec("balancer.protocols.http2._client") is not None,
+    "datagram_calls": find_spec("balancer.transport.sockets._datagram_calls") is not None,
+    "kernel_cache": find_spec("balancer.proxy.files.disk._kernel_cache") is not None,
 }
 
 
