@@ -183,7 +183,13 @@ static PyObject *is_local(PyObject *Py_UNUSED(module), PyObject *args) {
     return PyBool_FromLong(type == EXT4_SUPER_MAGIC || type == XFS_SUPER_MAGIC || type == BTRFS_SUPER_MAGIC);
 }
 
+static PyObject *may_try(PyObject *Py_UNUSED(module), PyObject *args) {
+    int descriptor;
+    return PyArg_ParseTuple(args, "i", &descriptor) ? PyBool_FromLong(reads_without_disk(descriptor, 0)) : NULL;
+}
+
 static PyMethodDef functions[] = {
+    {"may_try", may_try, METH_VARARGS, NULL},
     {"open_root", open_root, METH_VARARGS, NULL},
     {"open_below", open_below, METH_VARARGS, NULL},
     {"fstat", status_values, METH_VARARGS, NULL},

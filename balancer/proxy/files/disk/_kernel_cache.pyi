@@ -21,3 +21,6 @@ def read_unchanged(
 
 def is_local(descriptor: int, /) -> bool:
     """Whether the file system is ext4, XFS or Btrfs. This function blocks."""
+
+def may_try(descriptor: int, /) -> bool:
+    """Whether `read_cached` can work for files with the owner and the permissions of this folder."""

@@ -200,9 +200,9 @@ class Mount:
 
 
 def _local_folder(path: bytes) -> tuple[int, int, int] | None:
-    folder = os.open(path, _PLACE)
+    folder = os.open(path, _OPEN | os.O_DIRECTORY)
     try:
-        if not DISK.is_local(folder):
+        if not DISK.is_local(folder) or not kernel.may_try(folder):  # a try that always fails only costs time
             return None
         status, options = os.fstat(folder), os.fstatvfs(folder).f_flag
     finally:

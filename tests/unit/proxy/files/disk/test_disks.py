@@ -135,6 +135,7 @@ def test_a_name_that_the_kernel_has_not_seen_needs_a_thread(lookup: Lookup) -> N
     [
         ("balancer.proxy.files.disk.disks.COMPILED", False),
         (f"{KERNEL}.is_local", lambda *_: False),
+        (f"{KERNEL}.may_try", lambda *_: False),
         (f"{KERNEL}.open_root", lambda *_: -errno.ENOSYS),
         (f"{KERNEL}.open_below", lambda *_: -errno.EPERM),
         (f"{KERNEL}.fstat", lambda *_: None),
