@@ -7,8 +7,7 @@ from dataclasses import astuple, replace
 
 import pytest
 
-from balancer.proxy.files.disk import disks
-from balancer.proxy.files.disk.disks import DISK
+from balancer.proxy.files.disk.disks import Mount
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, without_private
 from balancer.proxy.files.disk.private_files import PrivateFiles
 
@@ -17,14 +16,10 @@ PATIENCE = 20.0
 
 def _is_possible() -> bool:
     version = tuple(int(part.partition("-")[0]) for part in os.uname().release.split(".")[:2])
-    with tempfile.TemporaryFile() as file:
-        is_strict = not os.fstatvfs(file.fileno()).f_flag & (os.ST_RELATIME | os.ST_NOATIME)
-        return (
-            version >= (5, 12)
-            and DISK.is_local(file.fileno())
-            and not is_strict
-            and disks.kernel.may_try(file.fileno())
-        )
+    with tempfile.TemporaryDirectory() as folder:
+        mount = Mount(os.fsencode(folder))
+        mount.examine()
+        return version >= (5, 12) and mount.is_local(os.stat(folder).st_dev)
 
 
 KERNEL_CACHE = pytest.mark.skipif(
