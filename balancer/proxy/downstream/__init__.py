@@ -6,7 +6,7 @@ Only this folder knows the protocols of clients. All other folders work in the s
 - `handshakes`, `client_handshake`, `proxy_headers` and `protocol_choice` are the steps before the first request.
 - `client_connection` is the part of a connection that does not depend on its protocol.
 - `downstream` is a connection of HTTP/1.1.
-- `http2_connection` is a connection of HTTP/2, `http2_stream` one request on it, and `http2_ending` its end. The frames
+- `http2_connection` is a connection of HTTP/2, and `http2_stream` one request on it. The frames
   are in `balancer/protocols/http2/`.
 - `tcp_connection` is a connection to a TCP listener, and `tcp_exchange` connects it to a backend.
 - `idle_connections` closes idle connections to make room for new clients.

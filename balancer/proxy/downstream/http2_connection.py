@@ -1,9 +1,31 @@
 """One HTTP/2 connection of a client. It gives each request to a stream, and sends the responses of all streams.
-`http2_ending` has the steps in which the connection ends.
 
 Invariant: only `_flush` writes to the transport, except for the last frame after an error (`_give_up`). `_flush` runs
 once per turn of the event loop, or immediately when the last open stream ends. So several responses share a write and a
 TLS record.
+
+The connection ends in steps (RFC 9113 section 6.8), so that no request is lost:
+
+    OPEN -> LEAVING    Streams are served as before. If only one response is under way, we hold back its end. If the
+                       client then opens no other stream for a moment, SETTLING follows.
+    -> PRESSED         The client always has several streams under way. We hold back the ends of all responses, so the
+                       client waits for them and opens no other streams. SETTLING follows when all responses are
+                       complete, and ANNOUNCED if some responses take long.
+    -> SETTLING        We send the ends of all responses. Requests that arrive in the next moment wait. Then we drop
+                       these requests, so that the client repeats them on another connection, and ENDED follows. If the
+                       client probably cannot repeat them, we keep them, and ANNOUNCED follows.
+    -> ANNOUNCED       A first GOAWAY asked the client to open no more streams. Streams that it has already opened are
+                       still served.
+    -> ENDED           The final GOAWAY named the last stream that we serve. The client can repeat later streams on
+                       another connection.
+    -> LINGERING       The last response was sent. What the client still sends is dropped.
+
+Some clients lose requests when a GOAWAY arrives while streams are open. httpx loses all streams that the GOAWAY covers.
+Chromium loses requests that it is about to send. So we send the GOAWAY after the ends of all responses. We send it
+earlier only if some responses take long.
+
+Clients of gRPC lose nothing at a GOAWAY in two steps, but their deadlines would expire while we hold back responses. So
+their connections go from LEAVING directly to ANNOUNCED, also when they are idle.
 """
 
 import asyncio
@@ -14,7 +36,15 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from balancer.clock import monotonic
-from balancer.errors import CLIENT_STALLED, FRAME_FLOOD, HEAD_TOO_LARGE, Outcome, ProtocolError
+from balancer.errors import (
+    CLIENT_STALLED,
+    FRAME_FLOOD,
+    HEAD_TIMEOUT,
+    HEAD_TOO_LARGE,
+    NO_REQUEST,
+    Outcome,
+    ProtocolError,
+)
 from balancer.protocols.grpc import without_socket_path
 from balancer.protocols.http2.misuse import CHECK_EVERY, PATIENT, Counts, Misuse
 from balancer.protocols.http2.session import (
@@ -25,6 +55,7 @@ from balancer.protocols.http2.session import (
     ENHANCE_YOUR_CALM,
     INTERNAL_ERROR,
     MALFORMED,
+    NO_ERROR,
     REFUSED_STREAM,
     REQUEST,
     STREAM_CREDIT,
@@ -35,21 +66,9 @@ from balancer.protocols.http2.session import (
 )
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.connection_server import LOST_STREAMS, SPARE_STREAMS
-from balancer.proxy.downstream.http2_ending import (
-    AGE_SHARE,
-    ANNOUNCED,
-    ENDED,
-    LEAST_PATIENCE,
-    LEAVING,
-    LINGERING,
-    OPEN,
-    PRESSED,
-    SETTLING,
-    EndingConnection,
-)
 from balancer.proxy.downstream.http2_stream import ENOUGH, Http2Stream
 from balancer.proxy.downstream.misdirected import check_name
-from balancer.proxy.downstream.refused_requests import record_malformed, refuse
+from balancer.proxy.downstream.refused_requests import record_fault, record_malformed, refuse
 from balancer.proxy.downstream.request_turns import AT_ONCE, Event, put_off
 from balancer.proxy.downstream.unread_responses import Reader
 from balancer.proxy.exchange.exchange import Exchange
@@ -58,7 +77,7 @@ from balancer.proxy.upstream.connections.upstream import FULL_READ
 from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import add
-from balancer.transport.sockets.socket_state import limit_unsent
+from balancer.transport.sockets.socket_state import limit_unsent, unsent
 from balancer.transport.sockets.transports import yield_to_others
 
 if TYPE_CHECKING:
@@ -82,30 +101,69 @@ HEADS: Final = 1024 * 1024
 FAST_PIECE: Final = 256 * 1024
 _IDS: Final = itertools.count(1)
 
+OPEN: Final = 0
+LEAVING: Final = 1
+PRESSED: Final = 2
+SETTLING: Final = 3
+ANNOUNCED: Final = 4
+ENDED: Final = 5
+LINGERING: Final = 6
+# A connection starts to close at a random time shortly before `max_age`, at most this share of `max_age` earlier.
+AGE_SHARE: Final = 0.1
+# Before closing, wait at least this many seconds for a moment without open streams. Streams that stay open longer do
+# not delay the closing further.
+LEAST_PATIENCE: Final = 1.0
+LULL: Final = 0.1  # after this many seconds without a new stream, assume that the client is not about to open one
+SETTLING_SECONDS: Final = 0.25  # seconds for the client to read the ends of its responses, and to open other streams
+MOST_SETTLING: Final = 1.0  # SETTLING can last up to this many seconds if the event loop is late in reading requests
+MOST_PRESSED: Final = 2.0  # seconds for which we hold back the ends of responses
+# Seconds between the two GOAWAY frames. This gives requests time to arrive if the client sent them before it saw the
+# first GOAWAY.
+ANNOUNCED_SECONDS: Final = 1.0
+MOST_ANNOUNCED: Final = 5.0  # ANNOUNCED can last up to this many seconds if the event loop is late in reading requests
+READ_ON: Final = 0.05  # seconds until the next check whether the event loop has read all requests
+# After the last response, we read and drop what the client still sends, because a reset could destroy the response.
+LINGER_SECONDS: Final = 5.0
+# Replaces LINGER_SECONDS when the worker stops. So clients that never close their connection do not delay the stop.
+LAST_SECONDS: Final = 1.0
 
-class Http2Connection(EndingConnection):
+
+class Http2Connection(ClientConnection):
     __slots__ = (
         "_completed",
         "_counter",
         "_flushing",
         "_free_resets",
+        "_last_open",
         "_later",
         "_limit_timer",
         "_max_streams",
         "_misuse",
+        "_next_step",
         "_piece",
         "_reader",
         "_refusal",
         "_slow",
+        "_state",
+        "_streams",
         "blocked",
+        "carries_calls",
         "server",
+        "session",
     )
+
+    session: Session
 
     def __init__(
         self, server: "ConnectionServer", listener: "ListenerPlan", reported: "ConnectionEnds | None" = None
     ) -> None:
         super().__init__(server, listener, reported)
         self.server = server
+        self._state = OPEN
+        self._next_step = math.inf  # the time when the state changes, even if streams are still open
+        self._last_open = 0  # the last stream that was opened before we decided to close the connection
+        self._streams: dict[int, Http2Stream] = {}
+        self.carries_calls = False  # whether the client has sent a call of gRPC (not of gRPC-Web)
         self.connection_id = next(_IDS)
         self._slow: list[Http2Stream] = []  # streams whose backend waits until the client has read more
         self._refusal: Outcome | None = None
@@ -203,6 +261,16 @@ class Http2Connection(EndingConnection):
 
     # Requests.
 
+    def note_call(self, is_web: bool) -> None:
+        if self.carries_calls:
+            return
+        super().note_call(is_web)
+        self.carries_calls = not is_web
+        if self.carries_calls and self._state == LEAVING:
+            self.session.hold_ends(False)
+            self.send_soon()
+            self._leave(monotonic(), LEAST_PATIENCE)
+
     def _serve(self, events: list[Event]) -> None:
         streams = self._streams
         for kind, number, value in events:
@@ -243,9 +311,6 @@ class Http2Connection(EndingConnection):
             turns.enter(self)
         return events
 
-    def _waits_for_turn(self) -> bool:
-        return bool(self._later)
-
     def _drop_waiting(self) -> bool:
         """Forget the waiting requests if their client can repeat all of them. Return whether this was possible.
 
@@ -256,9 +321,6 @@ class Http2Connection(EndingConnection):
             return not self._later
         self._later.clear()
         return True
-
-    def _take_turns(self) -> None:
-        self.server.request_turns.enter(self)
 
     @property
     def behind(self) -> bool:
@@ -559,7 +621,215 @@ class Http2Connection(EndingConnection):
         stream.lost(outcome)  # this can also end other streams, which remove themselves from `_streams`
         stream.free()
 
+    # Timeouts.
+
+    def on_deadline(self, now: float) -> None:
+        if self._stalled_size >= 0:
+            check = self._check_stall(now, self.listener.timeouts.send)
+            if check:
+                self._watch_until(check)
+                return
+            if not self._streams:
+                self._count_end(CLIENT_STALLED)
+            self.end_now(CLIENT_STALLED)
+        elif self._state == ANNOUNCED:
+            if now < self._next_step and (self.session.behind or self._has_news()):
+                self._watch_until(now + READ_ON)  # data has arrived, but timers run before the event loop reads it
+            else:
+                self._end(now)
+        elif self._state == SETTLING:
+            self._settle(now)
+        elif self._state == LINGERING:
+            self._judge_lingering(now)
+        elif self._state == PRESSED and self._streams:
+            if now < self._next_step and next(reversed(self._streams)) > self._last_open:
+                self._watch_until(now + LULL)
+            else:  # only long-running streams are still open
+                self._announce(now)
+        elif self._state == LEAVING and self.carries_calls:
+            if self._streams and now < self._next_step:
+                self._watch_until(self._next_step)
+            else:
+                self._announce(now)
+        elif self._streams:
+            self._watch_until(now + self.listener.timeouts.keepalive_idle)
+        elif self._state == ENDED:
+            if self.session.unsent:
+                self._watch_until(now + self.listener.timeouts.send)  # `_reader` checks whether the client reads
+            else:
+                self._judge_lingering(now)
+        elif self.session.unsent or self.session.behind or self._has_news():
+            self._watch_until(now + self._idle_seconds())
+        elif self.session.holds:
+            self._begin_to_settle(now)
+        elif self.carries_calls and not self.session.in_head:
+            self._announce(now)
+        elif self.requests or not self._reads_first(now):
+            if self.session.in_head:
+                self._count_end(HEAD_TIMEOUT)
+            elif not self.requests:
+                self._count_end(NO_REQUEST)
+            self._end(now)
+
+    def _idle_seconds(self) -> float:
+        """Return the seconds until the next step while no stream is under way."""
+        timeouts = self.listener.timeouts
+        if self._state == LINGERING:
+            return LINGER_SECONDS
+        if self._state == OPEN:
+            return timeouts.keepalive_idle
+        if self._state != ENDED:
+            return ANNOUNCED_SECONDS if self._state == ANNOUNCED else LULL
+        # All our data is sent, but the client may still be sending the rest of an upload that we answered early.
+        return LINGER_SECONDS if self.context.closing and not self.session.unsent else timeouts.send
+
+    # The steps.
+
+    def _limit_age(self, now: float) -> None:
+        """Set the maximum age of the connection. The age is partly random, so that connections that were opened
+        together do not all close together.
+        """
+        self._next_step = now + self._greatest_age * (1.0 - AGE_SHARE * self.context.rng.random())
+
+    @property
+    def _greatest_age(self) -> float:
+        http2 = self.listener.http2
+        return math.inf if http2 is None or http2.max_age is None else http2.max_age
+
+    def _leave(self, now: float, patience: float) -> None:
+        """End the connection at a moment when no stream is open. Wait `patience` seconds for such a moment. After that,
+        the next stream that the client opens triggers the next closing step.
+        """
+        if self._state > LEAVING:
+            return
+        latest = now + (min(patience, LEAST_PATIENCE) if self.carries_calls else patience)
+        if self._state == OPEN:
+            self._state = LEAVING
+            self._next_step = latest
+            self._last_open = self.session.last
+        else:
+            self._next_step = min(latest, self._next_step)
+        if (self.carries_calls or not self._streams) and self._stalled_size < 0:
+            self._watch_until(min(latest, self.deadline))
+        elif len(self._streams) == 1:
+            self._hold_last()
+
+    def _hold_last(self) -> None:
+        """Hold back the end of the only response in progress. Send the ends of all complete responses."""
+        if self.carries_calls:
+            return
+        self.session.hold_ends(False)
+        self._flush()
+        self.session.hold_ends(True)
+
+    def _press(self, now: float) -> None:
+        """Called when the client opens another stream on a connection that must end."""
+        if self._state == LEAVING:
+            if self.carries_calls:
+                if now >= self._next_step:
+                    self._announce(now)
+            elif now >= self._next_step:
+                self._state = PRESSED
+                self._next_step = now + MOST_PRESSED
+                self.session.hold_ends(True)
+            elif self._streams:
+                self.session.hold_ends(False)
+            else:
+                self._hold_last()
+                self._watch_until(now + LULL)  # a refused request begins no stream, so set the timer here
+        if self._state == PRESSED:
+            if now >= self._next_step:
+                self._announce(now)
+            elif self._stalled_size < 0:
+                self._watch_until(now + LULL)
+
+    def _announce(self, now: float) -> None:
+        """Ask the client to open no more streams on this connection."""
+        if self._state >= ANNOUNCED:
+            return
+        self._state = ANNOUNCED
+        self._next_step = now + MOST_ANNOUNCED
+        self.session.announce_end()
+        self.send_soon()
+        if self._stalled_size < 0:
+            self._watch_until(now + ANNOUNCED_SECONDS)
+
+    def _begin_to_settle(self, now: float) -> None:
+        """Send the ends of all responses. All other parts of these responses were already sent."""
+        if self._later:
+            self._announce(now)
+            return
+        self._state = SETTLING
+        self._next_step = now + MOST_SETTLING
+        self._last_open = self.session.last
+        self.session.hold_ends(False)
+        self._watch_until(now + SETTLING_SECONDS)
+        self._flush()  # `_flush` comes last, because it sets a later deadline for a slow client
+
+    def _settle(self, now: float) -> None:
+        """Decide what happens to the requests that have arrived since `_begin_to_settle`."""
+        if now < self._next_step and (self.session.behind or self._has_news()):
+            self._watch_until(now + READ_ON)
+        elif self._drop_waiting():
+            self._end(now, self._last_open)
+        else:
+            self._announce(now)
+            self.server.request_turns.enter(self)
+
+    def _end(self, now: float, last: int = -1) -> None:
+        """Serve no further streams, and close the connection after the last response. `last` is the last stream that is
+        served, or -1 for all streams that have arrived.
+        """
+        if self._state == SETTLING:
+            self._state = ANNOUNCED  # waiting requests are still served
+        while self.serve_next():
+            pass
+        self._state = ENDED
+        self.session.end(NO_ERROR, last)
+        if self._stalled_size < 0:
+            self._watch_until(now + self._idle_seconds())
+        self._flush()  # send the GOAWAY frame now, because it names the last stream that has arrived
+
+    def _linger(self) -> None:
+        """Close the connection when the client has read all data (RFC 9112 9.6). Call this after the last write."""
+        if self._state == LINGERING:
+            return
+        self._state = LINGERING
+        record_fault(self, self.session.fault)
+        self._lose_streams(None)  # some streams are left only if the client broke the rules of the protocol
+        if self._stalled_size < 0:
+            self._watch_until(monotonic() + (LAST_SECONDS if self.context.closing else LINGER_SECONDS))
+        if self.transport.can_write_eof():
+            self.transport.write_eof()
+        else:  # TLS sends close_notify, and waits for the client's answer
+            self.transport.close()
+
+    def _judge_lingering(self, now: float) -> None:
+        """Called when the client has not closed the connection in time. Continue to wait only if the client still
+        reads.
+        """
+        if unsent(self.transport):
+            self._watch_until(self._watch_stall(now, self.listener.timeouts.send))
+        else:
+            self._abort()
+
     # Called by the server.
+
+    def _awaits_request(self) -> bool:
+        session = self.session
+        begun = self._streams or self._later or session.in_head or session.unsent
+        return self._state == OPEN and not begun
+
+    def close_in_order(self, seconds: float) -> None:
+        """Close after the current exchanges, or if no request begins within `seconds`."""
+        self._leave(monotonic(), seconds)
+
+    def close_for_shutdown(self, seconds: float) -> None:
+        """Close after the current exchanges. A new connection has `seconds` for its first request."""
+        now = monotonic()
+        self._leave(now, seconds)
+        if self.requests and not self._streams and self._stalled_size < 0:
+            self._watch_until(now + LULL)
 
     @property
     def exchanges(self) -> Collection[int]:

@@ -12,8 +12,15 @@ from balancer.clock import monotonic
 from balancer.config.model import Backend, Bind, Config, Http2, Listener, Match, Pool, PoolAction, RespondAction, Route
 from balancer.errors import SHUTDOWN
 from balancer.proxy.downstream.connection_server import LOST_STREAMS
-from balancer.proxy.downstream.http2_connection import HEADS, Http2Connection
-from balancer.proxy.downstream.http2_ending import ANNOUNCED_SECONDS, LINGER_SECONDS, LINGERING, LULL, SETTLING_SECONDS
+from balancer.proxy.downstream.http2_connection import (
+    ANNOUNCED_SECONDS,
+    HEADS,
+    LINGER_SECONDS,
+    LINGERING,
+    LULL,
+    SETTLING_SECONDS,
+    Http2Connection,
+)
 from balancer.proxy.downstream.request_turns import AT_ONCE
 from balancer.proxy.exchange.exchange import Exchange
 from tests.fuzz.in_memory import Proxy, Wire, run
