@@ -92,7 +92,8 @@ class Folder:
             if reply is not None:
                 exchange.reply_at_once(reply)
                 return
-        path = head.path_with_parameters
+        is_normal = exchange.server.files.stubs.has(self._lookup.mount, head.target)
+        path = head.target if is_normal else head.path_with_parameters
         if path not in self._entries and self._send_stub(exchange, path):
             return
         entry = exchange.server.files.get(self._entries, path, exchange.started)

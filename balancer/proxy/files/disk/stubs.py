@@ -51,6 +51,10 @@ class Stubs:
         self.size += stub.size - (stubs[key].size if key in stubs else 0)
         stubs[key] = stub
 
+    def has(self, mount: Mount, key: bytes) -> bool:
+        stubs = self._by_mount.get(mount)
+        return stubs is not None and key in stubs
+
     def read(self, mount: Mount, key: bytes, private: PrivateFiles) -> tuple[bytes, bytes] | None:
         """Return the head and the content, or None if the path needs a lookup."""
         stubs = self._by_mount.get(mount)
