@@ -83,7 +83,8 @@ class FileStream(LocalStream):
         if self._sendfile is not None:
             self._busy = self._sendfile.begin(end - 1 - start)
         if self._busy:
-            self._threads.run(partial(self._send_in_thread, start, end), partial(self._was_sent, start, end))
+            send = partial(self._send_in_thread, start, end)
+            self._threads.run(send, partial(self._was_sent, start, end), self._file.device)
         return self._busy
 
     def _send_in_thread(self, start: int, end: int) -> int:
@@ -111,7 +112,7 @@ class FileStream(LocalStream):
             return
         self._busy = True
         read = partial(os.pread, self._file.descriptor, stop - start, start)
-        self._threads.run(read, partial(self._was_read, start, stop))
+        self._threads.run(read, partial(self._was_read, start, stop), self._file.device)
 
     def _was_read(self, start: int, stop: int, data: bytes | None, error: OSError | None) -> None:
         self._busy = False

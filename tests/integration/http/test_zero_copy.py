@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 
+from balancer.proxy.files.disk.threads import THREADS_PER_GROUP
 from balancer.transport.sockets.layer.extension import MISSING
 from tests.support.daemons.scripted import CutError, Message, Origin, Scene, Talk, eventually, ok, request
 from tests.support.daemons.zero_copy_calls import ZeroCopyCalls
@@ -186,18 +187,20 @@ def test_a_file_is_copied_if_no_descriptor_is_free(scene):
 
 def test_other_requests_are_served_while_sendfile_waits_for_a_disk(scene, calls, site):
     (site / "small").write_text("small")
-    with scene.connect("web") as staying, scene.connect("web") as leaving:
+    with scene.connect("web") as staying, scene.connect("web") as leaving, ExitStack() as stack:
         with calls.fault("hang"):
             staying.send(request("/body"))
             leaving.send(request("/body?left"))
             assert eventually(lambda: calls.count("hung") >= 2)
+            more = [stack.enter_context(scene.connect("web")).send(request("/body")) for _ in range(THREADS_PER_GROUP)]
+            assert eventually(lambda: calls.count("hung") >= THREADS_PER_GROUP)
             leaving.reset()
             scene.logged(target="/body?left")
             successor = scene.connect("web")  # it may get the number of the closed descriptor
             assert successor.send(request("/small")).response().body == b"small"
             assert scene.ask("web", "/app", method="PUT", body=BODY).body == BODY
         with successor:
-            assert staying.response().body == BODY
+            assert all(client.response().body == BODY for client in (staying, *more))
             assert successor.send(request("/small")).response().body == b"small"
 
 

@@ -185,7 +185,7 @@ class FileCache:
         if waiting is None:
             waiting = self._waiting[key] = []
             search = _Search(entries, path, find, self.private)
-            self.threads.run(search.run, partial(self._found, search))
+            self.threads.run(search.run, partial(self._found, search), id(entries))
         # Each client gets its own future. So if one client leaves, the others still get the result.
         mine: asyncio.Future[Entry] = self._loop.create_future()
         waiting.append(mine)
@@ -256,7 +256,7 @@ class FileCache:
         now = monotonic()
         entries = list(self._all)
         looks = [entry.facts for entry in entries]
-        self.threads.run(partial(changed, looks, self.private), partial(self._end_check, entries, now))
+        self.threads.run(partial(changed, looks, self.private), partial(self._end_check, entries, now), id(self))
 
     def _end_check(self, entries: Sequence[Entry], now: float, wrong: Sequence[int] | None, _: OSError | None) -> None:
         for position in wrong or ():

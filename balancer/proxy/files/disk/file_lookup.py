@@ -428,4 +428,13 @@ def _stored(disk: Disk, descriptor: int, status: Status, now_ns: int, coding: by
     if content is not None:
         return StoredFile(len(content), modified, etag, reliable, coding, content)
     keep_freed_memory()
-    return StoredFile(size, modified, etag, reliable, coding, descriptor=descriptor, is_local=disk.is_local(descriptor))
+    return StoredFile(
+        size,
+        modified,
+        etag,
+        reliable,
+        coding,
+        descriptor=descriptor,
+        device=status.device,
+        is_local=disk.is_local(descriptor),
+    )

@@ -51,6 +51,7 @@ class StoredFile:
     content: bytes | None = None
     descriptor: int = -1
     is_local: bool = False  # whether `descriptor` is on a local file system
+    device: int = 0
     users: int = 0
     modified: int = field(init=False)  # seconds
     date_line: bytes = field(init=False)

@@ -16,7 +16,7 @@ from balancer.config.model import FilesAction, ListenerLimits, Rewrite
 from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.files.disk.disks import Disk
 from balancer.proxy.files.disk.file_cache import FileCache
-from balancer.proxy.files.disk.threads import THREADS_MAX
+from balancer.proxy.files.disk.threads import THREADS_PER_GROUP
 from balancer.proxy.files.folder import Folder
 from balancer.routing.rewrite import rewrite_target
 from tests.support.running.kernel_cache import KERNEL_CACHE, found_without_thread
@@ -186,7 +186,7 @@ async def test_cached_files_are_served_while_all_threads_wait_for_a_disk(
     monkeypatch.setattr(Disk, "open", hang)
     async with asyncio.timeout(20):
         try:
-            cold = [ask(f"/cold{number}") for number in range(THREADS_MAX + 1)]
+            cold = [ask(f"/cold{number}") for number in range(THREADS_PER_GROUP + 1)]
             await asyncio.sleep(0)
             while not (page := ask("/page.html")).done():  # the kernel may decline at any time
                 await asyncio.sleep(0.01)

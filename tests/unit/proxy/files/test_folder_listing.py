@@ -24,7 +24,7 @@ from balancer.proxy.files.disk.file_cache import SCANS_MAX, FileCache
 from balancer.proxy.files.disk.file_lookup import Look, Lookup
 from balancer.proxy.files.disk.listing_pages import LargePages, Pages, Wanted
 from balancer.proxy.files.disk.private_files import PrivateFiles
-from balancer.proxy.files.disk.threads import THREADS_MAX
+from balancer.proxy.files.disk.threads import THREADS_PER_GROUP
 from balancer.proxy.files.folder import Folder
 from balancer.proxy.files.folder_listing import FolderListing
 from tests.support.running.users import KNOWN_OWNER
@@ -213,8 +213,8 @@ async def test_clients_share_a_scan_that_ends_too_late_for_the_cache(
 async def test_files_are_served_while_scans_hang_and_their_clients_leave(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    site = Site(fill(tmp_path, "a.txt", *(f"{number}/x" for number in range(2 * THREADS_MAX))))
-    for number in range(2 * THREADS_MAX):
+    site = Site(fill(tmp_path, "a.txt", *(f"{number}/x" for number in range(2 * THREADS_PER_GROUP))))
+    for number in range(2 * THREADS_PER_GROUP):
         await site.ask(f"/{number}/", JSON)  # so the scans begin without a search for an index
     disk, scans, make = threading.Event(), [], Pages.make
 
@@ -225,7 +225,7 @@ async def test_files_are_served_while_scans_hang_and_their_clients_leave(
 
     monkeypatch.setattr(Pages, "make", slowly)
     try:
-        for number in range(2 * THREADS_MAX):
+        for number in range(2 * THREADS_PER_GROUP):
             leaving = site.begin(f"/{number}/")
             await site.ask(f"/missing-{number}")
             leaving.task.cancel()

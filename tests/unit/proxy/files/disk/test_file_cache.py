@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -15,6 +16,7 @@ from balancer.proxy.files.disk import stored_file
 from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing
 from balancer.proxy.files.disk.stubs import COPIED_MAX
+from balancer.proxy.files.disk.threads import THREADS_MAX
 
 PATIENCE = 20.0
 
@@ -240,3 +242,20 @@ async def test_a_full_cache_admits_popular_files_and_those_that_clients_share(
     assert list(folder.entries) == [b"/a"]
     await folder.load(b"/none")
     await until(lambda: not is_open(tmp_path / "a"))
+
+
+async def test_a_route_whose_disk_hangs_leaves_threads_to_other_routes(tmp_path: Path) -> None:
+    folder, answers = Folder(tmp_path), threading.Event()
+    hanging: Entries = {}
+
+    def hang() -> Look:
+        answers.wait()
+        return Look(Nothing.MISSING, (), b"")
+
+    waiting = [folder.cache.load(hanging, b"/%d" % number, hang) for number in range(2 * THREADS_MAX)]
+    async with asyncio.timeout(PATIENCE):
+        try:
+            assert (await folder.load(b"/a")).result is Nothing.MISSING
+        finally:
+            answers.set()
+        await asyncio.gather(*waiting)
