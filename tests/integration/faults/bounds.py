@@ -76,7 +76,8 @@ def only_cut_fail(row: Row) -> list[str]:
 def down_is_told_and_return_is_seen(row: Row) -> list[str]:
     """While a pool is known to be down, clients get 503 at once. After its return, they get 200 after one check."""
     down = known_down(row)
-    others = [result for result in down if result.kind != "503"]
+    # A proxy that waits for the CPU can read a request only after the return.
+    others = [one for one in down if one.kind != "503" and (one.failed or one.ended < row.marks["returning"])]
     wrong = [f"not 503 while all were known to be down: {_shown(others)}"] if others or not down else []
     if row.size.requests < _ENOUGH:  # a small run shares the machine; tests/virtual/test_outage.py checks the times
         return wrong + (["no 200 came after the return"] if return_seen(row) == math.inf else [])
