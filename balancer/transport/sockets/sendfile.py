@@ -24,12 +24,12 @@ CALL_MAX: Final = 4 * 1024 * 1024  # bytes, so that one fast client does not kee
 class Sendfile:
     """After an error or an early end of the file, `begin` refuses. Reading and writing then show which side failed."""
 
-    __slots__ = ("_awaits_drain", "_copy", "_transport", "_wanted", "_works")
+    __slots__ = ("_awaits_drain", "_thread_fd", "_transport", "_wanted", "_works")
 
     def __init__(self, transport: "Transport") -> None:
         self._wanted = 0
         self._transport = transport
-        self._copy = -1  # the thread's descriptor of the socket; that of the transport may be closed and reused
+        self._thread_fd = -1  # a duplicate, because the transport's descriptor may be closed and reused
         self._works = True
         self._awaits_drain = False
 
@@ -41,7 +41,7 @@ class Sendfile:
         if not size or not self._works or not self._transport.takes_direct_output():
             return False
         try:
-            self._copy = os.dup(self._transport.fileno())
+            self._thread_fd = os.dup(self._transport.fileno())
         except OSError:  # no descriptor is free
             return False
         self._wanted = size
@@ -49,11 +49,11 @@ class Sendfile:
 
     def send(self, file: int, start: int) -> int:
         """Return how many bytes the socket has taken. Blocks."""
-        return os.sendfile(self._copy, file, start, min(self._wanted, CALL_MAX))
+        return os.sendfile(self._thread_fd, file, start, min(self._wanted, CALL_MAX))
 
     def end(self, size: int, error: OSError | None) -> None:
-        os.close(self._copy)
-        self._copy = -1
+        os.close(self._thread_fd)
+        self._thread_fd = -1
         if not size and not isinstance(error, BlockingIOError):
             self._works = False
         elif self._works and size == self._wanted:
@@ -73,8 +73,8 @@ class Sendfile:
     def cancel(self) -> None:
         """A thread that waits for a disk keeps the socket open, but the client must see the end."""
         self._works = False
-        if self._copy >= 0:
-            copy = socket.socket(fileno=self._copy)
+        if self._thread_fd >= 0:
+            copy = socket.socket(fileno=self._thread_fd)
             with suppress(OSError):  # the client has reset the connection
                 copy.shutdown(socket.SHUT_WR)
             copy.detach()
