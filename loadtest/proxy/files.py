@@ -56,7 +56,7 @@ runtime_dir: {folder}/run{port}
 admin: {{bind: "127.0.0.1:{admin}"}}
 log: {{access: "off"}}
 listeners: {{web: {{bind: "127.0.0.1:{port}", limits: {{max_requests_per_connection: 100000000}}}}}}
-routes: [{{name: files, files: {folder}/site}}]
+routes: [{{name: files, files: {{root: {folder}/site, sendfile: true}}}}]
 """
 # Asks for another file in each request.
 ONE_OF_MANY = """

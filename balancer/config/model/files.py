@@ -26,3 +26,4 @@ class FilesAction(Struct, frozen=True, kw_only=True, tag="files"):
     links: str = "inside"
     php: str | None = None
     otherwise: str | None = None
+    sendfile: bool = False

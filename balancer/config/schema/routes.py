@@ -153,6 +153,11 @@ class Files(Base):
         description="Pool with `fastcgi` that runs the PHP scripts in the folder. Unset: PHP scripts count as missing, "
         "so that their source is never sent.",
     )
+    sendfile: Boolean = key(
+        False,
+        description="Send files above 1 MiB without copying them, on HTTP/1 without TLS. It saves CPU time, for files "
+        "that are only ever replaced by a rename. false: truncating a file could change bytes that are on their way.",
+    )
 
 
 class Rewrite(Base):

@@ -31,10 +31,13 @@ FIRST_MAX: Final = 64 * 1024
 class FileStream(LocalStream):
     """`_parts` are the literal bytes and the ranges of the file that are still to be sent."""
 
-    __slots__ = ("_busy", "_file", "_last_byte", "_parts", "_sendfile", "_threads")
+    __slots__ = ("_busy", "_file", "_last_byte", "_parts", "_sendfile", "_threads", "_zero_copy")
 
-    def __init__(self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse") -> None:
+    def __init__(
+        self, wheel: "TimerWheel", threads: FileThreads, response: "FileResponse", zero_copy: bool = False
+    ) -> None:
         super().__init__(wheel)
+        self._zero_copy = zero_copy
         self._threads = threads
         self._file = file = response.file
         self._parts: deque[bytes | Span] = deque(response.parts)
@@ -79,7 +82,7 @@ class FileStream(LocalStream):
 
     def _send_directly(self, start: int, end: int) -> bool:
         if self._sendfile is None and end - start > PIECE and self.receiver is not None:
-            self._sendfile = sendfile_to(self.receiver.splice_target())
+            self._sendfile = sendfile_to(self.receiver.splice_target(), self._zero_copy)
         if self._sendfile is not None:
             self._busy = self._sendfile.begin(end - 1 - start)
         if self._busy:

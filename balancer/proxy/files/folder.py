@@ -55,7 +55,17 @@ def _name(exchange: "Exchange", path: bytes) -> bytes:
 class Folder:
     """The folder of one route. `php` runs its PHP scripts. Requests that match no file go to `otherwise`."""
 
-    __slots__ = ("_entries", "_fallback", "_limit", "_listing", "_lookup", "_otherwise", "_php", "_through_cache")
+    __slots__ = (
+        "_entries",
+        "_fallback",
+        "_limit",
+        "_listing",
+        "_lookup",
+        "_otherwise",
+        "_php",
+        "_sendfile",
+        "_through_cache",
+    )
 
     def __init__(
         self,
@@ -73,6 +83,7 @@ class Folder:
         )
         self._listing = None if action.listing is None else FolderListing(action.listing, self._lookup)
         self._php = php
+        self._sendfile = action.sendfile
         self._through_cache = through_cache
         self._otherwise = otherwise
         fallback = action.fallback_file
@@ -226,7 +237,7 @@ class Folder:
         if isinstance(response, Refusal):
             exchange.reply_with(response.status, response.fields)
         else:
-            exchange.answer(FileStream(exchange.server.wheel, exchange.server.files.threads, response))
+            exchange.answer(FileStream(exchange.server.wheel, exchange.server.files.threads, response, self._sendfile))
 
     def _pass_on(self, exchange: "Exchange", destination: "Destination") -> None:
         if self._through_cache is None:

@@ -1,7 +1,8 @@
-"""Sends parts of a file to a client's plain TCP socket with sendfile(2), so that the process does not copy them.
+"""Sends parts of a file to a client's plain TCP socket from a thread, as copies or with sendfile(2).
 
-A thread makes the call. `sendfile` has no flag against waiting for a disk, and only who may write a file can ask the
-kernel whether it is cached (mincore(2)). The socket does not block, so a slow client holds no thread and no memory.
+After `sendfile`, the socket refers to the file's pages, so a change of the file also changes bytes that were sent.
+That call has no flag against waiting for a disk, and only who may write a file can ask the kernel
+whether it is cached (mincore(2)). The socket does not block, so a slow client holds no thread and no memory.
 
 Invariant: nothing else is written to the socket while a thread has it.
 """
@@ -19,14 +20,16 @@ if TYPE_CHECKING:
     from balancer.transport.sockets.layer._layer import Transport
 
 CALL_MAX: Final = 4 * 1024 * 1024  # bytes, so that one fast client does not keep a thread from the others
+COPY_MAX: Final = 256 * 1024  # bytes, which stay in the processor's cache between the read and the write
 
 
 class Sendfile:
     """After an error or an early end of the file, `begin` refuses. Reading and writing then show which side failed."""
 
-    __slots__ = ("_awaits_drain", "_thread_fd", "_transport", "_wanted", "_works")
+    __slots__ = ("_awaits_drain", "_thread_fd", "_transport", "_wanted", "_works", "_zero_copy")
 
-    def __init__(self, transport: "Transport") -> None:
+    def __init__(self, transport: "Transport", zero_copy: bool) -> None:
+        self._zero_copy = zero_copy
         self._wanted = 0
         self._transport = transport
         self._thread_fd = -1  # a duplicate, because the transport's descriptor may be closed and reused
@@ -49,7 +52,22 @@ class Sendfile:
 
     def send(self, file: int, start: int) -> int:
         """Return how many bytes the socket has taken. Blocks."""
-        return os.sendfile(self._thread_fd, file, start, min(self._wanted, CALL_MAX))
+        size = min(self._wanted, CALL_MAX)
+        return os.sendfile(self._thread_fd, file, start, size) if self._zero_copy else self._copy(file, start, size)
+
+    def _copy(self, file: int, start: int, size: int) -> int:
+        """What the socket does not take is read again later."""
+        buffer = memoryview(bytearray(COPY_MAX))
+        sent, taken = 0, COPY_MAX
+        try:
+            while sent < size and taken == COPY_MAX:
+                read = os.preadv(file, [buffer[: size - sent]], start + sent)
+                taken = os.write(self._thread_fd, buffer[:read])
+                sent += taken
+        except OSError:
+            if not sent:  # otherwise the next call meets the error
+                raise
+        return sent
 
     def end(self, size: int, error: OSError | None) -> None:
         os.close(self._thread_fd)
@@ -65,7 +83,7 @@ class Sendfile:
         """The socket only refers to the file's pages, and a truncation fills a part of them with zeros. So the caller
         goes on only when they have left, and can still cut its response.
         """
-        if held_back(self._transport):
+        if self._zero_copy and held_back(self._transport):
             self._awaits_drain = True
             limit_unsent(self._transport, 1)
             self._transport.pause_until_writable()
@@ -80,9 +98,9 @@ class Sendfile:
             copy.detach()
 
 
-def sendfile_to(target: asyncio.Transport | None) -> Sendfile | None:
+def sendfile_to(target: asyncio.Transport | None, zero_copy: bool) -> Sendfile | None:
     if target is None or not is_layer(target):
         return None
     transport = cast("Transport", target)
     is_plain_tcp = transport.family != socket.AF_UNIX and transport.takes_direct_output()
-    return Sendfile(transport) if is_plain_tcp else None
+    return Sendfile(transport, zero_copy) if is_plain_tcp else None

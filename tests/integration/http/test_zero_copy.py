@@ -3,9 +3,10 @@
 import gzip
 import os
 import resource
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 
@@ -63,7 +64,8 @@ def scene(origin, calls, site, tmp_path_factory) -> Iterator[Scene]:
             {"name": "counted", "match": {"path_prefix": "/counted"}, "pool": "counted"},
             {"name": "seen", "match": {"path_prefix": "/seen"}, "pool": "app", "mirror": mirror, "compress": "on"},
             {"name": "app", "match": {"path_prefix": "/app"}, "pool": "app"},
-            {"name": "files", "files": str(site)},
+            {"name": "copied", "match": {"path_prefix": "/copied"}, "files": str(site)},
+            {"name": "files", "files": {"root": str(site), "sendfile": True}},
         ],
         "pools": dict.fromkeys(("app", "next", "counted", "tunnel"), pool),
     }
@@ -216,6 +218,24 @@ def test_a_file_that_shrinks_in_the_socket_buffer_is_cut(scene, site, lost):
         with pytest.raises(CutError):
             client.exactly(size - 100_000)
     assert scene.logged(target=f"/shrinks{lost}")["reason"] == "upstream_truncated"
+
+
+@pytest.mark.parametrize("unread", [5000, 50_000, 1_000_000])
+def test_by_default_a_truncation_changes_no_byte_that_has_left(scene, site, calls, unread):
+    """With `sendfile`, even the receive queue of a local client refers to the file's pages."""
+    size, before = 2 * 1024 * 1024, calls.count("sendfile")
+    file = site / "copied" / str(unread)
+    file.parent.mkdir(exist_ok=True)
+    file.write_bytes(BODY[:size])
+    with socket.create_connection(scene.daemon.address("web"), 30) as client, client.makefile("rb", 1024) as body:
+        client.sendall(request(f"/copied/{unread}"))
+        while body.readline().strip():
+            pass
+        body.read(size - unread)
+        os.truncate(file, size - unread + 2000)
+        with suppress(ConnectionResetError):  # a cut is right too
+            assert body.read(unread) == BODY[size - unread : size]
+    assert calls.count("sendfile") == before
 
 
 @pytest.mark.parametrize("target", ["/large?stalled", "/app/stalled"])
