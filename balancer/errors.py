@@ -85,6 +85,7 @@ _D, _U, _I = Source.DOWNSTREAM, Source.UPSTREAM, Source.INTERNAL
 
 # Remedies that several rows share.
 _BUG = "This is a fault of the balancer. Please report it, with the event `request.failed` from its log."
+_CLAIM = "`balancer why` names the claim that failed, with the expected value."
 _CLIENT_CA = "Give the clients valid certificates, or correct `client_ca` of the listener."
 _FULL = "Add backends. If the backends have `max_connections` and can do more, raise it."
 _IMPATIENT = "Often the timeout of the client is shorter than the time that the application needs."
@@ -93,6 +94,7 @@ _LATE = (
 )
 _LOGIN = "Start or repair the login service that `forward_auth` names. Until then, no request may pass."
 _MISUSE = "Correct the client, or block it with `deny`."
+_PROVIDER = "`balancer status` has the cause and its remedy."
 _PROXY = "Let all senders in `proxy_protocol` of the listener send the PROXY header, or remove them from this key."
 _RATE = "The event `request.over_rate_limit` names the limit. Raise it if the client is wanted."
 _ROLE = "Check why another server got the role. New connections go there."
@@ -222,6 +224,26 @@ AUTH_REFUSED = _row(  # another service refused the login
     cause="the login service of `forward_auth` refuses the request",
     remedy="Look into the log of the login service.",
 )
+TOKEN_REQUIRED = _row(
+    "token_required", _D, Phase.LOGIN, 401,
+    cause="the request has no token for `jwt`, or no valid session for `oidc`",
+    remedy="Programs send `Authorization: Bearer TOKEN`. In a browser, loading a page begins a login.",
+)
+TOKEN_INVALID = _row(
+    "token_invalid", _D, Phase.LOGIN, 401,
+    cause="the token is not valid",
+    remedy=_CLAIM,
+)
+USER_DENIED = _row(
+    "user_denied", _D, Phase.LOGIN, 403,
+    cause="the rules of `jwt` or `oidc` exclude this user",
+    remedy=_CLAIM,
+)
+CALLBACK_INVALID = _row(
+    "callback_invalid", _D, Phase.LOGIN, 400,
+    cause="a browser returns from the provider with an error, too late, or without its cookie",
+    remedy="The page and `balancer why` have the cause.",
+)
 TLS_NOT_SPOKEN = _row(
     "tls_not_spoken", _D, Phase.CONNECTION, 400,
     cause="the client does not speak TLS",
@@ -344,8 +366,8 @@ CONNECTION_LOGIN = _row(  # NTLM logs in a whole connection, so it needs HTTP/1.
 )
 LOGINS_BUSY = _row(
     "logins_busy", _I, Phase.LOGIN, 503,
-    cause="too many passwords had to be checked at once",
-    remedy="Look for a client that guesses passwords, and limit its rate.",
+    cause="too many passwords or tokens had to be checked at once",
+    remedy="Look for a client that guesses them, and limit its rate.",
 )
 INTERNAL_ERROR = _row(
     "internal_error", _I, Phase.ROUTE, 500, proxy_status="proxy_internal_error",
@@ -427,6 +449,16 @@ AUTH_UNAVAILABLE = _row(
     "auth_unavailable", _I, Phase.LOGIN, 503, proxy_status="destination_unavailable",
     cause="no backend of the login service is usable",
     remedy=_LOGIN,
+)
+PROVIDER_UNAVAILABLE = _row(
+    "provider_unavailable", _I, Phase.LOGIN, 503, proxy_status="destination_unavailable",
+    cause="the provider of `jwt` or `oidc` cannot be reached, or its keys are not known",
+    remedy=_PROVIDER,
+)
+LOGIN_FAILED = _row(
+    "login_failed", _I, Phase.LOGIN, 502, proxy_status="proxy_configuration_error",
+    cause="the provider of `oidc` refuses to complete a login, or its answer cannot be used",
+    remedy=_PROVIDER,
 )
 SHUTDOWN = _row(
     "shutdown", _I, Phase.RESPONSE_BODY, 503,

@@ -80,6 +80,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     cache: str = ""  # what the cache of the route did, as in the access log
     grpc_status: str = ""  # its name, for a call of gRPC; `status` is then what the call counts as
     concurrency_limit: int = 0  # the adaptive limit because of which the request waited or was refused, or 0
+    login: str = ""  # why `jwt` or `oidc` refused the request, as a clause
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     trace: Trace | None = None

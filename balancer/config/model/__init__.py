@@ -59,6 +59,7 @@ from balancer.config.model.routes import (
 from balancer.config.model.sticky import Sticky
 from balancer.config.model.tables import LookupTable
 from balancer.config.model.tcp import Tcp
+from balancer.config.model.tokens import Jwt, Oidc, Provider, TokenLogin, TokenLogins
 from balancer.config.model.tracing import Tracing
 from balancer.config.model.udp import Udp
 
@@ -97,6 +98,7 @@ __all__ = [
     "HeaderEdits",
     "HealthCheck",
     "Http2",
+    "Jwt",
     "Keepalive",
     "Listener",
     "ListenerLimits",
@@ -106,12 +108,14 @@ __all__ = [
     "LookupTable",
     "Match",
     "Mirror",
+    "Oidc",
     "OutlierDetection",
     "Pool",
     "PoolAction",
     "PoolHttp2",
     "PoolTimeouts",
     "PoolTls",
+    "Provider",
     "RateLimit",
     "RedirectAction",
     "ResolvedBackend",
@@ -126,6 +130,8 @@ __all__ = [
     "StrategyName",
     "Struct",
     "Tcp",
+    "TokenLogin",
+    "TokenLogins",
     "Tracing",
     "Udp",
     "ZooKeeper",

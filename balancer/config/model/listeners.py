@@ -14,6 +14,7 @@ from balancer.config.model.headers import RouteHeaders
 from balancer.config.model.rate_limits import RateLimit
 from balancer.config.model.tables import LookupTable
 from balancer.config.model.tcp import Tcp
+from balancer.config.model.tokens import Jwt, Oidc
 from balancer.config.model.udp import Udp
 
 
@@ -111,6 +112,8 @@ class Listener(Struct, frozen=True, kw_only=True):
     rate_limits: tuple[RateLimit, ...] = ()
     basic_auth: BasicAuth | None = None
     forward_auth: ForwardAuth | None = None
+    jwt: Jwt | None = None
+    oidc: Oidc | None = None
     satisfy: Literal["all", "any"] = "all"
     headers: RouteHeaders = RouteHeaders()  # applied before the header changes of the route
     hosts: dict[str, RouteHeaders] = {}  # changes for single hosts, applied after `headers`

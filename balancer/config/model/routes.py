@@ -14,6 +14,7 @@ from balancer.config.model.forward_auth import ForwardAuth
 from balancer.config.model.headers import RouteHeaders
 from balancer.config.model.match import Match
 from balancer.config.model.rate_limits import RateLimit
+from balancer.config.model.tokens import Jwt, Oidc
 
 PRIORITY_MAX = 9  # priorities go from -9 to 9; each of them needs cells in the shared memory
 
@@ -101,6 +102,8 @@ class Route(Struct, frozen=True, kw_only=True):
     rate_limits: tuple[RateLimit, ...] = ()
     basic_auth: BasicAuth | None = None
     forward_auth: ForwardAuth | None = None
+    jwt: Jwt | None = None
+    oidc: Oidc | None = None
     satisfy: Literal["all", "any"] | None = None
     cors: Cors | None = None
     compress: Compression | None = None

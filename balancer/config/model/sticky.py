@@ -10,6 +10,11 @@ SHARED_SECRET = "secret of sticky sessions"
 The secret needs a path, because workers look up the contents of files by path. This name cannot collide with a real
 path, because all paths begin with a slash.
 """
+SECRETS_MAX = 10  # further lines of a `secret_file` are ignored, because each line costs work
+
+
+def secrets_in(content: bytes) -> list[bytes]:
+    return [line.strip() for line in content.splitlines() if line.strip()][:SECRETS_MAX]
 
 
 class Sticky(Struct, frozen=True, kw_only=True):

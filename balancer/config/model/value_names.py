@@ -35,6 +35,7 @@ FAMILIES: Final = {
     "cookie": "cookie `NAME` of the request",
     "query": "first query parameter `NAME`, decoded",
     "raw_query": "first query parameter `NAME` as the client sent it, with its escapes",
+    "claim": "claim `NAME` of the verified token or session, with `jwt` or `oidc`",
     "map": "value that the lookup table `NAME` has for the request",
 }
 """Values whose names have a second part, as in `{header.User-Agent}`."""

@@ -20,6 +20,7 @@ from typing import Final
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.config import model
+from balancer.config.model.sticky import secrets_in
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.edits import as_private, is_private
@@ -28,7 +29,6 @@ from balancer.telemetry.cells import Cells
 from balancer.telemetry.registry import Registry
 
 CODE_BYTES: Final = 12  # a client cannot guess 96 bits
-SECRETS_MAX: Final = 10  # further lines of `secret_file` are ignored, because each line needs a code per backend
 _SAME_SITE: Final = {"lax": "; SameSite=Lax", "strict": "; SameSite=Strict", "none": "; SameSite=None", "off": ""}
 _PUBLIC: Final = re.compile(rb"\r\ncache-control:[^\r]*\b(?:public|s-maxage|max-age=0*[1-9])", re.IGNORECASE)
 _value: Final = re.compile(rb"[^;\r \t]*").match
@@ -62,7 +62,7 @@ class SessionCookies:
         """Each line of `secret` is a secret. The first line signs new codes. The other lines only verify codes."""
         self._pool = pool.encode("utf-8")
         self._state = state
-        self._secrets = [line.strip() for line in secret.splitlines() if line.strip()][:SECRETS_MAX] or [b""]
+        self._secrets = secrets_in(secret) or [b""]
         name = (settings.cookie or cookie_name(pool)).encode("ascii")
         self._name = name + b"="
         age = "" if settings.max_age is None else f"; Max-Age={round(settings.max_age)}"

@@ -1,0 +1,164 @@
+"""Decides from the claims of a signed token whether it is valid (RFC 7519 section 4.1), and whether its user may enter.
+
+Invariant: each refusal names the claim, with the found and the expected value, and never contains the token.
+"""
+
+import json
+from collections.abc import Collection, Mapping
+from typing import Final, TypeAlias
+
+from balancer.config.model import Oidc, TokenLogin
+from balancer.errors import BalancerError
+
+Claims: TypeAlias = Mapping[str, object]
+ANY: Final = "*"
+SHOWN_MAX: Final = 160  # characters of a value in a message; a user can have hundreds of groups
+_LAST_TIME: Final = 1e11  # in the year 5138; larger times are in milliseconds by mistake
+_SPACE_SEPARATED: Final = ("scope", "scp")  # RFC 8693 section 4.2, and Entra's name for it
+
+
+class TokenError(BalancerError):
+    """The message is a clause that can follow "because"."""
+
+
+class ExpiredError(TokenError):
+    pass
+
+
+class EarlyError(TokenError):
+    pass
+
+
+def claim(claims: Claims, name: str) -> object:
+    """`a.b` is also the member `b` of the claim `a`. Returns None if there is no such claim."""
+    if name in claims:
+        return claims[name]
+    for outer, members in claims.items():  # names can be URLs, which have dots of their own
+        if isinstance(members, dict) and name.startswith(f"{outer}."):
+            return claim(members, name[len(outer) + 1 :])
+    return None
+
+
+def values_of(claims: Claims, name: str) -> list[str]:
+    """Return the items of a list, or the one value of another claim."""
+    found = claim(claims, name)
+    if isinstance(found, str) and name in _SPACE_SEPARATED:
+        return found.split()
+    return [_text(each) for each in (found if isinstance(found, list) else [found]) if each not in (None, "")]
+
+
+def text_of(claims: Claims, name: str) -> str:
+    """Join a list by commas. A comma within an item is escaped, so that the group `a,admins` is not two groups."""
+    found = claim(claims, name)
+    if isinstance(found, list):
+        return ",".join(each.replace(",", "%2C") for each in values_of(claims, name))
+    return "" if found is None else _text(found)
+
+
+def _text(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"))
+
+
+def shown(value: object) -> str:
+    text = "missing" if value is None else json.dumps(value)
+    return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}..."
+
+
+def _mismatch(claims: Claims, name: str, expected: Collection[str]) -> str:
+    wanted = shown(next(iter(expected))) if len(expected) == 1 else f"one of {shown(list(expected))}"
+    return f"the claim `{name}` is {shown(claim(claims, name))}, expected {'a value' if ANY in expected else wanted}"
+
+
+def valid_until(claims: Claims, login: TokenLogin, audiences: Collection[str], now: float) -> float:
+    """Raises TokenError unless the token is valid now."""
+    if claims.get("iss") != login.provider.issuer:
+        raise TokenError(_mismatch(claims, "iss", [login.provider.issuer]))
+    if ANY not in audiences and set(audiences).isdisjoint(values_of(claims, "aud")):
+        raise TokenError(_mismatch(claims, "aud", audiences))
+    expires = _time(claims, "exp")
+    allowed = f"expected at most {login.leeway:g} s (`leeway`)"
+    if now >= expires + login.leeway:
+        raise ExpiredError(f"the token has expired: the claim `exp` is {now - expires:.0f} s in the past, {allowed}")
+    for name in ("nbf", "iat"):
+        if name in claims and (ahead := _time(claims, name) - now) > login.leeway:
+            raise EarlyError(f"the claim `{name}` is {ahead:.0f} s in the future, {allowed}")
+    return expires + login.leeway
+
+
+def _time(claims: Claims, name: str) -> float:
+    found = claims.get(name)
+    if isinstance(found, bool) or not isinstance(found, int | float) or not 0 <= found < _LAST_TIME:
+        raise TokenError(f"the claim `{name}` is {shown(found)}, expected the seconds since 1970")
+    return float(found)
+
+
+def user_claims(token: Claims, userinfo: Claims | None, login: Oidc, nonce: str, now: float) -> Claims:
+    """Check an ID token, and add userinfo (OpenID Connect Core, sections 3.1.3.7 and 5.3.2). Raises TokenError."""
+    valid_until(token, login, [login.client_id], now)
+    if token.get("azp", login.client_id) != login.client_id:
+        raise TokenError(_mismatch(token, "azp", [login.client_id]))
+    if token.get("nonce") != nonce:
+        raise TokenError("the claim `nonce` is not that of this login")
+    if not values_of(token, "sub"):
+        raise TokenError(_mismatch(token, "sub", [ANY]))
+    if userinfo is None:
+        return token
+    if userinfo.get("sub") != token["sub"]:
+        raise TokenError(f"in userinfo, {_mismatch(userinfo, 'sub', values_of(token, 'sub'))}")
+    merged = {**userinfo, **token}
+    # One source must not vouch for the address of the other.
+    flags = [each.get("email_verified") for each in (token, userinfo) if each.get("email") == merged.get("email")]
+    return merged | {"email_verified": next((flag for flag in flags if flag is not None), None)}
+
+
+def trusted(claims: Claims, login: TokenLogin) -> Claims:
+    """Leave out an unverified email address: at many providers, users can enter any."""
+    if not isinstance(login, Oidc) or login.unverified_emails or values_of(claims, "email_verified") == ["true"]:
+        return claims
+    return {name: value for name, value in claims.items() if name != "email"}
+
+
+def denial(claims: Claims, login: TokenLogin) -> str:
+    """Return why the user may not enter, or ""."""
+    usable = trusted(claims, login)
+
+    def reason(name: str, expected: Collection[str]) -> str:
+        if claims.get(name) and name not in usable:
+            return f"{_mismatch(claims, 'email_verified', ['true'])} (see `unverified_emails`)"
+        return _mismatch(claims, name, expected)
+
+    for name, expected in login.require.items():
+        if not _has(usable, name, expected):
+            return reason(name, expected)
+    if not isinstance(login, Oidc) or _has_email(usable, login) or _has(usable, login.groups_claim, login.groups):
+        return ""
+    addresses = [*login.emails, *(f"*@{domain}" for domain in login.domains)]
+    rules = ("email", addresses), (login.groups_claim, login.groups)
+    return ", and ".join(reason(name, expected) for name, expected in rules if expected)
+
+
+def _has(claims: Claims, name: str, expected: Collection[str]) -> bool:
+    return any(value in expected or ANY in expected for value in values_of(claims, name))
+
+
+def _has_email(claims: Claims, login: Oidc) -> bool:
+    email = claims.get("email")
+    if not isinstance(email, str) or email.count("@") != 1:
+        return False
+    email = email.encode().lower().decode()  # only ASCII: `str.lower` turns the Kelvin sign into k
+    return email in login.emails or email.partition("@")[2] in login.domains
+
+
+def tested_claims(login: Oidc) -> list[tuple[str, tuple[str, ...]]]:
+    """Return the claims that `denial` reads, each with the values that matter."""
+    email = [("email", (ANY,))] if login.emails or login.domains else []
+    return [*login.require.items(), *email, *([(login.groups_claim, login.groups)] if login.groups else [])]
+
+
+def reduced(claims: Claims, kept: Mapping[str, Collection[str]]) -> dict[str, object]:
+    """Return only the `kept` claims, and of a list only the items that matter, because a cookie is small."""
+    found = {name: claim(claims, name) for name in kept}
+    for name, values in kept.items():
+        if ANY not in values and isinstance(found[name], list):
+            found[name] = [value for value in values_of(claims, name) if value in values]
+    return found
