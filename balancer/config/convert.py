@@ -25,6 +25,7 @@ from balancer.config.schema.rate_limits import plain_limits
 from balancer.config.schema.routes import Rewrite, Route
 from balancer.config.schema.tables import plain_table
 from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools
+from balancer.config.schema.tokens import plain_login
 
 
 def plain_bind(form: BindForm, base: str, mode: int = 0o666, *, udp: bool = False) -> model.Bind:
@@ -58,6 +59,8 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         maps={name: plain_table(table) for name, table in file.maps.items()},
         rate_limits=plain_limits(listener.rate_limits, file.rate_limits),
         forward_auth=plain_services(listener.forward_auth),
+        jwt=plain_login(listener.jwt, model.Jwt, base),
+        oidc=plain_login(listener.oidc, model.Oidc, base),
         error_pages=_error_pages(listener.error_pages, base),
         access_log=listener_log(listener.access_log, file.log.access, file.plain_conditions, base),
     )
@@ -105,6 +108,8 @@ def _route(route: Route, file: File, base: str) -> model.Route:
         unlimited=route.exempt,
         rate_limits=plain_limits(route.rate_limits, file.rate_limits),
         forward_auth=plain_services(route.forward_auth),
+        jwt=plain_login(route.jwt, model.Jwt, base),
+        oidc=plain_login(route.oidc, model.Oidc, base),
         error_pages=_error_pages(route.error_pages, base),
         access_log=None if log is None else plain_access_log(log, file.plain_conditions, base),
     )

@@ -49,7 +49,7 @@ _BEYOND_UPGRADE = {
 
 _SHARES = frozenset(("panic_threshold", "max_ejected", "budget", "sample"))
 _NUMBERS = frozenset(("budget_min",))  # numbers without a unit; all other floats are percentages or times in seconds
-_SECRETS = frozenset(("users", "superuser"))  # hashes of passwords, which must not get into logs
+_SECRETS = frozenset(("users", "superuser", "client_secret"))  # these must not get into logs
 _NOTHING = "nothing"
 _LONG = "another value"  # this text replaces a value that is too long for a line
 _SECTIONS = ("listeners", "routes", "pools")

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from balancer.config.model.access import password_files
 from balancer.config.model.config import Config
 from balancer.config.model.effective_access_log import NO_FILES
+from balancer.config.model.login_files import login_files
 
 
 def private_files(config: Config) -> Iterator[str]:
@@ -18,6 +19,7 @@ def private_files(config: Config) -> Iterator[str]:
     etcd = None if coordination is None else coordination.etcd
     found = [config.runtime_dir, config.admin.token_file, config.admin.read_token_file]
     found += password_files((*config.listeners, *config.routes))
+    found += [path for path, key in login_files(config).items() if key != "ca"]  # keys can be secrets for HMAC
     logs = (*(each.access_log for each in config.listeners), *(each.access_log for each in config.routes))
     log_paths = (config.log.access, *(each.path for each in logs if each is not None))
     found += [path for path in log_paths if path not in NO_FILES]

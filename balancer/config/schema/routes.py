@@ -36,6 +36,7 @@ from balancer.config.schema.forward_auth import Services
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import Match
 from balancer.config.schema.scalars import is_off, shown
+from balancer.config.schema.tokens import Jwt, Oidc
 
 _Share = Annotated[float, share("0%", "100%")]
 
@@ -311,6 +312,16 @@ class Route(Base):
         description="Let another service decide who is logged in: its pool, or a mapping, or off. With a list, all "
         "services must agree, one after the other. They replace all services of the listener. Empty: the setting of "
         "the listener.",
+    )
+    jwt: Jwt | None = key(
+        None,
+        description="Accept only valid tokens, or off. A mapping replaces both `jwt` and `oidc` of the listener. "
+        "Unset: the setting of the listener.",
+    )
+    oidc: Oidc | None = key(
+        None,
+        description="Single sign-on with OpenID Connect, or off. A mapping replaces both `jwt` and `oidc` of the "
+        "listener. Unset: the setting of the listener.",
     )
     satisfy: Annotated[str, choice("all", "any")] | None = key(
         None,

@@ -47,6 +47,10 @@ def _domain(text: str) -> str:
     raise ValueError(f"{shown(text)} is not the domain of a cookie; write such as example.com")
 
 
+CookieName = Annotated[str, Kind("cookie name", _cookie, {"type": "string"})]
+CookieDomain = Annotated[str, of("domain", _domain)]
+
+
 class Sticky(Base):
     """Sticky sessions: all requests of a client go to the same backend. A single value is the way to recognise the
     client.
@@ -60,14 +64,14 @@ class Sticky(Base):
         "address; the rest of the section then has no effect. cookie: many clients can have the same address, and a "
         "client can change its address.",
     )
-    application_cookie: Annotated[str, Kind("cookie name", _cookie, {"type": "string"})] | None = key(
+    application_cookie: CookieName | None = key(
         None,
         description="Name of the cookie with which the application recognises its own sessions. Only clients with this "
         "cookie then stay at one backend, which is the backend that set the cookie. Unset: all clients stay at "
         "one backend.",
         example="JSESSIONID",
     )
-    cookie: Annotated[str, Kind("cookie name", _cookie, {"type": "string"})] | None = key(
+    cookie: CookieName | None = key(
         None,
         description="Name of the balancer's cookie. Unset: `balancer-` and six hexadecimal digits that depend on the "
         "name of the pool, because two pools of one site need two cookies.",
@@ -75,7 +79,7 @@ class Sticky(Base):
     path: Annotated[str, of("URL path", _path)] = key(
         "/", description="Path below which browsers send the cookie. /: they send it with all requests."
     )
-    domain: Annotated[str, of("domain", _domain)] | None = key(
+    domain: CookieDomain | None = key(
         None,
         description="Domain whose hosts get the cookie, such as example.com for a.example.com and b.example.com. "
         "Unset: only the host that set it, which is what most sites need.",

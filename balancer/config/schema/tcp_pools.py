@@ -1,6 +1,7 @@
 """Which pools get TCP connections, UDP datagrams or HTTP requests."""
 
 from balancer.config.schema.file import File
+from balancer.config.schema.listeners import Listener
 from balancer.config.schema.routes import Route
 
 
@@ -31,6 +32,7 @@ def pools_of(route: Route) -> set[str]:
 def http_pools(file: File) -> set[str]:
     found = {name for route in file.routes for name in pools_of(route)}
     found |= {mirror.pool for route in file.routes for mirror in route.mirror}
-    lists = (part.forward_auth for parts in (file.listeners.values(), file.routes) for part in parts)
-    found |= {service.pool or "" for services in lists for service in services}
+    parts: list[Listener | Route] = [*file.listeners.values(), *file.routes]
+    found |= {service.pool or "" for part in parts for service in part.forward_auth}
+    found |= {login.pool or "" for part in parts for login in (part.jwt, part.oidc) if login is not None}
     return found - {""}

@@ -1,4 +1,4 @@
-"""Reads the files that workers need: TLS files, error pages, passwords and secrets of sessions.
+"""Reads the files that workers need: TLS files, error pages, passwords, and the keys and secrets of logins.
 
 Workers get their contents from the supervisor, because they may lack the permission, and must never wait for a disk.
 """
@@ -8,6 +8,7 @@ from pathlib import Path
 from balancer.config.model import Config
 from balancer.config.model.access import password_files
 from balancer.config.model.errors import page_files
+from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.tls_files import named_files
 from balancer.errors import BalancerError
 
@@ -34,7 +35,7 @@ def read_files(config: Config) -> dict[str, bytes]:
     files: dict[str, bytes] = {}
     failures: list[str] = []
     paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
-    for path in dict.fromkeys(paths):
+    for path in dict.fromkeys((*paths, *login_files(config))):
         try:
             files[path] = Path(path).read_bytes()
         except OSError as error:

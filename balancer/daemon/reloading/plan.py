@@ -11,6 +11,7 @@ import msgspec
 
 from balancer.config.diff import difference
 from balancer.config.model import Backend, Config
+from balancer.config.model.login_files import login_files
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import Renames, find_renames, purposes_of, renames_in_file
 from balancer.daemon.loading.loader_messages import GoodConfig
@@ -105,9 +106,15 @@ def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Re
         *_other_files(old, config, file.files),
         *(f"error page {path} has changed" for path in pages),
         *(f"passwords in {path} have changed" for path in logins),
+        *(
+            f"{key} {path} has changed"
+            for path, key in login_files(config).items()
+            if path in old.files and old.files[path] != file.files[path]
+        ),
     ]
     if any(old.files[path] != file.files[path] for path in secrets):
-        files.append("sticky sessions have another secret")
+        is_sticky = any(pool.sticky is not None for pool in config.pools)
+        files.append(f"{'sticky sessions' if is_sticky else 'logins'} have another secret")
     return (*found.changes, *files, *_other_addresses(old, config, target.resolution))
 
 

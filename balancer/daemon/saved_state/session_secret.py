@@ -1,4 +1,4 @@
-"""The secret with which workers sign the cookies of sticky sessions. All pools without a `secret_file` use this secret.
+"""The secret for the cookies of sticky sessions and of `oidc`. All pools and logins without a `secret_file` use it.
 It is stored in a file of the runtime folder, so the cookies of clients stay valid after an upgrade or a restart.
 
 Workers get the secret together with the contents of the TLS files. Invariant: all workers use the same secret.
@@ -8,6 +8,7 @@ import secrets
 
 from balancer.config.model import Config
 from balancer.config.model.sticky import SHARED_SECRET
+from balancer.config.model.tokens import Oidc, all_logins
 from balancer.daemon.privileges.runtime_dir import SESSION_SECRET, RuntimeDir
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -23,7 +24,7 @@ class SessionSecret:
         self._text = ""
 
     def files(self, config: Config) -> dict[str, bytes]:
-        """Return the secret as a file for the workers, or nothing if no pool in `config` needs it."""
+        """Return the secret as a file for the workers, or nothing if `config` does not need it."""
         return {SHARED_SECRET: self.text.encode()} if is_needed(config) else {}
 
     @property
@@ -51,6 +52,9 @@ class SessionSecret:
 
 
 def is_needed(config: Config) -> bool:
-    """Whether a pool has sticky sessions with cookies, but no `secret_file`."""
+    """Whether a login or a pool sets cookies, but has no `secret_file`."""
+    logins = all_logins((*config.listeners, *config.routes))
+    if any(isinstance(login, Oidc) and login.secret_file is None for login in logins):
+        return True
     sticky = (pool.sticky for pool in config.pools)
     return any(each is not None and each.by == "cookie" and each.secret_file is None for each in sticky)
