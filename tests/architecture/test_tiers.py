@@ -19,6 +19,7 @@ TESTS = Path(__file__).resolve().parent.parent
 # Tests in `full` that have no small form: for each reason, the files and the number of such tests in them.
 EXCEPTIONS = {
     "needs a program that CI does not install": {
+        "integration/balancing/test_sticky_clients.py": 1,
         "integration/coordination/test_patroni.py": 4,
         "integration/etcd/test_kubernetes.py": 1,
         "integration/grpc/test_grpc_web_browser.py": 1,
@@ -62,10 +63,6 @@ EXCEPTIONS = {
         "integration/coordination/test_duties.py": 4,
         "integration/coordination/test_registered_backends.py": 1,
         "integration/tls/test_automatic_certificates.py": 1,
-    },
-    "needs socket.io, or Chromium with no aborted request: it aborts them when other tests add network interfaces": {
-        "integration/balancing/test_sticky_clients.py": 2,
-        "integration/http2/test_http2_programs.py": 1,
     },
 }
 

@@ -107,7 +107,6 @@ def test_socket_io_works_with_four_servers_behind_the_balancer(tmp_path: Path) -
         assert sum("error" in one for one in connected("plain")) > CLIENTS / 2, "without `sticky` it fails"
 
 
-@pytest.mark.full
 @pytest.mark.real_part("chromium")
 def test_all_requests_of_a_browser_for_a_page_reach_the_same_server(tmp_path: Path) -> None:
     def named(origin: Origin, name: str) -> None:

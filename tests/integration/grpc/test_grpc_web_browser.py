@@ -143,13 +143,9 @@ def sites(folder: Path, client: str) -> Iterator[dict[str, str]]:
 
 
 def results(page: Page, origin: str, script: str) -> Any:
-    for _ in range(5):
-        page.visit("")
-        page.load(origin)
-        found = page.run(f"{script}.catch(String)")
-        if "ERR_NETWORK_CHANGED" not in str(page.failures):  # another test has added or removed an interface
-            break
-    return found
+    page.visit("")
+    page.load(origin)
+    return page.run(f"{script}.catch(String)")
 
 
 def check(folder: Path, client: str, *, streams_binary: bool) -> None:

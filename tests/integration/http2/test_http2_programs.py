@@ -123,7 +123,6 @@ def page() -> Iterator[Page]:
         yield origin
 
 
-@pytest.mark.full
 @pytest.mark.timeout(300)
 @pytest.mark.real_part("chromium")
 def test_a_browser_notices_neither_reloads_nor_upgrades(tmp_path: Path, page: Page) -> None:

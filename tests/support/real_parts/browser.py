@@ -1,4 +1,9 @@
-"""A real browser, which loads a page without a window."""
+"""A real browser, which loads a page without a window.
+
+Chromium hears of changed interfaces and addresses through a netlink socket. It then aborts requests with
+ERR_NETWORK_CHANGED, also on loopback. Other tests cause such changes, so browser.c refuses the subscription. Chromium
+then assumes that it is always online (net/base/address_tracker_linux.cc).
+"""
 
 import os
 import subprocess
@@ -14,14 +19,14 @@ _OPTIONS = (
 def command(url: str, profile: Path) -> list[str]:
     """The command that loads a page and then prints it. `profile` is a new folder."""
     options = [*_OPTIONS, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])]
-    return ["chromium", *options, "--dump-dom", url]
+    profile.mkdir(parents=True, exist_ok=True)
+    library = profile / "browser.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
+    return ["env", f"LD_PRELOAD={library}", "chromium", *options, "--dump-dom", url]
 
 
 def title_of(url: str, profile: Path) -> str:
     """The title of a page after it has loaded, when its scripts have set it."""
-    for _ in range(5):
-        done = subprocess.run(command(url, profile), capture_output=True, text=True, timeout=100)
-        if "ERR_NETWORK_CHANGED" not in done.stderr:  # another test has added or removed an interface
-            break
+    done = subprocess.run(command(url, profile), capture_output=True, text=True, timeout=100)
     assert "<title>" in done.stdout, (done.stdout, done.stderr)
     return done.stdout.partition("<title>")[2].partition("</title>")[0]
