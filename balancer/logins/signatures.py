@@ -38,8 +38,12 @@ class KeysError(BalancerError):
     """There is no usable key. The message says what would be right."""
 
 
-class UnknownKeyError(TokenError):
-    """Newer keys might verify the token."""
+class SignatureError(TokenError):
+    """Probably a forgery. But some providers replace a key under the same name."""
+
+
+class UnknownKeyError(SignatureError):
+    """Probably the provider has a new key."""
 
 
 class KeySet:
@@ -81,7 +85,7 @@ class KeySet:
                 raise TokenError(f"the key is too short or unfit for {algorithm}") from None
             except (jwt.PyJWTError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 raise TokenError("the token's payload is no JSON object") from None
-        raise UnknownKeyError("the token's signature is wrong")  # some providers replace a key under the same name
+        raise (UnknownKeyError if name is None else SignatureError)("the token's signature is wrong")
 
 
 def _described(content: bytes) -> list[dict[str, Any]]:

@@ -5,7 +5,8 @@ The folders, from the client to the backend:
 - `udp`: the datagrams of clients, and their sessions.
 - `downstream`: the connections of clients, in all other protocols.
 - `plans`: the configuration in the form that the data path uses.
-- `gates`: what a request must pass before the action of its route, such as limits and logins.
+- `gates`: what a request must pass before the action of its route, such as limits and passwords.
+- `logins`: the gates for tokens and OpenID Connect.
 - `files` and `cache`: responses without a backend.
 - `exchange`: one request and its response. Begin with `exchange/exchange.py`.
 - `upstream`: attempts, and the streams and connections to backends. It imports none of the other folders.

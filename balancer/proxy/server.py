@@ -149,6 +149,7 @@ class ProxyServer(ConnectionServer):
             connect=self._new_connections,
             challenges=self.challenges,
             tickets=self.tickets,
+            providers=self.providers,
         ).steps()
 
     def discard(self) -> None:

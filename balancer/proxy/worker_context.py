@@ -17,6 +17,7 @@ from balancer.proxy.exchange.tracer import Tracer
 from balancer.proxy.files.disk.file_cache import FileCache
 from balancer.proxy.gates.password_checks import PasswordChecks
 from balancer.proxy.gates.rate_limits import RateLimits
+from balancer.proxy.logins.providers import Providers
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.registry import Registry
@@ -67,6 +68,7 @@ class WorkerContext:
         self.cache = Store()  # closed until a route has `cache`
         self.fetches: set[Requester] = set()  # the requests that the cache has sent to pools
         self.passwords = PasswordChecks(self.loop)
+        self.providers = Providers(self.loop)
         self.closing = False
         self.patience = PATIENCE
         self.host_fields = host_fields(LoopMark())

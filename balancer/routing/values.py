@@ -47,12 +47,23 @@ class RequestValues:
 
     `capture` finds the groups of the route's `path_regex` in a path. `tables` are the lookup tables. They store their
     results for this request in `looked_up`, which is created at the first lookup. `user` is the user who logged in, or
-    None if no login was checked.
+    None if no login was checked. `claims` are those of a verified token.
 
     Conditions that test texts get this object as the request (see `routing.condition.Request`).
     """
 
-    __slots__ = ("_capture", "_captured", "client", "head", "looked_up", "request_id", "tables", "user", "view")
+    __slots__ = (
+        "_capture",
+        "_captured",
+        "claims",
+        "client",
+        "head",
+        "looked_up",
+        "request_id",
+        "tables",
+        "user",
+        "view",
+    )
 
     looked_up: dict[str, bytes]
 
@@ -66,6 +77,7 @@ class RequestValues:
         tables: "LookupTables | None" = None,
         capture: Callable[[bytes], Mapping[str, bytes]] | None = None,
         user: bytes | None = None,
+        claims: Mapping[str, bytes] | None = None,
     ) -> None:
         self.head = head
         self.view = view
@@ -73,6 +85,7 @@ class RequestValues:
         self.client = client
         self.tables = tables
         self.user = user
+        self.claims = claims
         self._capture = capture
         self._captured: Mapping[str, bytes] | None = None
 
@@ -94,10 +107,9 @@ class RequestValues:
 
     def detached(self, head: RequestHead) -> "RequestValues":
         """Return the values for `head` in a form that stays valid after the client has left."""
-        client = _KeptCertificate(self.client)
-        return RequestValues(
-            head, self.view, self.request_id, client, tables=self.tables, capture=self._capture, user=self.user
-        )
+        copy = self.of_head(head)
+        copy.client = _KeptCertificate(self.client)
+        return copy
 
     def of_head(self, head: RequestHead) -> "RequestValues":
         return RequestValues(
@@ -108,6 +120,7 @@ class RequestValues:
             tables=self.tables,
             capture=self._capture,
             user=self.user,
+            claims=self.claims,
         )
 
     # These properties have the same names and meanings as in RequestHead. Conditions use them.
@@ -206,6 +219,8 @@ def getter(name: str) -> Getter:
         return lambda values: next(iter(query_values(values.head.query).get(wanted, ())), b"")
     if family == "raw_query" and member:
         return lambda values: raw_query_value(values.head.query, wanted)
+    if family == "claim" and member:
+        return lambda values: b"" if values.claims is None else values.claims.get(member, b"")
     if family == "map" and member:
         return lambda values: b"" if values.tables is None else values.tables.get(member, values)
     return lambda values: values.captured(name)

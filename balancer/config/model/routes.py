@@ -109,3 +109,15 @@ class Route(Struct, frozen=True, kw_only=True):
     compress: Compression | None = None
     error_pages: ErrorPages | None = None
     access_log: AccessLog | None = None
+
+    @property
+    def answering_pools(self) -> list[str]:
+        action = self.action
+        names: list[str | None] = [self.fallback]
+        if isinstance(action, PoolAction):
+            names.append(action.pool)
+        elif isinstance(action, SplitAction):
+            names += action.read, action.write
+        elif isinstance(action, FilesAction):
+            names += action.php, action.otherwise
+        return [name for name in names if name is not None]

@@ -5,8 +5,10 @@ computes the values.
 """
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
+
+from balancer.config.model.tables import LookupTable
 
 VALUES: Final = {
     "client": "address of the client",
@@ -51,6 +53,18 @@ normal text.
 def named(text: str) -> Iterator[str]:
     """Return the names of the placeholders in `text`, in order."""
     return (found["name"] for found in PLACEHOLDER.finditer(text) if not found["literal"])
+
+
+def needs_login(text: str, maps: Mapping[str, LookupTable]) -> bool:
+    """Whether `text` contains the user or a claim, also through lookup tables."""
+    names = list(dict.fromkeys(named(text)))
+    for name in names:  # the list grows
+        if name == "user" or name.startswith("claim."):
+            return True
+        if name.startswith("map.") and (table := maps.get(name.removeprefix("map."))) is not None:
+            results = *table.values.values(), *table.below.values(), *(result for _, result in table.patterns)
+            names += set(named(" ".join((table.of, table.default, *results)))).difference(names)
+    return False
 
 
 def is_known(name: str, captures: Collection[str] = ()) -> bool:

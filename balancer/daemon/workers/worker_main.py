@@ -60,6 +60,7 @@ from balancer.daemon.workers.messages import (
 )
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.errors import ConfigError
+from balancer.logins.messages import ProviderState
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
 from balancer.proxy.upstream.outcome_reports import FailureReport, SuccessReport
@@ -177,6 +178,9 @@ class Worker:
                 # after Prepare.
                 if self._server is not None:
                     self._server.tickets.replace(secret)
+            case ProviderState() as state:
+                if self._server is not None:
+                    self._server.providers.learn(state)
             case UseCache(given):
                 # Another format means a replaced package; this worker then serves without the cache.
                 if given == FORMAT:
@@ -272,6 +276,7 @@ class Worker:
         if self._start.limits >= 0:
             server.rate_limits.share(*limit_memory.attach(self._start.limits, self._start.rows), self._start.worker)
             server.rate_limits.shared_use.send = self._report_limit_use
+        server.providers.channel = self._channel
         server.reports.send = self._report_outcomes
         self._begin(server.silence_watch.run())
         if self._start.rows > 1:

@@ -6,7 +6,6 @@ from balancer.config import model
 from balancer.diagnosis.explaining.case import Case
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import RequestHead
-from balancer.proxy.plans.routes import pools_of
 
 
 def call_at(case: Case, route: model.Route | None, head: RequestHead) -> grpc.Call | None:
@@ -19,7 +18,7 @@ def is_stream_at(case: Case, route: model.Route | None, head: RequestHead) -> bo
 
 
 def _carries_calls(case: Case, route: model.Route | None) -> bool:
-    names = () if route is None else pools_of(route)
+    names = () if route is None else route.answering_pools
     return any(pool.protocol == "http2" for pool in case.config.pools if pool.name in names)
 
 

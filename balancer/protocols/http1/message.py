@@ -231,6 +231,14 @@ class RequestHead:
     def query(self) -> bytes:
         return split_query(self.target)[1]
 
+    def hide_query(self) -> None:
+        """Keep a secret query from logs and values. Only `hidden_query` still has it."""
+        self.target = split_query(self.target)[0]
+
+    @property
+    def hidden_query(self) -> bytes:
+        return self.raw[: self.line_end].partition(b"?")[2].partition(b" ")[0]
+
     @property
     def nominated(self) -> frozenset[bytes]:
         """The names in the Connection field, in lower case. Trailers with these names are not sent on. O(head)."""

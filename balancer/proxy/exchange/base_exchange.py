@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from balancer.proxy.cache.results import Result
     from balancer.proxy.exchange.client_side import ClientSide
     from balancer.proxy.exchange.route_plan import RoutePlan
+    from balancer.proxy.logins.identities import Identity
     from balancer.proxy.worker_context import WorkerContext
     from balancer.routing.edits import RouteEdits
     from balancer.transport.sockets.proxy_protocol import ConnectionEnds
@@ -61,11 +62,24 @@ class BaseExchange(Requester):
 
     - `route` is None if no route matches.
     - `user` is the name of the logged-in user, and can be empty. It is None if no gate has accepted a login.
+    - `identity` is what a token or a session has proved.
     - `cached` is what the cache of the route did with the request, or None if no cache has seen it.
     - `head_s` is the time until the head of a long response or a tunnel, which is already counted. Otherwise it is -1.
     """
 
-    __slots__ = ("_changes", "_wait", "cached", "downstream", "head_s", "outcome", "route", "server", "tunnel", "user")
+    __slots__ = (
+        "_changes",
+        "_wait",
+        "cached",
+        "downstream",
+        "head_s",
+        "identity",
+        "outcome",
+        "route",
+        "server",
+        "tunnel",
+        "user",
+    )
 
     def __init__(self, downstream: "ClientSide", server: "WorkerContext") -> None:
         super().__init__(server.upstream)
@@ -73,6 +87,7 @@ class BaseExchange(Requester):
         self.server = server
         self.route: RoutePlan | None = None
         self.user: bytes | None = None
+        self.identity: Identity | None = None
         self.cached: Result | None = None
         self.tunnel: Tunnel | None = None
         self.head_s = -1.0
@@ -121,10 +136,10 @@ class BaseExchange(Requester):
                 if meter.shared_use is not None:
                     meter.shared_use.add(tag, meter.interval)
                 return True
-        return self._pass(route, 0)
+        return self._pass(route, 0, False)
 
-    def _pass(self, route: "RoutePlan", first: int) -> bool:
-        """Pass the gates from position `first` on. If `first` is not 0, the request has already waited."""
+    def _pass(self, route: "RoutePlan", first: int, waited: bool) -> bool:
+        """Pass the gates from position `first` on."""
         gates = route.gates
         for position in range(first, len(gates)):
             try:
@@ -138,10 +153,10 @@ class BaseExchange(Requester):
             if isinstance(verdict, LocalReply):
                 self.turn_away(verdict)
             else:
-                if not first:
+                if not waited:
                     self.before_waiting()
-                    if route.timeout is not None:  # the timeout of the route also limits the time at the gates
-                        self.limit_time(route.timeout)
+                if not first and route.timeout is not None:  # the timeout of the route also limits the gates
+                    self.limit_time(route.timeout)
                 self.open_journal().begin_wait(LOGIN if gates[position].checks_login else RATE_LIMIT, monotonic())
                 self.prepare(self._await_gate(route, verdict, position + 1))
             return False
@@ -162,7 +177,7 @@ class BaseExchange(Requester):
 
     def _pass_rest(self, route: "RoutePlan", position: int) -> None:
         self.open_journal().end_wait(monotonic())
-        if self._pass(route, position):
+        if self._pass(route, position, True):
             self.stop_timers()  # the action of the route starts its own timeouts
             self.act(True)
 
@@ -174,8 +189,10 @@ class BaseExchange(Requester):
             )
         return self.refusal(INTERNAL_ERROR)
 
-    def log_in(self, user: bytes) -> None:
-        self.user = user
+    def log_in(self, user: bytes, identity: "Identity | None" = None) -> None:
+        """The user of a token stays if a later login names none."""
+        self.identity = identity = identity or self.identity
+        self.user = user if user or identity is None else identity.user
 
     def change_fields(self, change: "Callable[[RouteEdits], RouteEdits]") -> None:
         """Register `change`, which adds header changes. It runs after the request has passed all gates."""
@@ -237,6 +254,7 @@ class BaseExchange(Requester):
             tables=downstream.listener.lookup_tables,
             capture=None if route is None else route.capture,
             user=self.user,
+            claims=None if self.identity is None else self.identity.claims,
         )
 
     def is_gone(self) -> bool:

@@ -119,7 +119,7 @@ class Exchange(BaseExchange):
         self.started = now = monotonic()
         self.status = 0
         self.head_s = -1.0
-        self.destination = self.user = self.cached = self.script = self.call = None
+        self.destination = self.user = self.identity = self.cached = self.script = self.call = None
         self.uploading = self.in_parts = False
         self._changes = ()
         self.outcome = COMPLETED
@@ -143,11 +143,7 @@ class Exchange(BaseExchange):
             self.reply_at_once(self.refusal(CLIENT_CONNECTIONS))
             return
         if head.length:
-            limit = None if route is None else route.max_body
-            # A call may stream for days, so the limit of the listener applies only if the call has a length.
-            if limit is None and (head.length != CHUNKED or not self.is_stream()):
-                limit = listener.limits.max_body
-            self._expect_body(limit)
+            self._expect_body(self._max_body())
         if route is None:
             downstream.forwarder.notice_proxy(head)
             self.reply_at_once(local_replies.without_route(self))
@@ -168,6 +164,27 @@ class Exchange(BaseExchange):
         destination = route.destination
         assert destination is not None
         self.forward(destination, now)
+
+    def route_again(self) -> None:
+        """Go on with a request whose token had to be verified before its route was known. Raises ProtocolError."""
+        self.route = route = self._find_route(self.downstream.view(self.head))
+        self.edits = self.downstream.listener.edits if route is None else route
+        if route is None:
+            self.reply_at_once(local_replies.without_route(self))
+            return
+        if route.carries_calls:
+            self.call = self._find_call(self.started)
+        self._body_limit = limit = self._max_body()
+        if limit is not None and (self._chunked_bytes if self.head.length == CHUNKED else self.head.length) > limit:
+            raise ProtocolError(BODY_TOO_LARGE, "the content is over max_body")
+        self._pass_rest(route, 0)
+
+    def _max_body(self) -> int | None:
+        limit = None if self.route is None else self.route.max_body
+        # A call may stream for days, so the limit of the listener applies only if the call has a length.
+        if limit is None and (self.head.length != CHUNKED or not self.is_stream()):
+            return self.downstream.listener.limits.max_body
+        return limit
 
     def _find_call(self, now: float) -> grpc.Call | None:
         call = grpc.call_of(self.head, now)

@@ -128,6 +128,7 @@ def _record(exchange: "BaseExchange", seconds: float, kept_as: str, traced: bool
         grpc_status="" if exchange.call is None or exchange.call.status < 0 else grpc.NAMES[exchange.call.status],
         left_pool=journal.left_pool,
         concurrency_limit=journal.concurrency_limit,
+        login=journal.login,
         waits=tuple(journal.waits),
         attempts=journal.attempts(),
         trace=journal.trace if traced else None,

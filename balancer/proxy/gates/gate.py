@@ -8,6 +8,7 @@ import msgspec
 if TYPE_CHECKING:
     from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
+    from balancer.proxy.logins.login_plans import LoginPlans
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 
@@ -33,3 +34,4 @@ class GateSources(msgspec.Struct, frozen=True):
 
     files: Mapping[str, bytes]
     pools: "Mapping[str, PoolPlan]"
+    logins: "LoginPlans | None" = None

@@ -9,7 +9,8 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from balancer.config import model
-from balancer.config.model.value_names import named
+from balancer.config.model.tokens import token_logins
+from balancer.config.model.value_names import needs_login
 from balancer.proxy.exchange.route_plan import Gate
 from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
 from balancer.proxy.gates.gate import GateSources, Login
@@ -29,19 +30,20 @@ class Networks(NamedTuple):
     replace_login: bool
 
 
-GateSettings: TypeAlias = Networks | model.RateLimit | model.BasicAuth | model.ForwardAuth
+GateSettings: TypeAlias = Networks | model.RateLimit | model.TokenLogins | model.BasicAuth | model.ForwardAuth
 
 
 def gate_order(listener: model.Listener, route: model.Route) -> list[GateSettings]:
     """Return the settings of each gate of a route. Rate limits by user need the login, so they come last."""
-    logins = [login for login in (_basic_auth(listener, route), _forward_auth(listener, route)) if login is not None]
+    possible = token_logins(listener, route), _basic_auth(listener, route), _forward_auth(listener, route)
+    logins = [login for login in possible if login is not None]
     limits = () if route.unlimited else dict.fromkeys((*listener.rate_limits, *route.rate_limits))
     of_requests = [limit for limit in limits if not limit.of_connections]
     return [
         *_networks(listener, route, replace_login=bool(logins) and one_is_enough(listener, route)),
-        *(limit for limit in of_requests if "user" not in named(limit.by)),
+        *(limit for limit in of_requests if not needs_login(limit.by, listener.maps)),
         *logins,
-        *(limit for limit in of_requests if "user" in named(limit.by)),
+        *(limit for limit in of_requests if needs_login(limit.by, listener.maps)),
     ]
 
 
@@ -75,10 +77,15 @@ def gates_of(listener: model.Listener, route: model.Route, sources: GateSources)
             exempt = settings.clients
         else:
             gates.append(NetworkGate(settings.clients))
+    if sources.logins is not None and (last := sources.logins.identity_gate(route)) is not None:
+        gates.append(last)
     return tuple(gates)
 
 
-def _login_gate(settings: model.BasicAuth | model.ForwardAuth, sources: GateSources) -> Login:
+def _login_gate(settings: model.TokenLogins | model.BasicAuth | model.ForwardAuth, sources: GateSources) -> Login:
+    if isinstance(settings, model.TokenLogins):
+        assert sources.logins is not None
+        return sources.logins.token_gate(settings)
     if isinstance(settings, model.BasicAuth):
         return PasswordGate(users_of(settings, sources.files), settings.realm)
     return ForwardAuthGate(settings, sources.pools)

@@ -2,7 +2,7 @@
 never per request.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from balancer.cache.rules.storing import CacheRules
@@ -40,24 +40,20 @@ from balancer.telemetry.chosen_log import ChosenLog
 from balancer.telemetry.registry import Registry
 
 
-def pools_of(route: model.Route) -> list[str]:
-    """Return the names of the pools that can answer the requests of a route."""
-    action = route.action
-    names: list[str | None] = [route.fallback]
-    if isinstance(action, model.PoolAction):
-        names.append(action.pool)
-    elif isinstance(action, model.SplitAction):
-        names += action.read, action.write
-    elif isinstance(action, model.FilesAction):
-        names += action.php, action.otherwise
-    return [name for name in names if name is not None]
-
-
 def shared_settings(listener: model.Listener) -> object:
     """Return those settings of a listener that are copied into the plans of its routes."""
     shared = listener.cors, listener.compress, listener.error_pages, listener.access_log
     access = listener.allow, listener.deny, listener.rate_limits, listener.basic_auth, listener.forward_auth
-    return listener.headers, listener.hosts, listener.ambiguous_path, shared, access, listener.satisfy
+    return (
+        listener.headers,
+        listener.hosts,
+        listener.ambiguous_path,
+        shared,
+        access,
+        listener.satisfy,
+        listener.jwt,
+        listener.oidc,
+    )
 
 
 class RoutePlanner:
@@ -84,7 +80,7 @@ class RoutePlanner:
         """With `for_preflight`, the plan only answers preflight requests, with these header changes."""
         listener, registry, action = self._listener, self._registry, route.action
         groups = Groups(route.match.path_regex)
-        pools = [self._pools[name] for name in pools_of(route)]
+        pools = [self._pools[name] for name in route.answering_pools]
         edits = edits_of(listener, route, groups.names, pools)
         requests = registry.cells(metrics.REQUESTS, listener.name, route.name, "-")
         plan = RoutePlan(
@@ -147,7 +143,7 @@ class RoutePlanner:
         pool, hedge = self._pools[name], None
         if pool.hedge is not None and route.hedge != "off":
             hedge = HedgePlan(
-                pool.hedge, stores_bodies=any(self._pools[each].stores_bodies for each in pools_of(route))
+                pool.hedge, stores_bodies=any(self._pools[each].stores_bodies for each in route.answering_pools)
             )
         return Destination(
             pool,
@@ -186,8 +182,9 @@ class RoutePlanner:
         tables: Mapping[bytes, RoutingTable[RoutePlan]],
         routes: Sequence[tuple[model.Route, RoutePlan]],
         challenges: Challenges | None,
+        logins: Callable[[bytes, AnyTable], AnyTable],
     ) -> Mapping[bytes, AnyTable]:
-        """Put the answers to CORS preflights and ACME challenges in front of `tables`, which contain `routes`.
+        """Put CORS preflights, `logins` and ACME challenges in front of `tables`, which contain `routes`.
 
         In metrics and logs, preflight requests without a route have the route name `preflight`.
         """
@@ -205,6 +202,7 @@ class RoutePlanner:
                 scheme: PreflightTable(table, plain if scheme == b"http" else every, unrouted)
                 for scheme, table in tables.items()
             }
+        wrapped = {scheme: logins(scheme, table) for scheme, table in wrapped.items()}
         if challenges is None:
             return wrapped
         bare = model.Listener(name=listener.name, bind=(), access_log=listener.access_log)

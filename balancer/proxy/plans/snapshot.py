@@ -7,6 +7,7 @@ change needs little memory.
 
 import ssl
 from collections.abc import Callable, Hashable, Mapping
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -16,6 +17,9 @@ from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.error_pages import Templates
+
+if TYPE_CHECKING:
+    from balancer.proxy.logins.login_plans import LoginPlans
 
 BackendKey = tuple[str, str, Address]
 """The identity of a backend: its pool, name and address."""
@@ -39,3 +43,4 @@ class Snapshot(msgspec.Struct, frozen=True):
     updates: list[Callable[[], object]]
     templates: Templates = {}
     gate_files: Mapping[str, bytes] = {}
+    logins: "LoginPlans | None" = None

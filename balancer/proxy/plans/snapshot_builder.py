@@ -24,16 +24,17 @@ from balancer.config import model
 from balancer.config.model.errors import page_files
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tcp_routes import for_tcp, passthrough_routes, tcp_routes
+from balancer.config.model.tokens import all_logins
 from balancer.protocols.http2 import client_session
 from balancer.protocols.http2.session import MISSING
-from balancer.proxy.exchange.listener_plan import ListenerPlan
+from balancer.proxy.exchange.listener_plan import AnyTable, ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, slow_parts
 from balancer.proxy.plans.challenges import Challenges, uses_challenges
 from balancer.proxy.plans.route_edits import edits_of
-from balancer.proxy.plans.routes import RoutePlanner, pools_of, shared_settings
+from balancer.proxy.plans.routes import RoutePlanner, shared_settings
 from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.upstream.affinity import affinity_of
 from balancer.proxy.upstream.backend_counters import BackendCounters
@@ -58,6 +59,9 @@ from balancer.transport.tls.session_tickets import TicketSecret
 
 if TYPE_CHECKING:
     from random import Random
+
+    from balancer.proxy.logins.login_plans import LoginPlans
+    from balancer.proxy.logins.providers import Providers
 
 SLICE = 0.005  # seconds of building before the event loop can run
 _NO_VALIDATIONS: Mapping[str, ssl.SSLContext] = {}
@@ -94,7 +98,10 @@ class SnapshotBuilder:
         connect: Connect,
         challenges: Challenges | None = None,
         tickets: TicketSecret | None = None,
+        providers: "Providers | None" = None,
     ) -> None:
+        self._providers = providers
+        self._logins: LoginPlans | None = None
         self._challenges = challenges if uses_challenges(config) else None
         self._tickets = tickets
         self._config = config
@@ -136,6 +143,7 @@ class SnapshotBuilder:
                 context = yield from self._client_context(pool.tls)
             yield from self._pool(pool, before.get(former.get(pool.name, "")), context)
         yield from self._error_pages()
+        yield from self._token_logins()
         yield from self._all_listeners()
         return Snapshot(
             config=self._config,
@@ -148,6 +156,7 @@ class SnapshotBuilder:
             updates=self._updates,
             templates=self._templates,
             gate_files=self._gate_files,
+            logins=self._logins,
         )
 
     # ---- TLS
@@ -249,6 +258,36 @@ class SnapshotBuilder:
         path = None if pool.sticky is None else pool.sticky.secret_file or SHARED_SECRET
         return b"" if path is None else self._files.get(path, b"")
 
+    # ---- `jwt` and `oidc`, whose modules load cryptography
+
+    def _token_logins(self) -> Pauses:
+        old = None if self._old is None else self._old.logins
+        providers = {login.provider for login in all_logins((*self._config.listeners, *self._config.routes))}
+        if providers:
+            yield functools.partial(self._plan_logins, old)
+        if self._logins is not old and self._providers is not None:
+            self._updates.append(functools.partial(self._providers.keep_only, providers))
+
+    def _plan_logins(self, old: "LoginPlans | None") -> None:
+        try:
+            import balancer.proxy.plans.login_tables  # noqa: F401 - here, the import runs in a thread
+            from balancer.proxy.logins.login_plans import LoginPlans, settings_of
+        except ImportError as error:
+            raise ValueError(f"this worker cannot load `jwt` and `oidc` ({error}); run `balancer upgrade`") from error
+        assert self._providers is not None
+        settings = settings_of(self._config, self._files)
+        self._logins = old if old is not None and old.settings == settings else LoginPlans(settings, self._providers)
+
+    def _with_logins(self, listener: model.Listener, scheme: bytes, table: AnyTable) -> AnyTable:
+        if self._logins is None or not listener.is_http:
+            return table
+        from balancer.proxy.plans.login_tables import with_logins
+
+        is_redirected = scheme == b"http" and listener.redirect_to_https is not None
+        names = set(listener.plain_routes if is_redirected else listener.routes)
+        routes = [route for route in self._config.routes if route.name in names]
+        return with_logins(table, listener, routes, self._logins, functools.partial(self._route, listener))
+
     # ---- listeners
 
     def _error_pages(self) -> Pauses:
@@ -321,7 +360,9 @@ class SnapshotBuilder:
             self._listeners[listener.name] = ListenerPlan(
                 listener,
                 column,
-                self._planner(listener).tables(tables, plans, self._challenges),
+                self._planner(listener).tables(
+                    tables, plans, self._challenges, functools.partial(self._with_logins, listener)
+                ),
                 tls,
                 self._registry,
                 templates=self._templates,
@@ -332,7 +373,9 @@ class SnapshotBuilder:
             )
 
     def _route(self, listener: model.Listener, route: model.Route) -> RoutePlan:
-        gates = gates_of(listener, route, GateSources(self._files, self._pools))
+        gates = gates_of(
+            listener, route, GateSources(self._files, self._pools, self._logins if listener.is_http else None)
+        )
         rules = None
         if (name := cached_pool(route)) is not None:
             rules = CacheRules(listener, route, next(pool for pool in self._config.pools if pool.name == name))
@@ -363,13 +406,13 @@ class SnapshotBuilder:
     def _pools_stayed(self, route: model.Route) -> bool:
         """Whether all pools of a route have kept their plans from the old snapshot."""
         old = {} if self._old is None else self._old.pools
-        names = (*pools_of(route), *(mirror.pool for mirror in route.mirror))
+        names = (*route.answering_pools, *(mirror.pool for mirror in route.mirror))
         return all(self._pools[name] is old.get(name) for name in names)
 
     def _gates_stayed(self, listener: model.Listener, route: model.Route) -> bool:
         """Whether the files and pools for a route's gates are unchanged since the old snapshot."""
         old = self._old
-        if old is None:
+        if old is None or old.logins is not self._logins:
             return False
         same = all(self._pools[name] is old.pools.get(name) for name in gate_pools(listener, route))
         return same and all(self._files[path] == old.gate_files.get(path) for path in gate_files(listener, route))

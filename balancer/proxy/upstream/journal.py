@@ -39,6 +39,7 @@ class Journal:
         "_waiting_since",
         "concurrency_limit",
         "left_pool",
+        "login",
         "queued",
         "trace",
         "waits",
@@ -48,6 +49,7 @@ class Journal:
         self.trace = trace
         self.waits: list[Wait] = []
         self.left_pool = ""
+        self.login = ""  # why `jwt` or `oidc` refused the request
         self.queued = 0.0  # seconds in the queues of pools
         self.concurrency_limit = 0  # the adaptive limit that has held the request back, or 0
         self._started = started

@@ -1,0 +1,88 @@
+"""The cookies and the `state` of one client of OpenID Connect. No balancer stores anything about a login.
+
+- The *session* cookie has the user's claims.
+- The *hint* cookie has the ID token. Browsers send it only to the logout.
+- A *browser* cookie ties a `state` to the browser that began the login. Later tabs use the one that is there. Its name
+  is random, so that tabs which begin at the same moment do not overwrite each other's.
+
+Invariant: a seal opens only for the same issuer, client, and host or `cookie_domain`.
+"""
+
+from collections.abc import Collection, Sequence
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+
+from balancer.config.model import Oidc
+from balancer.logins.claims import ANY, tested_claims
+from balancer.logins.seals import Seal
+from balancer.protocols.http1.client_view import ClientView
+
+MARK: Final = b"balancer-login-"  # in the name of each cookie
+COOKIE_MAX: Final = 4096  # bytes with name and attributes; browsers drop larger cookies (RFC 6265 section 6.1)
+
+
+class Session(msgspec.Struct, frozen=True, array_like=True):
+    """Browsers keep this over an upgrade, so only add fields with defaults."""
+
+    began: float
+    selection: str
+    claims: dict[str, object]
+
+
+class State(msgspec.Struct, frozen=True, array_like=True):
+    """A login under way. `browser` ends the name of its cookie, and `target` is the way back."""
+
+    began: float
+    browser: str
+    nonce: str
+    verifier: str
+    target: str
+
+
+class Cookies:
+    """`logins` have the same client. `kept` has the claims that any of them needs, and `selection` identifies it."""
+
+    def __init__(self, logins: Sequence[Oidc], secret: bytes, named: Collection[str]) -> None:
+        first = logins[0]
+        self._secret = secret
+        self._client = first.provider.issuer, first.client_id
+        self._domain = first.cookie_domain
+        self.plain_name = MARK + _digest((*self._client, self._domain)).encode()
+        self.lifetime = max(login.lifetime for login in logins)
+        self.scopes = list(dict.fromkeys(scope for login in logins for scope in login.scopes))
+        self.kept: dict[str, set[str]] = {}
+        for login in logins:
+            whole = [(name, (ANY,)) for name in ("sub", login.user, *login.headers.values(), *named)]
+            for name, values in (*whole, *tested_claims(login)):
+                self.kept.setdefault(name, set()).update(values)
+        if "email" in self.kept:
+            self.kept["email_verified"] = {ANY}
+        self.selection = _digest(self.kept)
+
+    def name(self, scheme: bytes) -> bytes:
+        """Browsers accept these prefixes only from https, and `__Host-` not from a neighbouring domain."""
+        prefix = b"" if scheme == b"http" else b"__Secure-" if self._domain else b"__Host-"
+        return prefix + self.plain_name
+
+    def line(self, name: bytes, value: bytes, view: ClientView, seconds: float, path: str = "/") -> bytes:
+        """`SameSite=Strict` would keep the cookies from the request that returns from the provider."""
+        domain = f"; Domain={self._domain}" if self._site(view) == self._domain else ""
+        secure = "; Secure" if view.scheme == b"https" else ""
+        attributes = f"; Path={path}{domain}; Max-Age={seconds:.0f}; HttpOnly; SameSite=Lax{secure}"
+        return b"\r\nSet-Cookie: %b=%b%b" % (name, value, attributes.encode())
+
+    def seal(self, content: str, view: ClientView) -> Seal:
+        return Seal(self._secret, content, *self._client, self._site(view))
+
+    def session(self, sealed: bytes, view: ClientView) -> Session | None:
+        return self.seal("session", view).open(sealed, Session)
+
+    def _site(self, view: ClientView) -> str:
+        host = view.host.decode("latin-1")
+        return self._domain if self._domain and f".{host}".endswith(f".{self._domain}") else host
+
+
+def _digest(value: object) -> str:
+    return sha256(msgspec.json.encode(value, order="sorted")).hexdigest()[:8]

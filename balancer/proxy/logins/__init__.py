@@ -1,0 +1,10 @@
+"""Logins with tokens (`jwt`) and with OpenID Connect (`oidc`) in a worker. `balancer/logins/` has their rules.
+
+- `token_gate` lets requests pass, and `identity_gate` writes the user's fields for the backend.
+- `bearer_tokens` and `sessions` turn a token or a cookie into an `Identity`, which `identities` remembers.
+- `code_flow` sends browsers to the provider. They return to `endpoints`, and `pages` explains what went wrong.
+- `providers` asks the supervisor, and `verifier` uses the keys that come from it.
+- `login_plans` makes these objects for a configuration.
+
+Without such a login, a worker loads only `providers` and `identities`, because cryptography takes much memory.
+"""

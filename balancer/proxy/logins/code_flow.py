@@ -1,0 +1,207 @@
+"""The authorization code flow of OpenID Connect with PKCE (RFC 7636), and the logout (RP-Initiated Logout 1.0).
+
+1. `begin` redirects the browser to the provider, with a sealed `state` and a browser cookie.
+2. The provider redirects it to the callback. `finish` lets the supervisor redeem the code, and checks the ID token.
+3. The browser gets its session cookie, and returns to the target in the `state`.
+
+Invariant: a callback never redirects to the provider, and takes no URL from a parameter.
+"""
+
+import re
+import secrets
+from base64 import urlsafe_b64encode
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from balancer.clock import wall
+from balancer.config.model import Oidc
+from balancer.errors import CALLBACK_INVALID, LOGIN_FAILED, PROVIDER_UNAVAILABLE, Outcome
+from balancer.logins.claims import Claims, EarlyError, ExpiredError, TokenError, reduced, shown, user_claims
+from balancer.logins.cookies import COOKIE_MAX, Cookies, Session, State
+from balancer.logins.messages import RedeemCode, Redeemed, Stage
+from balancer.logins.signatures import KeysError, SignatureError
+from balancer.proxy.logins import pages
+from balancer.proxy.logins.providers import Providers
+from balancer.proxy.logins.sessions import TRIED_MAX, cookies_of
+from balancer.proxy.logins.verifier import Verifier
+from balancer.routing.networks import client_identity
+from balancer.routing.values import RequestValues
+
+if TYPE_CHECKING:
+    from balancer.proxy.exchange.base_exchange import BaseExchange
+    from balancer.proxy.exchange.local_replies import LocalReply
+
+LOGIN_SECONDS: Final = 3600  # for the way to the provider and back, which may include a reset of the password
+TARGET_MAX: Final = 2000  # bytes of the way back; with more, the URL would be too long for some providers
+_UNREACHABLE: Final = "the identity provider cannot be reached"
+_NO_COOKIE: Final = "the browser returned without the cookie of this login; allow cookies, and stay in one browser"
+_browser: Final = re.compile(rb"([\w-]{22})=1").fullmatch
+
+
+class LoginError(Exception):
+    """The user sees the cause. With a `stage`, `balancer status` learns it too."""
+
+    def __init__(self, outcome: Outcome, cause: str, stage: Stage | None = None) -> None:
+        super().__init__(cause)
+        self.outcome = outcome
+        self.stage = stage
+
+
+class CodeFlow:
+    def __init__(self, login: Oidc, cookies: Cookies, providers: Providers, files: Mapping[str, bytes]) -> None:
+        self.login = login
+        self._cookies = cookies
+        self._providers = providers
+        self._verifier = Verifier(login, providers, files)
+        self._hint = cookies.plain_name + b"-hint"
+
+    async def begin(self, exchange: "BaseExchange") -> "LocalReply":
+        await self._verifier.prepare()
+        request, provider = exchange.values(), self._providers.state(self.login.provider)
+        view, whole = request.view, request.head.target.decode("latin-1")
+        target = next(each for each in (whole, whole.partition("?")[0], "/") if len(each) <= TARGET_MAX)
+        if not provider.keys or not provider.authorization_endpoint:
+            return pages.failure(exchange, PROVIDER_UNAVAILABLE, _UNREACHABLE, target)
+        browser = next(iter(self._browsers(request)), None) or secrets.token_urlsafe(16)
+        state = State(wall(), browser, secrets.token_urlsafe(16), secrets.token_urlsafe(32), target)
+        callback = pages.own_url(view, self.login.callback_path)
+        self._providers.report(self.login, "began", callback)
+        url = _with_query(
+            provider.authorization_endpoint,
+            response_type="code",
+            client_id=self.login.client_id,
+            redirect_uri=callback,
+            scope=" ".join(self._cookies.scopes),
+            state=self._cookies.seal("state", view).close(state),
+            nonce=state.nonce,
+            code_challenge=urlsafe_b64encode(sha256(state.verifier.encode()).digest()).rstrip(b"="),
+            code_challenge_method="S256",
+        )
+        return pages.redirect(exchange, url, self._browser_line(request, browser, LOGIN_SECONDS))
+
+    def _browsers(self, request: RequestValues) -> list[str]:
+        cookies = cookies_of(request.head, self._cookies.name(request.view.scheme) + b"-")
+        return [found[1].decode() for cookie in cookies if (found := _browser(cookie))]
+
+    def _browser_line(self, request: RequestValues, browser: str, seconds: int) -> bytes:
+        name = b"%b-%b" % (self._cookies.name(request.view.scheme), browser.encode())
+        return self._cookies.line(name, b"1", request.view, seconds)
+
+    def sessions(self, request: RequestValues) -> list[Session]:
+        sealed = cookies_of(request.head, self._cookies.name(request.view.scheme) + b"=")[:TRIED_MAX]
+        return [session for each in sealed if (session := self._cookies.session(each, request.view))]
+
+    # The callback.
+
+    def state_of(self, request: RequestValues, answer: Mapping[str, str]) -> State | None:
+        return self._cookies.seal("state", request.view).open(answer.get("state", "").encode(), State)
+
+    async def finish(self, exchange: "BaseExchange", state: State | None, answer: Mapping[str, str]) -> "LocalReply":
+        """`answer` has the parameters of the callback."""
+        request, target = exchange.values(), "/" if state is None else state.target
+        try:
+            cookies = await self._log_in(request, state, answer)
+        except LoginError as error:
+            if error.stage is not None:
+                self._providers.report(self.login, error.stage, str(error))
+            return pages.failure(exchange, error.outcome, str(error), target)
+        return pages.redirect(exchange, pages.own_url(request.view, target), cookies)
+
+    async def _log_in(self, request: RequestValues, state: State | None, answer: Mapping[str, str]) -> bytes:
+        """Return the lines that set the cookies."""
+        if state is None:
+            cause = "`state` is missing, or was sealed for another host or with another secret"
+            raise LoginError(CALLBACK_INVALID, cause, "cookie" if "state" in answer else None)
+        if any(session.began >= state.began for session in self.sessions(request)):
+            return b""  # another tab was faster, or the user went back
+        self._check_answer(request, state, answer)
+        login, callback = self.login, pages.own_url(request.view, self.login.callback_path)
+        code = RedeemCode(
+            login.provider, login.client_id, answer["code"], state.verifier, callback, (*self._cookies.kept,)
+        )
+        redeemed = await self._providers.redeem(code, client_identity(request.view.address))
+        if redeemed.error:
+            raise LoginError(PROVIDER_UNAVAILABLE if redeemed.unavailable else LOGIN_FAILED, redeemed.error)
+        try:
+            claims = await self._claims(redeemed, state.nonce)
+        except KeysError:
+            raise LoginError(PROVIDER_UNAVAILABLE, "the keys of the identity provider are not known") from None
+        except (EarlyError, ExpiredError) as error:
+            raise LoginError(LOGIN_FAILED, f"a clock is wrong: {error}", "clock") from None
+        except TokenError as error:
+            raise LoginError(LOGIN_FAILED, f"the ID token is not valid: {error}", "token") from None
+        lines = self._session_lines(request, claims, redeemed.id_token)
+        self._providers.report(login, "succeeded", callback)
+        return lines + b"".join(self._browser_line(request, browser, 0) for browser in self._browsers(request))
+
+    def _check_answer(self, request: RequestValues, state: State, answer: Mapping[str, str]) -> None:
+        issuer = self.login.provider.issuer
+        if wall() > state.began + LOGIN_SECONDS:
+            raise LoginError(CALLBACK_INVALID, f"the login took more than {LOGIN_SECONDS // 60} minutes")
+        if state.browser not in self._browsers(request):
+            raise LoginError(CALLBACK_INVALID, _NO_COOKIE, "cookie")
+        if answer.get("iss", issuer) != issuer:  # RFC 9207
+            raise LoginError(CALLBACK_INVALID, f"`iss` is {shown(answer['iss'])}, expected {shown(issuer)}")
+        if "error" in answer:
+            said = ": ".join(shown(answer[name]) for name in ("error", "error_description") if name in answer)
+            stage: Stage | None = None if answer["error"] == "access_denied" else "refused"
+            raise LoginError(CALLBACK_INVALID, f"the identity provider answered {said}", stage)
+        if "code" not in answer:
+            raise LoginError(CALLBACK_INVALID, "the identity provider sent no code")
+
+    async def _claims(self, redeemed: Redeemed, nonce: str) -> Claims:
+        await self._verifier.prepare()
+        try:
+            claims = self._verifier.verify(redeemed.id_token.encode())
+        except SignatureError:
+            await self._verifier.renew()
+            claims = self._verifier.verify(redeemed.id_token.encode())
+        try:
+            userinfo = msgspec.json.decode(redeemed.userinfo, type=dict[str, object]) if redeemed.userinfo else None
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise TokenError("its userinfo is no JSON object") from None
+        return user_claims(claims, userinfo, self.login, nonce, wall())
+
+    def _session_lines(self, request: RequestValues, claims: Claims, id_token: str) -> bytes:
+        cookies, view = self._cookies, request.view
+        kept = reduced(claims, cookies.kept)
+        sealed = cookies.seal("session", view).close(Session(wall(), cookies.selection, kept))
+        session = cookies.line(cookies.name(view.scheme), sealed, view, cookies.lifetime)
+        if len(session) > COOKIE_MAX:
+            largest = max(kept, key=lambda name: len(str(kept[name])))
+            cause = f"the claim `{largest}` is too large for a cookie: {len(session)} bytes, at most {COOKIE_MAX}"
+            raise LoginError(LOGIN_FAILED, cause, "too_large")
+        sealed = cookies.seal("hint", view).close(id_token)
+        hint = cookies.line(self._hint, sealed, view, cookies.lifetime, self.login.logout_path)
+        return session + (hint if len(hint) <= COOKIE_MAX else self._without_hint(request))
+
+    # The logout.
+
+    def _without_hint(self, request: RequestValues) -> bytes:
+        return self._cookies.line(self._hint, b"", request.view, 0, self.login.logout_path)
+
+    def without_cookies(self, request: RequestValues) -> bytes:
+        view = request.view
+        return self._without_hint(request) + self._cookies.line(self._cookies.name(view.scheme), b"", view, 0)
+
+    async def logout_url(self, request: RequestValues) -> str:
+        """Return "" if the provider offers no logout, and there is no `after_logout`."""
+        await self._verifier.prepare()
+        after = self.login.after_logout or ""
+        after = pages.own_url(request.view, after) if after.startswith("/") else after
+        endpoint = self._providers.state(self.login.provider).end_session_endpoint
+        if not endpoint:
+            return after
+        sealed = next(iter(cookies_of(request.head, self._hint + b"=")), b"")
+        hint = self._cookies.seal("hint", request.view).open(sealed, str) or ""
+        return _with_query(endpoint, client_id=self.login.client_id, id_token_hint=hint, post_logout_redirect_uri=after)
+
+
+def _with_query(endpoint: str, **parameters: str | bytes) -> str:
+    """An endpoint may have a query of its own (RFC 6749 section 3.1)."""
+    query = urlencode({name: value for name, value in parameters.items() if value}, quote_via=quote)
+    return f"{endpoint}{'&' if '?' in endpoint else '?'}{query}"

@@ -1,0 +1,63 @@
+"""Writes the user's fields for the backend, and removes forged ones and our cookies. It refuses nothing.
+
+Open routes have this gate too, because a backend cannot tell by which route a request came. It is the last gate, so its
+change is applied first, and `forward_auth` and `headers` can still set these fields.
+"""
+
+import re
+from collections.abc import Collection
+from typing import Final
+
+from balancer.logins.cookies import MARK
+from balancer.protocols.http1.forwarding import RequestEdit
+from balancer.proxy.exchange.base_exchange import BaseExchange
+from balancer.routing.edits import RouteEdits
+
+_COOKIE: Final = b"cookie:"
+
+
+class IdentityGate:
+    def __init__(self, fields: Collection[str], cookies: Collection[bytes]) -> None:
+        """The names of our cookies begin with one of `cookies`, after the prefix for browsers."""
+        self.checks_login = True
+        # PHP reads X.User and X_User as X-User.
+        names = "|".join(re.sub("[^A-Za-z0-9]", "[^a-z0-9:]", name) for name in sorted(fields))
+        self._forged = re.compile(rf"\r\n(?i:{names}):[^\r]*".encode()) if fields else None
+        self._cookies = tuple([prefix + name for name in cookies for prefix in (b"", b"__Host-", b"__Secure-")])
+
+    def check(self, exchange: BaseExchange) -> None:
+        if exchange.user is None and self._forged is not None:
+            exchange.log_in(b"")  # otherwise {user} is a name that the client claims
+        exchange.change_fields(_Change(self, b"" if exchange.identity is None else exchange.identity.lines).extend)
+
+    def without_forged(self, lines: bytes) -> bytes:
+        return lines if self._forged is None else self._forged.sub(b"", lines)
+
+    def without_cookies(self, lines: bytes) -> bytes:
+        if not self._cookies or MARK not in lines:
+            return lines
+        kept = []
+        for line in lines.split(b"\r\n"):
+            if line[6:7] != b":" or line[:7].lower() != _COOKIE:
+                kept.append(line)
+            elif others := [pair for pair in line[7:].split(b";") if not pair.lstrip().startswith(self._cookies)]:
+                kept.append(line[:7] + b";".join(others))
+        return b"\r\n".join(kept)
+
+
+class _Change:
+    """The change for one request."""
+
+    def __init__(self, gate: IdentityGate, added: bytes) -> None:
+        self._gate = gate
+        self._added = added
+        self._next: RequestEdit | None = None
+
+    def extend(self, edits: RouteEdits) -> RouteEdits:
+        self._next = edits.edit_request
+        return RouteEdits(self._edit, edits.edit_response, edits.edit_error)
+
+    def _edit(self, lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
+        gate = self._gate
+        lines, ours = gate.without_forged(gate.without_cookies(lines)) + self._added, gate.without_forged(ours)
+        return (lines, ours) if self._next is None else self._next(lines, ours)

@@ -1,0 +1,109 @@
+"""What `jwt` and `oidc` put in front of the routes of a listener. Only configurations with such logins load this."""
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from balancer.config import model
+from balancer.config.model.tokens import token_logins
+from balancer.config.model.value_names import needs_login
+from balancer.protocols.http1.message import RequestHead
+from balancer.proxy.exchange.listener_plan import AnyTable
+from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.proxy.logins.endpoints import Callback, Logout
+from balancer.proxy.logins.login_plans import LoginPlans
+from balancer.proxy.logins.token_gate import TokenGate
+from balancer.routing.values import RequestValues
+
+if TYPE_CHECKING:
+    from balancer.proxy.exchange.base_exchange import BaseExchange
+    from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.local_replies import LocalReply
+
+_NO_ROUTE = model.Route(name="-", action=model.RespondAction(status=404))
+
+
+class EndpointTable:
+    """Finds callbacks and logouts first, because the route with the login may cover only a part of its host."""
+
+    def __init__(self, table: AnyTable, plans: Mapping[bytes, tuple[Callback | Logout, RoutePlan]]) -> None:
+        self._table = table
+        self._plans = plans
+        self._paths = tuple(plans)
+        self.needs_values = table.needs_values
+        self.allowed_methods = table.allowed_methods
+
+    def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
+        head = request if isinstance(request, RequestHead) else request.head
+        if head.target.startswith(self._paths):
+            found = self._plans.get(head.target.partition(b"?")[0])
+            if found is not None and found[0].flows_for(head):
+                head.hide_query()
+                return found[1]
+        return self._table.find(request, client)
+
+
+class ClaimTable:
+    """Shows the user of the listener's login to conditions.
+
+    A request with a new token first gets the plan `pending`. This object is its gate, which verifies the token, and its
+    handler, which routes the request again. Without a login and a route, `unrouted` asks for the login.
+    """
+
+    needs_values = checks_login = True
+
+    def __init__(self, table: AnyTable, gate: TokenGate, pending: RoutePlan, unrouted: RoutePlan) -> None:
+        self._table = table
+        self._gate = gate
+        self._pending = pending
+        self._unrouted = unrouted
+        self.allowed_methods = table.allowed_methods
+        pending.gates, pending.handler, pending.answer, pending.max_body = (self,), self, None, sys.maxsize
+
+    def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
+        assert isinstance(request, RequestValues)
+        identity = self._gate.identify(request.head, request.view)
+        if identity is None:
+            return self._pending
+        request.user, request.claims = identity.user, identity.claims
+        return self._table.find(request, client) or (None if identity.refusal is None else self._unrouted)
+
+    async def check(self, exchange: "BaseExchange") -> "LocalReply | None":
+        identity = await self._gate.verify(exchange)
+        return None if identity.until else self._gate.apply(exchange, identity)  # without a verdict, no route is right
+
+    def begin(self, exchange: "Exchange") -> None:
+        exchange.route_again()
+
+
+def with_logins(
+    table: AnyTable,
+    listener: model.Listener,
+    routes: Sequence[model.Route],
+    logins: LoginPlans,
+    plan: Callable[[model.Route], RoutePlan],
+) -> AnyTable:
+    """`table` has `routes`. `plan` makes the plan of a further route, with its gates."""
+    own = token_logins(listener, listener)
+    conditions = msgspec.json.encode([route.match for route in routes]).decode()
+    if own is not None and needs_login(conditions, listener.maps):
+        table = ClaimTable(table, logins.token_gate(own), plan(_NO_ROUTE), plan(_NO_ROUTE))
+        routes = [*routes, _NO_ROUTE]
+    plans: dict[bytes, tuple[Callback | Logout, RoutePlan]] = {}
+    for route in routes:
+        settings = token_logins(listener, route)
+        if settings is None or (flow := logins.token_gate(settings).flow) is None:
+            continue
+        endpoints: dict[str, Callback | Logout] = {
+            flow.login.callback_path: Callback(),
+            flow.login.logout_path: Logout(),
+        }
+        for path, endpoint in endpoints.items():
+            if path.encode() not in plans:
+                answer = plan(_NO_ROUTE)
+                answer.gates = (endpoint,)  # only a client that has passed the route's gates has a valid `state`
+                plans[path.encode()] = endpoint, answer
+            plans[path.encode()][0].add(flow, route.match.hosts)
+    return EndpointTable(table, plans) if plans else table

@@ -1,0 +1,90 @@
+"""When a signed token is valid, and who may enter."""
+
+import pytest
+from msgspec.structs import replace
+
+from balancer.config.model import Jwt, Oidc, Provider
+from balancer.logins.claims import TokenError, denial, reduced, text_of, user_claims, valid_until
+
+NOW = 1_800_000_000
+PROVIDER = Provider(issuer="https://id.example")
+STAFF = Oidc(provider=PROVIDER, client_id="shop", domains=("work.example",), emails=("guest@home.example",))
+CLAIMS = {"iss": PROVIDER.issuer, "aud": "shop", "exp": NOW + 300, "sub": "alice", "nonce": "n"}
+
+
+@pytest.mark.parametrize("change", [{}, {"aud": ["account", "shop"]}, {"exp": NOW - 59}, {"iat": NOW + 60}])
+def test_a_token_is_valid_until_its_expiry_and_the_leeway(change):
+    claims = CLAIMS | change
+    assert valid_until(claims, Jwt(provider=PROVIDER), ["shop"], NOW) == claims["exp"] + 60
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"iss": "https://id.example/"}, '`iss` is "https://id.example/", expected "https://id.example"'),
+        ({"aud": "shops"}, '`aud` is "shops", expected "shop"'),
+        ({"aud": "*"}, "`aud`"),
+        ({"aud": None}, "`aud` is missing"),
+        ({"exp": None}, "`exp` is missing"),
+        ({"exp": str(NOW + 9)}, "expected the seconds"),
+        ({"exp": NOW * 1000}, "expected the seconds"),
+        ({"exp": NOW - 60}, "`exp` is 60 s in the past"),
+        ({"nbf": NOW + 61}, "`nbf` is 61 s in the future"),
+        ({"iat": NOW + 61}, "`iat` is 61 s in the future"),
+        ({"azp": "other"}, "`azp`"),
+        ({"nonce": "other"}, "`nonce`"),
+        ({"sub": ""}, "`sub`"),
+    ],
+)
+def test_a_refusal_names_the_claim(change, reason):
+    with pytest.raises(TokenError, match=reason):
+        user_claims(CLAIMS | change, None, STAFF, "n", NOW)
+
+
+def test_userinfo_speaks_only_for_its_own_user_and_address():
+    info = {"sub": "alice", "email": "a@work.example", "email_verified": True}
+    assert denial(user_claims(CLAIMS, info, STAFF, "n", NOW), STAFF) == ""
+    assert "`email_verified`" in denial(user_claims(CLAIMS | {"email": "b@work.example"}, info, STAFF, "n", NOW), STAFF)
+    with pytest.raises(TokenError, match="in userinfo, the claim `sub`"):
+        user_claims(CLAIMS, info | {"sub": "bob"}, STAFF, "n", NOW)
+
+
+@pytest.mark.parametrize(
+    ("email", "enters"),
+    [
+        ("A@Work.Example", True),
+        ("guest@home.example", True),
+        ("other@home.example", False),
+        ("a@home.example@work.example", False),
+        ("a@homework.example", False),
+        ("a@sub.work.example", False),
+        ("a@wor\N{KELVIN SIGN}.example", False),
+        (["a@work.example"], False),
+    ],
+)
+def test_addresses_and_domains_match_as_a_whole(email, enters):
+    assert (denial({"email": email, "email_verified": "true"}, STAFF) == "") is enters
+
+
+def test_an_unverified_address_counts_only_on_request():
+    claims = {"email": "a@work.example"}
+    assert "unverified_emails" in denial(claims, STAFF)
+    assert denial(claims, replace(STAFF, unverified_emails=True)) == ""
+
+
+def test_one_list_is_enough_but_all_required_claims_are_needed():
+    login = replace(STAFF, groups=("admins",), require={"scope": ("write",), "https://a.example/x.level": ("2", "3")})
+    claims = {"groups": ["a", "admins"], "scope": "read write", "https://a.example/x": {"level": 2}}
+    assert denial(claims, login) == ""
+    assert denial(claims | {"scope": "rewrite"}, login) == 'the claim `scope` is "rewrite", expected "write"'
+    assert denial(claims | {"groups": ["*"]}, login).endswith('`groups` is ["*"], expected "admins"')
+
+
+def test_a_comma_in_a_group_makes_no_second_group():
+    assert text_of({"groups": ["a,admins", "b"]}, "groups") == "a%2Cadmins,b"
+
+
+def test_a_session_keeps_only_what_the_configuration_names():
+    claims = {"groups": ["a", "b"], "roles": ["c", "d"], "picture": "x"}
+    kept = {"groups": {"b"}, "roles": {"*"}, "name": {"*"}}
+    assert reduced(claims, kept) == {"groups": ["b"], "roles": ["c", "d"], "name": None}
