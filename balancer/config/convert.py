@@ -18,7 +18,7 @@ from balancer.config.schema.errors import ErrorPages
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
 from balancer.config.schema.forward_auth import plain_services
-from balancer.config.schema.listeners import BindForm
+from balancer.config.schema.listeners import BindForm, Listener
 from balancer.config.schema.match import plain_match
 from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.rate_limits import plain_limits
@@ -61,9 +61,18 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         forward_auth=plain_services(listener.forward_auth),
         jwt=plain_login(listener.jwt, model.Jwt, base),
         oidc=plain_login(listener.oidc, model.Oidc, base),
+        token_values=_token_values([listener, *(route for route in file.routes if route.name in served)]),
         error_pages=_error_pages(listener.error_pages, base),
         access_log=listener_log(listener.access_log, file.log.access, file.plain_conditions, base),
     )
+
+
+def _token_values(parts: list[Listener | Route]) -> tuple[str, ...]:
+    logins = [part.jwt for part in parts if part.jwt is not None and part.jwt.issuer]
+    names = {f"header.{login.from_header.lower()}" for login in logins}
+    names |= {f"cookie.{login.from_cookie}" for login in logins if login.from_cookie}
+    names |= {"header.cookie" for part in parts if part.oidc is not None and part.oidc.issuer}
+    return tuple(sorted(names))
 
 
 def _error_pages(section: ErrorPages | None, base: str) -> model.ErrorPages | None:

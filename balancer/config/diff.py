@@ -230,7 +230,7 @@ def _listener(old: model.Listener, new: model.Listener) -> Iterator[str]:
         yield f"also serves {_named(more, 'routes')}"
     if less:
         yield f"no longer serves {_named(less, 'routes')}"
-    yield from _settings(old, new, ("name", "bind", "routes", "maps"))
+    yield from _settings(old, new, ("name", "bind", "routes", "maps", "token_values"))
 
 
 def _routes(old: Sequence[model.Route], new: Sequence[model.Route], disabled: Collection[str]) -> Iterator[str]:

@@ -71,6 +71,8 @@ def _label(annotation: Any, metadata: list[Any]) -> str:
     for marker in metadata:
         if isinstance(marker, Kind):
             return marker.label
+    if hasattr(annotation, "__metadata__"):
+        return _label(annotation.__origin__, list(annotation.__metadata__))
     kind, inner = element(annotation)
     if kind == "list":
         return f"list of {_plural(inner)}"
@@ -98,6 +100,8 @@ def _default(field: FieldInfo) -> str:
         return "*unset*"
     if isinstance(field.default, bool):
         return f"`{str(field.default).lower()}`"
+    if isinstance(field.default, dict) and field.default:
+        return f"`{{{', '.join(f'{name}: {value}' for name, value in field.default.items())}}}`"
     if isinstance(field.default, list):
         return f"`[{', '.join(map(str, field.default))}]`"
     return f"`{field.default}`" if field.default != "" else '`""`'

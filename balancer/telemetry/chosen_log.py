@@ -26,10 +26,18 @@ class ChosenLog:
     __slots__ = ("_format", "_has_calls", "_http2_format", "_skip", "listener", "path", "route")
 
     def __init__(
-        self, log: model.AccessLog, listener: str, route: str, captures: tuple[str, ...], *, cached: bool = False
+        self,
+        log: model.AccessLog,
+        listener: str,
+        route: str,
+        captures: tuple[str, ...],
+        *,
+        cached: bool = False,
+        tokens: tuple[str, ...] = (),
     ) -> None:
         """`log` has all settings that apply, including the settings that are inherited from the top-level section
         `log`. `captures` are the groups of the route's `path_regex`. `cached` means that the route has a cache.
+        `tokens` are the values that lines must hide.
         """
         self.path = log.path
         self.listener = escape(listener)
@@ -38,11 +46,11 @@ class ChosenLog:
         names = [name for name, _ in fields or ((ALL, ""),)]
         if cached and form in ("json", "logfmt") and ALL in names and "cache" not in names:
             fields = (*(fields or ((ALL, ""),)), ("cache", "{cache}"))
-        self._format = self._http2_format = compile_format(form, fields, captures)
+        self._format = self._http2_format = compile_format(form, fields, captures, tokens)
         # Only requests over HTTP/2 have the field `protocol`, as in the usual line.
         if form in ("json", "logfmt") and ALL in names and "protocol" not in names:
             fields = (*(fields or ((ALL, ""),)), ("protocol", "{protocol}"))
-            self._http2_format = compile_format(form, fields, captures)
+            self._http2_format = compile_format(form, fields, captures, tokens)
         self._has_calls = form in ("json", "logfmt") and ALL in names and "grpc_status" not in names
         self._skip = _compiled(log.skip or ())
 
@@ -55,7 +63,14 @@ class ChosenLog:
         if log is None or log.path == "off":
             return None
         cached = route is not None and route.cache is not None
-        return cls(log, listener.name, "-" if route is None else route.name, captures, cached=cached)
+        return cls(
+            log,
+            listener.name,
+            "-" if route is None else route.name,
+            captures,
+            cached=cached,
+            tokens=listener.token_values,
+        )
 
     def line(self, logged: LoggedRequest) -> bytes:
         """Return the line for a request, or b"" if the request is not logged."""

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from balancer.config.model.access_log_fields import ALL, FIELDS, TEMPLATES, is_loggable
 from balancer.config.model.value_names import PLACEHOLDER
 from balancer.telemetry.access_line import TARGET_BYTES, duration, escape, stamp
+from balancer.telemetry.hidden_values import without_tokens
 from balancer.telemetry.log_writer import PIPE_BYTES
 from balancer.telemetry.logged_request import (
     POSITIONS,
@@ -195,13 +196,15 @@ def plain_text(text: bytes, safe: bytes, limit: int) -> bytes:
 
 
 @lru_cache(maxsize=64)  # thousands of routes may inherit the same format from the top-level section `log`
-def compile_format(form: str, fields: tuple[tuple[str, str], ...], captures: tuple[str, ...] = ()) -> LineFormat:
+def compile_format(
+    form: str, fields: tuple[tuple[str, str], ...], captures: tuple[str, ...] = (), tokens: tuple[str, ...] = ()
+) -> LineFormat:
     """Compile `form`, which is a word in FORMATS or a text with placeholders.
 
     `fields` are the fields of each line in the formats json and logfmt. If `fields` is empty, lines have the usual
     fields. `captures` are the names of the groups in the route's `path_regex`. The format can refer to these groups.
     """
-    builder = _Builder(captures)
+    builder = _Builder(captures, tokens)
     if form not in ("json", "logfmt"):
         builder.template(TEMPLATES.get(form, form))
         return builder.result()
@@ -220,7 +223,8 @@ def compile_format(form: str, fields: tuple[tuple[str, str], ...], captures: tup
 
 
 class _Builder:
-    def __init__(self, captures: Collection[str]) -> None:
+    def __init__(self, captures: Collection[str], tokens: tuple[str, ...]) -> None:
+        self._tokens = tokens
         self._captures = captures
         self._texts = [b""]
         self._gaps: list[Gap] = []
@@ -313,7 +317,9 @@ class _Builder:
         elif name in ("id", "method", "target"):
             gap = Gap(kind, POSITIONS[name], safe)
         else:
-            gap = self._computed(kind, _request if name == _REQUEST else further(name), safe)
+            gap = self._computed(
+                kind, _request if name == _REQUEST else without_tokens(name, further(name), self._tokens), safe
+            )
         self._gaps.append(gap)
         self._texts.append(b"")
 

@@ -12,6 +12,7 @@ import msgspec
 from balancer.cache.rules.stored import FORMAT
 from balancer.cache.rules.urls import url_of
 from balancer.config import model
+from balancer.config.model.tokens import token_logins
 
 _SIZE: Final = 16
 
@@ -24,6 +25,9 @@ def fingerprint(listener: model.Listener, route: model.Route, pool: model.Pool) 
     rules = (sorted(cache.times.items()), cache.key, cache.bypass, cache.bypass_cookies, cache.ignore_cookies, tables)
     backend = (route.action, route.rewrite, edits, pool.name, pool.host, pool.fastcgi, listener.trusted_proxies)
     text = msgspec.json.encode((FORMAT, listener.name, route.name, route.match, rules, backend), order="sorted")
+    if (logins := token_logins(listener, route)) is not None:  # at another issuer, the same name is another user
+        identities = [(login.provider.issuer, login.user, login.headers) for login in logins.each]
+        text += msgspec.json.encode(identities, order="sorted")
     return blake2b(text, digest_size=_SIZE // 2).hexdigest().encode("ascii")
 
 

@@ -29,6 +29,7 @@ from balancer.cache.rules.fingerprint import fingerprint
 from balancer.cache.rules.logins import is_login
 from balancer.cache.rules.urls import ANY_QUERY, normal_escapes, origin, url_of
 from balancer.config import model
+from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import named
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import NO_BODY, OWN_OPTIONS, PLAIN, RequestHead
@@ -105,6 +106,7 @@ class Keys:
         self._by_origin = (cors is None or not cors.origins) and b"origin" not in self.replaced
 
         basic_auth, forward_auth = route.basic_auth or listener.basic_auth, route.forward_auth or listener.forward_auth
+        tokens = token_logins(listener, route)
         tls = listener.tls
         has_certificates = tls is not None and tls.client_ca is not None
         self._may_have_certificate = has_certificates and tls is not None and tls.client_auth == "optional"
@@ -112,11 +114,13 @@ class Keys:
         self.has_login = (
             (basic_auth is not None and basic_auth.is_on)
             or (forward_auth is not None and forward_auth.pool is not None)
+            or tokens is not None
             or (has_certificates and not self._may_have_certificate)
             or any(is_login(name.lower().encode()) for name in written)
         )
         self.needs_values = bool(self._getters or self._bypass) or self._may_have_certificate
         written += [] if forward_auth is None else forward_auth.copied
+        written += [] if tokens is None else [name for login in tokens.each for name in login.headers]
         self.written = frozenset([name.strip().lower().replace("_", "-").encode() for name in written])
         self._fingerprint = fingerprint(listener, route, pool)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from balancer.config.checks.tokens import logins_of
 from balancer.config.model.value_names import named
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.file import File
@@ -58,7 +59,7 @@ def _one_is_enough(part: Listener | Route, listener: Listener, place: Path, sour
     """Warn if `satisfy: any` has no effect, because there are no allowed networks or no login."""
     networks = part.allow if part.allow or part.deny else listener.allow
     login = has_login(part, listener)
-    missing = "a login (basic_auth or forward_auth)" if not login else "" if networks else "allowed networks"
+    missing = "a login (basic_auth, forward_auth, jwt or oidc)" if not login else "" if networks else "allowed networks"
     if missing and not source.damaged(place):
         message = f"has no effect without {missing}; add what is missing, or remove this"
         yield source.problem((*place, "satisfy", KEY), message, warning=True)
@@ -68,7 +69,7 @@ def has_login(part: Listener | Route, listener: Listener) -> bool:
     """Whether clients need a login for `part`, which is `listener` or one of its routes. `off` means no login."""
     password, services = part.basic_auth or listener.basic_auth, part.forward_auth or listener.forward_auth
     by_password = password is not None and bool(password.file or password.users)
-    return by_password or any(service.pool is not None for service in services)
+    return by_password or any(service.pool is not None for service in services) or bool(logins_of(part, listener))
 
 
 def _invented(file: File, source: Source) -> Iterator[Problem]:
@@ -93,7 +94,7 @@ def _invented(file: File, source: Source) -> Iterator[Problem]:
                 yield source.problem(
                     place,
                     f"clients can invent this name at route {shown(route.name)}, because it has no login; add one "
-                    "(basic_auth or forward_auth), or remove this field",
+                    "(basic_auth, forward_auth, jwt or oidc), or remove this field",
                     warning=True,
                 )
 

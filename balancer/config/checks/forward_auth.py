@@ -15,7 +15,7 @@ from balancer.config.schema.routes import Route
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
 
-_OWN = (*model.SET_ONLY_FIELDS, "via", "cdn-loop")
+OF_REQUEST = (*model.SET_ONLY_FIELDS, "via", "cdn-loop")
 _PATH_OF_URL = re.compile(r"(?:[a-z]+://[^/]*)?(/[!-~]*)")
 _FOR_SIGN_IN = ("url", "location")  # only `sign_in` can contain these values
 
@@ -72,7 +72,7 @@ def _fields(login: ForwardAuth, place: Path, source: Source) -> Iterator[Problem
         spot = (*place, "copy_headers", index)
         name = text.rpartition(">")[2]
         yield from own_field(name, spot, source)
-        if name.lower() in _OWN:
+        if name.lower() in OF_REQUEST:
             yield source.problem(spot, f"{name} belongs to the request itself; remove it")
         if name.lower() in seen:
             yield source.problem(spot, f"{name} occurs twice; remove one of the two")

@@ -50,7 +50,7 @@ def check_rate_limits(file: File, source: Source) -> Iterator[Problem]:
                 yield source.problem(
                     (*place, index),
                     f"{shown(limit)} limits users, but this route has no login, so clients can invent a new name for "
-                    "each request; add basic_auth or forward_auth",
+                    "each request; add basic_auth, forward_auth, jwt or oidc",
                     warning=True,
                 )
     unclear = any(source.damaged((part,)) for part in ("listeners", "routes")) or not used <= set(file.rate_limits)

@@ -26,7 +26,7 @@ _TARGET = re.compile(r"$|/|https?://[^/]|\{(?:scheme|path|target|map\.[^}]+)\}",
 
 def check_tables(file: File, source: Source) -> Iterator[Problem]:
     used: set[str] = set()
-    for path, text in _texts(source.data(), ()):
+    for path, text in texts_with("{map.", source.data(), ()):
         for name in _tables_in(text):
             used.add(name)
             if not source.given(("maps", name)):
@@ -58,19 +58,19 @@ def _results(table: LookupTable) -> list[str]:
     return [*table.values.values(), *table.values_regex.values()]
 
 
-def _texts(part: object, path: Path) -> Iterator[tuple[Path, str]]:
-    """Yield each key and value below `part` that contains `{map.`, with its position in the file."""
+def texts_with(sign: str, part: object, path: Path) -> Iterator[tuple[Path, str]]:
+    """Yield each key and value below `part` that contains `sign`, with its position in the file."""
     if isinstance(part, str):
-        if "{map." in part:
+        if sign in part:
             yield path, part
     elif isinstance(part, dict):
         for name, value in part.items():
-            if "{map." in name:
+            if sign in name:
                 yield (*path, name, KEY), name
-            yield from _texts(value, (*path, name))
+            yield from texts_with(sign, value, (*path, name))
     elif isinstance(part, list):
         for index, value in enumerate(part):
-            yield from _texts(value, (*path, index))
+            yield from texts_with(sign, value, (*path, index))
 
 
 def _table(table: LookupTable, place: Path, source: Source) -> Iterator[Problem]:

@@ -15,7 +15,7 @@ from balancer.config.schema.scalars import shown
 from balancer.config.schema.tcp_pools import http_pools, tcp_pools
 from balancer.errors import Problem
 
-_LOGINS: Final = ("basic_auth", "forward_auth")
+_LOGINS: Final = ("basic_auth", "forward_auth", "jwt", "oidc")
 _INSTEAD: Final = {
     "redirect_to_https": "remove it",
     "trusted_proxies": "TCP has no header fields; write proxy_protocol if the load balancer in front sends it",

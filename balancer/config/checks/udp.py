@@ -22,8 +22,7 @@ _REFUSED: Final = {
     "tls": "the balancer does not decrypt DTLS or QUIC; remove it, and the backends do that",
     "routes": "routes are for HTTP, and `udp` names the pool of this listener; remove one of the two",
     "proxy_protocol": "headers of the PROXY protocol are not read from datagrams; remove it",
-    "basic_auth": _NO_LOGIN,
-    "forward_auth": _NO_LOGIN,
+    **dict.fromkeys(("basic_auth", "forward_auth", "jwt", "oidc"), _NO_LOGIN),
 }
 _BELONG_TOGETHER: Final = {  # by usual port
     **dict.fromkeys(RADIUS_PORTS, "the rounds of a RADIUS login"),

@@ -13,6 +13,7 @@ from balancer.config.checks.access import check_access
 from balancer.config.checks.access_log import check_access_logs
 from balancer.config.checks.acme import check_acme, without_certificates
 from balancer.config.checks.cache import check_cache
+from balancer.config.checks.claims import check_claims
 from balancer.config.checks.compression import check_compression
 from balancer.config.checks.containers import check_containers
 from balancer.config.checks.coordination import check_coordination, check_registered, member_binds
@@ -28,6 +29,7 @@ from balancer.config.checks.routes import check_routes
 from balancer.config.checks.sticky import check_sticky
 from balancer.config.checks.tables import check_tables
 from balancer.config.checks.tcp import check_tcp
+from balancer.config.checks.tokens import check_tokens
 from balancer.config.checks.udp import check_udp
 from balancer.config.convert import plain_bind
 from balancer.config.reading.source import KEY, Path, Source
@@ -63,6 +65,8 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
         *check_acme(file, source),
         *check_containers(file, source),
         *check_forward_auth(file, source),
+        *check_tokens(file, source, base),
+        *check_claims(file, source),
         *check_proxy_protocol(file, source),
         *check_rate_limits(file, source),
         *check_sticky(file, source),

@@ -298,15 +298,35 @@ _ACCESS = {
     **dict.fromkeys(("blacklist", "denylist", "blocklist", "block"), "write deny, with the networks of the clients"),
     **dict.fromkeys(
         ("auth", "authentication", "authorization", "login", "http_auth", "password", "htpasswd", "htpasswd_file"),
-        "write basic_auth for passwords, or forward_auth for a login service",
+        "write basic_auth for passwords, jwt for tokens, oidc for single sign-on, or forward_auth for a login service",
     ),
     **dict.fromkeys(
-        ("oauth", "oauth2", "oidc", "sso", "auth_url", "external_auth", "authelia", "authentik"),
+        ("oauth", "oauth2", "oauth2_proxy", "sso", "openid", "openid_connect", "auth_oidc", "oidc_provider"),
+        "write oidc for a provider of OpenID Connect, or forward_auth with the pool of a login service",
+    ),
+    **dict.fromkeys(
+        ("auth_jwt", "auth_jwt_key_file", "auth_jwt_require", "jwt_authn", "jwt_auth", "jwtauth", "jwks", "bearer"),
+        "write jwt, with issuer and audiences",
+    ),
+    **dict.fromkeys(
+        ("auth_url", "external_auth", "authelia", "authentik"),
         "write forward_auth, with the pool of the login service",
     ),
     **dict.fromkeys(
         ("throttle", "throttling", "quota"), "write rate_limits, with the rates in rate_limits of the file"
     ),
+}
+_TOKENS = {  # the names of nginx, Envoy and oauth2-proxy
+    **dict.fromkeys(("iss", "issuer_url", "oidc_issuer_url", "provider", "config_url", "url"), "write issuer"),
+    **dict.fromkeys(("ssl_trusted_certificate", "provider_ca_files", "ca_file"), "write ca"),
+    **dict.fromkeys(("auth_jwt_leeway", "clock_skew", "clock_skew_seconds"), "write leeway, such as 60s"),
+    **dict.fromkeys(("auth_jwt_require", "claims", "required_claims"), "write require, such as {role: admin}"),
+    **dict.fromkeys(
+        ("claim_to_headers", "auth_jwt_claim_set", "pass_user_headers", "set_xauthrequest", "copy_headers"),
+        "write headers, such as {X-User: sub}",
+    ),
+    **dict.fromkeys(("alg", "algorithm", "algorithms"), "the key decides the algorithm; remove it"),
+    "cluster": "write pool",
 }
 # Some words need special advice in certain sections. This table has these words for each section.
 IN_SECTION = {
@@ -432,6 +452,35 @@ IN_SECTION = {
             ("max_requests", "keepalive_requests"), "write limits.max_requests_per_connection of the listener"
         ),
         "push": "nothing is pushed to clients; remove it",
+    },
+    "jwt": {
+        **_TOKENS,
+        "aud": "write audiences",
+        **dict.fromkeys(("jwks_uri", "jwks_url", "remote_jwks", "auth_jwt_key_request"), "write keys_url"),
+        **dict.fromkeys(("local_jwks", "jwks_file", "auth_jwt_key_file", "public_key", "secret"), "write keys_file"),
+        **dict.fromkeys(("from_params", "from_query"), "URLs end up in logs; write from_header or from_cookie"),
+        "forward": "backends always get the token, unless headers.request.remove of the route has its field",
+    },
+    "oidc": {
+        **_TOKENS,
+        **dict.fromkeys(("redirect_url", "redirect_uri", "redirect_path_matcher"), "write callback_path"),
+        **dict.fromkeys(("logout_uri", "signout_path"), "write logout_path"),
+        **dict.fromkeys(("post_logout_uri", "post_logout_redirect_uri"), "write after_logout"),
+        **dict.fromkeys(("email_domain", "email_domains"), "write domains"),
+        **dict.fromkeys(("allowed_group", "allowed_groups", "allowed_roles"), "write groups, and maybe groups_claim"),
+        **dict.fromkeys(("cookie_expire", "session_timeout"), "write lifetime"),
+        **dict.fromkeys(
+            ("cookie_secret", "hmac_secret"), "remove it, and the balancer makes one; or write secret_file"
+        ),
+        **dict.fromkeys(("skip_auth_routes", "pass_through_matcher"), "write a route with oidc: off"),
+        **dict.fromkeys(
+            ("cookie_refresh", "use_refresh_token", "pass_access_token", "forward_bearer_token"),
+            "sessions keep no access or refresh tokens; for these, use oauth2-proxy with forward_auth",
+        ),
+        "authenticated_emails_file": "write emails, with the addresses",
+        "insecure_oidc_allow_unverified_email": "write unverified_emails",
+        "skip_jwt_bearer_tokens": "write jwt beside oidc",
+        **dict.fromkeys(("pkce", "code_challenge_method"), "PKCE is always used; remove it"),
     },
     "forward_auth": {
         **dict.fromkeys(("address", "url", "upstream", "service"), "write pool, and the path of the URL as path"),

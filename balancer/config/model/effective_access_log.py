@@ -9,6 +9,7 @@ import msgspec
 
 from balancer.config.model import AccessLog, Config, Listener, Route
 from balancer.config.model.access_log_fields import ALL
+from balancer.config.model.tokens import token_logins
 
 NO_FILES: Final = ("stdout", "/dev/stderr", "off")
 LOGS_MAX: Final = 64
@@ -42,6 +43,8 @@ def log_of(listener: Listener, route: Route | None = None) -> AccessLog | None:
 
 
 def _needs_login(listener: Listener, route: Route) -> bool:
+    if token_logins(listener, route) is not None:
+        return True
     password = route.basic_auth or listener.basic_auth
     service = route.forward_auth or listener.forward_auth
     return (password is not None and password.is_on) or (service is not None and service.pool is not None)

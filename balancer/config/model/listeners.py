@@ -114,6 +114,7 @@ class Listener(Struct, frozen=True, kw_only=True):
     forward_auth: ForwardAuth | None = None
     jwt: Jwt | None = None
     oidc: Oidc | None = None
+    token_values: tuple[str, ...] = ()  # values with tokens for one of its routes, such as header.authorization
     satisfy: Literal["all", "any"] = "all"
     headers: RouteHeaders = RouteHeaders()  # applied before the header changes of the route
     hosts: dict[str, RouteHeaders] = {}  # changes for single hosts, applied after `headers`

@@ -13,7 +13,7 @@ _PATH: Final = re.compile(r"(?:/(?!\.\.?(?:/|$))[\w.~-]+)+/?", re.ASCII)  # need
 _TARGET: Final = re.compile(r"https?://[!-~]+|/(?![/\\])[!-~]*")
 _SCOPE: Final = re.compile(r"[!#-+\--\[\]-~]+")  # RFC 6749 section 3.3, without the comma
 _DOMAIN: Final = re.compile(r"[\w-]+(?:\.[\w-]+)*")
-_EVERYBODY: Final = 'to let in every account of the provider, write require: {sub: "*"}'
+EVERYBODY: Final = 'to let in every account of the provider, write require: {sub: "*"}'
 
 
 def _word(text: str) -> str:
@@ -47,7 +47,7 @@ def _scope(text: str) -> str:
 def _email(text: str) -> str:
     name, _, domain = text.partition("@")
     if "*" in text or not name:
-        raise ValueError(f"{shown(text)} is not one address; list whole domains in `domains`; {_EVERYBODY}")
+        raise ValueError(f"{shown(text)} is not one address; list whole domains in `domains`; {EVERYBODY}")
     if not _DOMAIN.fullmatch(domain) or " " in name:
         raise ValueError(f"{shown(text)} is not an email address; write a list, such as [alice@example.com]")
     return text.encode().lower().decode()  # only ASCII, as for the claim
@@ -56,7 +56,7 @@ def _email(text: str) -> str:
 def _domain(text: str) -> str:
     domain = text.removeprefix("@")
     if "*" in text or text.startswith("."):
-        raise ValueError(f"{shown(text)} means several domains; list each of them; {_EVERYBODY}")
+        raise ValueError(f"{shown(text)} means several domains; list each of them; {EVERYBODY}")
     if not _DOMAIN.fullmatch(domain):
         raise ValueError(f"{shown(text)} is not a domain; write a list, such as [example.com], or use `emails`")
     return domain.encode().lower().decode()

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from balancer.daemon.loading.login_files import LOGIN_PREFIX, read_login_files
 from balancer.daemon.loading.page_files import read_page
 from balancer.daemon.loading.password_files import PREFIX, read_passwords
 from balancer.daemon.loading.tls_files import TlsFiles
@@ -26,14 +27,16 @@ class FileContents(msgspec.Struct, frozen=True, tag="TlsContents"):
 
 def read_replaced(wanted: Sequence[TlsFiles | str]) -> FileContents:
     """Return the contents of all files that can be used. `wanted` has TLS files, and the paths of error pages and
-    password files. The text PREFIX comes before the path of each password file.
+    password files. The text PREFIX comes before the path of each password file; see also LOGIN_PREFIX.
     """
     paths = [one for one in wanted if isinstance(one, str)]
     files, problems = _read_tls_files([one for one in wanted if isinstance(one, TlsFiles)])
-    pages, unfit = _read_each(read_page, (path for path in paths if not path.startswith(PREFIX)))
+    pages, unfit = _read_each(read_page, (path for path in paths if not path.startswith((PREFIX, LOGIN_PREFIX))))
     logins = (path.removeprefix(PREFIX) for path in paths if path.startswith(PREFIX))
     passwords, useless = _read_each(read_passwords, logins)
-    return FileContents(files | pages | passwords, (*problems, *unfit, *useless))
+    marked = (path.split(":", 2) for path in paths if path.startswith(LOGIN_PREFIX))
+    of_logins, wrong = read_login_files({path: key for _, key, path in marked})
+    return FileContents(files | pages | passwords | of_logins, (*problems, *unfit, *useless, *wrong.values()))
 
 
 def _read_each(read: Callable[[str], bytes], paths: Iterable[str]) -> tuple[dict[str, bytes], list[str]]:

@@ -1,4 +1,4 @@
-"""Notices changes of TLS files, error pages and password files. The daemon uses the new contents without a reload,
+"""Notices changes of TLS files, error pages and files of logins. The daemon uses the new contents without a reload,
 because other programs may renew certificates at any time.
 
 Such a program writes to the file, replaces it, or replaces a link to its folder. So this module checks the file to
@@ -14,7 +14,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic, wall
+from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.file_contents import FileContents
+from balancer.daemon.loading.login_files import LOGIN_PREFIX
 from balancer.daemon.loading.password_files import PREFIX
 from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
 from balancer.daemon.loading.worker_files import error_pages, passwords
@@ -68,7 +70,7 @@ class ReplacedFiles:
         """Check the files regularly, until cancelled."""
         while True:
             config = self._use.generation.config
-            paths = [*watched_files(config), *error_pages(config), *passwords(config)]
+            paths = [*watched_files(config), *error_pages(config), *passwords(config), *login_files(config)]
             if paths:
                 await self.looked(await _look_at(paths))
             await asyncio.sleep(max(EVERY, len(paths) / PATHS_PER_SECOND))
@@ -92,9 +94,11 @@ class ReplacedFiles:
         wanted = _sharing(changed | self._unused, tls_files(generation.config))
         pages = [path for path in error_pages(generation.config) if path in changed | self._unused]
         logins = [path for path in passwords(generation.config) if path in changed | self._unused]
-        answer = await self._read([*wanted, *pages, *(PREFIX + path for path in logins)])
+        keys = {path: key for path, key in login_files(generation.config).items() if path in changed | self._unused}
+        marked = [f"{LOGIN_PREFIX}{key}:{path}" for path, key in keys.items()]
+        answer = await self._read([*wanted, *pages, *(PREFIX + path for path in logins), *marked])
         problems = list(answer.problems)
-        self._unused = {*pages, *logins, *(path for one in wanted for path in one.paths)} - answer.files.keys()
+        self._unused = {*pages, *logins, *keys, *(path for one in wanted for path in one.paths)} - answer.files.keys()
         replaced = {path: content for path, content in answer.files.items() if generation.files.get(path) != content}
         # A program that rewrites a page empties it first. An empty password file applies, because it revokes logins.
         for path in pages:

@@ -11,6 +11,7 @@ from balancer.config.model.errors import page_files
 from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.tls_files import named_files
 from balancer.errors import BalancerError
+from balancer.text_encoding import as_utf8
 
 
 class FilesError(BalancerError):
@@ -30,14 +31,20 @@ def session_secrets(config: Config) -> list[str]:
     return [each.secret_file for each in sticky if each is not None and each.secret_file is not None]
 
 
+def as_used(key: str, content: bytes) -> bytes:
+    """Return a file of a login without what editors add. `key` names the file in the configuration."""
+    return as_utf8(content).strip() if key in ("keys_file", "client_secret_file", "secret_file") else content
+
+
 def read_files(config: Config) -> dict[str, bytes]:
     """Return the contents of all files in `config` that workers need, by path. Raises FilesError."""
     files: dict[str, bytes] = {}
     failures: list[str] = []
     paths = (*named_files(config), *error_pages(config), *passwords(config), *session_secrets(config))
-    for path in dict.fromkeys((*paths, *login_files(config))):
+    of_logins = login_files(config)
+    for path in dict.fromkeys((*paths, *of_logins)):
         try:
-            files[path] = Path(path).read_bytes()
+            files[path] = as_used(of_logins.get(path, ""), Path(path).read_bytes())
         except OSError as error:
             failures.append(f"{path}: {error.strerror or error}")
     if failures:

@@ -113,7 +113,7 @@ GLOBAL: Final = Directives(
         ),
         "harden.*": "clients can use any port",
         **with_one_reason("issuers-chain-path ssl-skip-self-issued-ca", "write the whole chain into each certificate"),
-        "jwt.*": "conditions on tokens have no counterpart",
+        "jwt.*": "conditions on tokens are not imported; write `jwt`",
         **with_one_reason("maxcompcpuusage maxcomprate", "compression has no limit"),
         **with_one_reason("maxsslconn maxsslrate", _LIMITS),
         **with_one_reason("nbproc nbthread", "one process handles all traffic; `workers` starts more of them"),

@@ -252,10 +252,9 @@ _MISSING: Final = {
     "userid": "clients get no such cookie",
 }
 _GUARDS: Final = {
-    **with_one_reason(
-        "auth_jwt auth_jwt_require auth_oidc auth_require auth_pam auth_ldap auth_gss auth_digest",
-        "there is no such login",
-    ),
+    **with_one_reason("auth_jwt auth_jwt_require", "tokens need `jwt` with issuer and audiences, which you must write"),
+    "auth_oidc": "this login needs `oidc` with a rule about who may enter, which you must write",
+    **with_one_reason("auth_require auth_pam auth_ldap auth_gss auth_digest", "there is no such login"),
     **with_one_reason("secure_link secure_link_secret", "links with a signature have no counterpart"),
     **with_one_reason(
         """access_by_lua access_by_lua_block access_by_lua_file js_access rewrite_by_lua rewrite_by_lua_block

@@ -168,7 +168,7 @@ def test_a_login_by_oauth2_proxy_behind_caddy_is_imported(site) -> None:  # type
         ("auth_request /js;", "/js does not only lead to a service"),
         ("auth_request /odd/$host;", "the address of the service depends on the request"),
         ("auth_request /odd;", "a field for the service has no counterpart"),
-        ("auth_jwt site;", "there is no such login"),
+        ("auth_jwt site;", "tokens need `jwt`"),
     ],
 )
 def test_logins_of_nginx_without_a_counterpart_keep_a_part_closed(server, text: str, reason: str) -> None:  # type: ignore[no-untyped-def]
