@@ -73,6 +73,7 @@ _NOT_SAVED = (
     (events.REGISTRATIONS_NOT_SAVED, "registered backends"),
     (events.MEMBER_NOT_SAVED, "the path of the member's data"),
     (events.CONTAINERS_NOT_SAVED, "the known containers"),
+    (events.PROVIDERS_NOT_SAVED, "the keys of providers"),
     (events.SESSION_SECRET_NOT_SAVED, "the secret of sticky sessions"),
 )
 _ROWS = (

@@ -30,6 +30,8 @@ _REFUSED_AS_FULL = (errors.QUEUE_TIMEOUT.reason, errors.POOL_FULL.reason)
 # While a pool is down or empty, a separate problem already reports that. So errors with these reasons are reported only
 # as "some requests fail", even if most requests had them.
 _OF_POOL_STATE = (errors.POOL_DOWN.reason, errors.POOL_EMPTY.reason)
+# `daemon.logins` reports the causes of these. Their counts would outlast a repair, and strangers can raise them.
+_OF_PROVIDERS = (errors.PROVIDER_UNAVAILABLE.reason, errors.LOGIN_FAILED.reason)
 
 
 class _Counts:
@@ -76,7 +78,7 @@ class FailingRequests:
         for (route, pool, reason), cells in self._errors.each():
             if cells and reason in _REFUSED_AS_FULL and pool != NO_POOL:
                 by_pool[pool].refused += round(cells[0])
-            elif cells:
+            elif cells and reason not in _OF_PROVIDERS:
                 by_pool[pool].errors[route][reason] += round(cells[0])
             yield
         for (pool, reason), cells in self._retries.each():

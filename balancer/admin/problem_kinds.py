@@ -193,6 +193,39 @@ LOGIN_BROKEN = _kind(
     "4xx other than 401, 403, 407 and 429.",
     "Check `path` of `forward_auth`, and `tls` and `host` of its pool. The log of the login service has the reason.",
 )
+PROVIDER_UNUSABLE = _kind(
+    "provider_unusable",
+    "logins",
+    "The provider of `jwt` or `oidc` does not answer, or its certificate, issuer or keys are wrong.",
+    "Start or repair the provider, or the network to it. The balancer keeps trying.",
+)
+CLIENT_SECRET_REFUSED = _kind(
+    "client_secret_refused",
+    "logins",
+    "The provider of `oidc` refused the client in the last hour, and has not accepted it since.",
+    "Copy `client_id` and `client_secret` (or the content of `client_secret_file`) from the provider, then run "
+    "`balancer reload`. The client must be allowed to use the code flow with `client_secret_basic`.",
+)
+CALLBACK_REFUSED = _kind(
+    "callback_refused",
+    "logins",
+    "A login of `oidc` began in the last 2 minutes, and the provider answers a probe of its callback with 400 or 401.",
+    "If this is your site, register exactly this callback as a redirect URI at the provider, and check `client_id`. "
+    "If its scheme is wrong, add the proxy before the balancer to `trusted_proxies`.",
+)
+CLOCK_DIFFERS = _kind(
+    "clock_differs",
+    "logins",
+    "A provider's field Date, or a token of the last 2 minutes, shows that the clocks differ by more than `leeway`.",
+    "Synchronize the clocks of this machine and of the provider with NTP. Until then, raise `leeway`.",
+)
+LOGINS_FAIL = _kind(
+    "logins_fail",
+    "logins",
+    "A login of `oidc` failed for another cause in the last 2 minutes. What strangers can provoke counts from the "
+    "third time, and only if no login has succeeded for 10 minutes.",
+    "Check the settings of the client at the provider, and look into its log. `balancer why` lists the requests.",
+)
 ERROR_RESPONSES = _kind(
     "error_responses",
     "requests",

@@ -115,6 +115,8 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
         remedy = OUTCOMES[record.reason].remedy if record.reason in OUTCOMES else ""
         if record.concurrency_limit and remedy == POOL_FULL.remedy:  # the pool has no `max_connections`
             remedy = LIMITED.remedy
+        if record.login:  # the exact cause replaces the general one, and the advice to run this command
+            return [f"{got}: {record.reason}", f"because {record.login}", "" if "`balancer why`" in remedy else remedy]
         return [f"{got}: {record.reason}", meanings.get(record.reason, ""), remedy]
     if record.status < 400:
         return [got]

@@ -105,7 +105,7 @@ class Connector:
             while waiting or attempts:
                 if waiting:
                     address = waiting.popleft()
-                    attempts[asyncio.create_task(_connected(places[address], address))] = address
+                    attempts[asyncio.create_task(connected_socket(places[address], address))] = address
                 done, _ = await asyncio.wait(
                     attempts, timeout=STAGGER if waiting else None, return_when=asyncio.FIRST_COMPLETED
                 )
@@ -150,11 +150,12 @@ async def _over(sock: socket.socket, protocol: Callable[[], P]) -> P:
         raise
 
 
-async def _connected(family: int, address: _Address) -> socket.socket:
+async def connected_socket(family: int, address: _Address | str) -> socket.socket:
     made = socket.socket(family, socket.SOCK_STREAM)
     try:
         made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if family != socket.AF_UNIX:
+            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         await asyncio.get_running_loop().sock_connect(made, address)
     except BaseException:
         made.close()

@@ -8,7 +8,7 @@ never used again.
 import asyncio
 import ssl
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
@@ -33,6 +33,7 @@ _HEADERS = (
 )
 
 Headers = tuple[tuple[str, str], ...]
+Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
 
 
 class ExchangeError(HttpClientError):
@@ -55,7 +56,7 @@ class _Connection(asyncio.Protocol):
         self.idle_since = 0.0
         self.peer: Any = None
         self.status = 0
-        self.retry_after = b""
+        self._fields: dict[bytes, bytes] = {}
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
         self._chunks: deque[bytes] = deque()
@@ -107,8 +108,8 @@ class _Connection(asyncio.Protocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._framed = self._framed or name.lower() in (b"content-length", b"transfer-encoding")
-        if name.lower() == b"retry-after":
-            self.retry_after = value
+        if name.lower() in (b"retry-after", b"date", b"age"):
+            self._fields[name.lower()] = value
 
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
@@ -140,7 +141,7 @@ class _Connection(asyncio.Protocol):
         """Send a request. Requests are small, so this does not wait for the socket."""
         assert self._transport is not None
         self.status = self._head_size = 0
-        self.retry_after = b""
+        self._fields.clear()
         self._framed = self._answered = False
         self._transport.write(request)
 
@@ -166,6 +167,16 @@ class _Connection(asyncio.Protocol):
             self._paused = False
             self._transport.resume_reading()
         return data
+
+    async def response(self, body_max: int) -> Response:
+        """Read the whole body. Call `head` first."""
+        body = bytearray()
+        while data := await self.read():
+            body += data
+            if len(body) > body_max:
+                raise ExchangeError(f"the answer has more than {body_max} bytes", sent=True)
+        retry_after, date = self._fields.get(b"retry-after", b""), self._fields.get(b"date", b"")
+        return Response(self.status, bytes(body), retry_after, date, b"age" in self._fields)
 
     def abort(self) -> None:
         self._closed = True
@@ -242,15 +253,11 @@ class Server:
         self, path: str, body: bytes, *, timeout: float, method: str = "POST", headers: Headers = ()
     ) -> Response:
         """Send a request and return the whole answer, within `timeout` seconds."""
-        async with self._exchange(method, path, body, headers, timeout) as (connection, until):
-            async with _within(until, self.url, timeout):
-                chunks, size = [], 0
-                while data := await connection.read():
-                    chunks.append(data)
-                    size += len(data)
-                    if size > BODY_MAX:
-                        raise ExchangeError(f"the answer of {self.url} has more than {BODY_MAX} bytes", sent=True)
-            return Response(connection.status, b"".join(chunks), connection.retry_after)
+        async with (
+            self._exchange(method, path, body, headers, timeout) as (connection, until),
+            _within(until, self.url, timeout),
+        ):
+            return await connection.response(BODY_MAX)
 
     @asynccontextmanager
     async def stream(
@@ -326,6 +333,22 @@ class Server:
             raise ExchangeError(f"cannot talk to {self.url}: {reason(error)}", sent=False) from None
         except ValueError as error:  # the certificate or key file is not valid
             raise ExchangeError(f"cannot talk to {self.url}: {error}", sent=False) from None
+
+
+async def exchange_once(connect: Connect, request: bytes, *, body_max: int) -> Response:
+    """Send `request` over a connection of its own. The caller limits the time. Raises ExchangeError."""
+    connection = _Connection()
+    try:
+        await connect(lambda: connection)
+        if not connection.usable:
+            raise ExchangeError("the connection ended before the request", sent=False)
+        connection.send(request)
+        await connection.head()
+        return await connection.response(body_max)
+    except OSError as error:
+        raise ExchangeError(reason(error) or "no connection", sent=False) from error
+    finally:
+        connection.abort()
 
 
 @asynccontextmanager

@@ -34,6 +34,7 @@ from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.replaced_files import ReplacedFiles
+from balancer.daemon.logins.providers import Providers
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.name_refresh import NameRefresh
@@ -156,6 +157,9 @@ class Components:
             on_exit=self._worker_exited,
             accept=accept,
         )
+        saved = opened.runtime.path / runtime_dir.KNOWN_PROVIDERS
+        self.providers = Providers(saved, self.standings.standing, self.workers.send_all)
+        self.workers.on_login = self.providers.received
         self.health = HealthChecks(self.standings, rng)
         self._slots = SharedMemorySlots(self.memory, self._counted, self.workers.pull_counters)
 
@@ -168,6 +172,7 @@ class Components:
             self.standings,
             operator=self.operator,
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems,
+            login_problems=self.providers.problems,
             automatic=self._automatic,
             names=names,
             containers=containers,
@@ -194,6 +199,7 @@ class Components:
             tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
             tasks.create_task(self.reloader.follow_containers(self.operator.reapply, is_sole_daemon))
             await is_sole_daemon.wait()
+            tasks.create_task(self.providers.keep_saved())
             for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
@@ -220,6 +226,7 @@ class Components:
         self._dead_names.configure(config, backends)
         yield
         self.health.configure(config, backends, generation.files)
+        self.providers.configure(generation)
         yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
             yield from self.coordination.configure(config, backends)

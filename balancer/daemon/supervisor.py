@@ -110,6 +110,7 @@ class Supervisor:
             self._reloader.close()
             self._workers.kill()
             await self._workers.end(_KILLED_WITHIN)
+            self._components.providers.close()
             await self._end_member()
             await self._admin.close()
             await self._stop.unless_at_once(self._components.traces.finish())

@@ -417,6 +417,21 @@ ACCESS_LOG_REOPEN_FAILED = _event(
     "error",
 )
 
+PROVIDER_FAILED = _event(
+    "provider.failed", "The keys for `jwt` or `oidc` cannot be fetched. Known keys stay in use.", "issuer", "error"
+)
+PROVIDER_RECOVERED = _event("provider.recovered", "The keys of a provider can be fetched again.", "issuer")
+PROVIDER_KEYS_CHANGED = _event("provider.keys_changed", "A provider has sent its first keys, or other keys.", "issuer")
+PROVIDERS_NOT_SAVED = _event(
+    "provider.keys_not_saved", "The keys of providers cannot be saved for the next start.", "path", "error"
+)
+PROVIDERS_UNREADABLE = _event("provider.keys_unreadable", "The saved keys of providers are ignored.", "path", "error")
+LOGIN_PROBLEM_FOUND = _event(
+    "provider.problem_found",
+    "Logins have begun to fail, for example because of a wrong secret, callback or clock.",
+    *("issuer", "client_id", "problem"),
+)
+
 TRACE_EXPORT_FAILED = _event(
     "tracing.export_failed", "The collector does not accept traces. Traffic is not affected.", "collector", "error"
 )

@@ -88,6 +88,7 @@ class AdminView:
         operator: Operator,
         names: BackendNames,
         warnings: Callable[[], list[str]],
+        login_problems: Callable[[], list[Problem]],
         automatic: AutomaticCertificates,
         containers: ContainerRoutes,
         parts: "ClusterParts | None",
@@ -132,6 +133,7 @@ class AdminView:
         self._parts = parts
         self._refused: Problem | None = None
         self._file_warnings = warnings
+        self._login_problems = login_problems
         self._automatic = automatic
         self._containers = containers
         self._drained = None if parts is None else parts.drained_work
@@ -245,7 +247,7 @@ class AdminView:
 
     async def problems(self) -> list[Problem]:
         found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
-        found += self._silent.problems() + self._full.stream_problems()
+        found += self._silent.problems() + self._full.stream_problems() + self._login_problems()
         found += await self._refusals.problems(RECENT, wall())
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)

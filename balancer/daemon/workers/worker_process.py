@@ -28,6 +28,7 @@ from balancer.daemon.workers.messages import (
     Start,
 )
 from balancer.errors import BalancerError
+from balancer.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
 from balancer.transport.sockets.linux import exit_descriptor
 
@@ -87,6 +88,7 @@ class WorkerProcess:
         self.last_pong = Pong(0.0, 0.0, 0)
         self.ended: asyncio.Future[int] = loop.create_future()
         self.channel: Channel[Message]
+        self.on_login: Callable[[Received[Message]], None] = lambda received: None
         self._process = process
         self._counters = counters
         self._outcomes = outcomes
@@ -194,6 +196,8 @@ class WorkerProcess:
             self._outcomes(self.slot, message)
         elif isinstance(message, SharedLimitUse):
             self._limit_use(message.used)
+        elif isinstance(message, LoginMessage):
+            self.on_login(received)
         elif isinstance(message, Hello) and not self._hello.done():
             self._hello.set_result(message)
 

@@ -35,7 +35,7 @@ from balancer.daemon.workers.worker_process import RefusedError, WorkerError, Wo
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import BOUNDS, FAMILIES
-from balancer.transport.ipc.message_channel import ChannelError
+from balancer.transport.ipc.message_channel import ChannelError, Received
 from balancer.transport.sockets import connection_balancing
 
 log = get_logger()
@@ -80,6 +80,7 @@ class Workers:
         self.lending = SocketAssignment(bindings, self._inboxes, self._accepting)
         # A callback for each worker's report about its use of shared rate limits. Set it before the workers start.
         self.limit_use: Callable[[Mapping[int, int]], None] = lambda used: None
+        self.on_login: Callable[[Received[Message]], None] = lambda received: None  # likewise, for a LoginMessage
         self.restarts_total = 0
         self.stopping = False
         self._bindings = bindings
@@ -211,6 +212,7 @@ class Workers:
             child = spawn(slot, self._orders, self._on_report, self._standings.outcomes, self.limit_use)
         except OSError as error:
             raise WorkerError(f"worker {slot} cannot be started: {error.strerror}") from error
+        child.on_login = self.on_login
         self._children[slot] = child
         log.info(events.WORKER_STARTED, worker=slot, pid=child.pid)
         hello = await child.hello(START_IDLE_MAX)

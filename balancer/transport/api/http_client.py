@@ -20,11 +20,13 @@ class HttpClientError(BalancerError):
 
 @dataclass(slots=True)
 class Response:
-    """A whole answer without its header fields, apart from the value of Retry-After."""
+    """A whole answer with the values of Retry-After and Date. `is_from_cache` means that it has the field Age."""
 
     status: int = 0
     body: bytes = b""
     retry_after: bytes = b""
+    date: bytes = b""
+    is_from_cache: bool = False
 
 
 def reason_of(error: OSError) -> str:

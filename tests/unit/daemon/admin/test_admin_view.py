@@ -68,6 +68,7 @@ def view_of(
         operator=cast(Operator, SimpleNamespace(values=NO_CHANGES, conditions=lambda *_: {})),
         names=BackendNames(),
         warnings=list,
+        login_problems=list,
         automatic=cast(AutomaticCertificates, SimpleNamespace(warnings=list)),
         containers=cast(ContainerRoutes, SimpleNamespace(remarks=list)),
         parts=None,
