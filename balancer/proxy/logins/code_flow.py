@@ -193,15 +193,15 @@ class CodeFlow:
         await self._verifier.prepare()
         after = self.login.after_logout or ""
         after = pages.own_url(request.view, after) if after.startswith("/") else after
-        endpoint = self._providers.state(self.login.provider).end_session_endpoint
-        if not endpoint:
+        url = self._providers.state(self.login.provider).end_session_endpoint
+        if not url:
             return after
         sealed = next(iter(cookies_of(request.head, self._hint + b"=")), b"")
         hint = self._cookies.seal("hint", request.view).open(sealed, str) or ""
-        return _with_query(endpoint, client_id=self.login.client_id, id_token_hint=hint, post_logout_redirect_uri=after)
+        return _with_query(url, client_id=self.login.client_id, id_token_hint=hint, post_logout_redirect_uri=after)
 
 
-def _with_query(endpoint: str, **parameters: str | bytes) -> str:
-    """An endpoint may have a query of its own (RFC 6749 section 3.1)."""
+def _with_query(url: str, **parameters: str | bytes) -> str:
+    """The URL of a provider may have a query of its own (RFC 6749 section 3.1)."""
     query = urlencode({name: value for name, value in parameters.items() if value}, quote_via=quote)
-    return f"{endpoint}{'&' if '?' in endpoint else '?'}{query}"
+    return f"{url}{'&' if '?' in url else '?'}{query}"

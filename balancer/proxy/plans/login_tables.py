@@ -12,8 +12,8 @@ from balancer.config.model.value_names import needs_login
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
 from balancer.proxy.exchange.route_plan import RoutePlan
-from balancer.proxy.logins.endpoints import Callback, Logout
 from balancer.proxy.logins.login_plans import LoginPlans
+from balancer.proxy.logins.own_paths import Callback, Logout
 from balancer.proxy.logins.token_gate import TokenGate
 from balancer.routing.values import RequestValues
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _NO_ROUTE = model.Route(name="-", action=model.RespondAction(status=404))
 
 
-class EndpointTable:
+class OwnPathTable:
     """Finds callbacks and logouts first, because the route with the login may cover only a part of its host."""
 
     def __init__(self, table: AnyTable, plans: Mapping[bytes, tuple[Callback | Logout, RoutePlan]]) -> None:
@@ -96,14 +96,14 @@ def with_logins(
         settings = token_logins(listener, route)
         if settings is None or (flow := logins.token_gate(settings).flow) is None:
             continue
-        endpoints: dict[str, Callback | Logout] = {
+        gates: dict[str, Callback | Logout] = {
             flow.login.callback_path: Callback(),
             flow.login.logout_path: Logout(),
         }
-        for path, endpoint in endpoints.items():
+        for path, gate in gates.items():
             if path.encode() not in plans:
                 answer = plan(_NO_ROUTE)
-                answer.gates = (endpoint,)  # only a client that has passed the route's gates has a valid `state`
-                plans[path.encode()] = endpoint, answer
+                answer.gates = (gate,)  # only a client that has passed the route's gates has a valid `state`
+                plans[path.encode()] = gate, answer
             plans[path.encode()][0].add(flow, route.match.hosts)
-    return EndpointTable(table, plans) if plans else table
+    return OwnPathTable(table, plans) if plans else table

@@ -182,7 +182,7 @@ class RoutePlanner:
         tables: Mapping[bytes, RoutingTable[RoutePlan]],
         routes: Sequence[tuple[model.Route, RoutePlan]],
         challenges: Challenges | None,
-        logins: Callable[[bytes, AnyTable], AnyTable],
+        logins: Callable[[model.Listener, bytes, AnyTable], AnyTable],
     ) -> Mapping[bytes, AnyTable]:
         """Put CORS preflights, `logins` and ACME challenges in front of `tables`, which contain `routes`.
 
@@ -202,7 +202,7 @@ class RoutePlanner:
                 scheme: PreflightTable(table, plain if scheme == b"http" else every, unrouted)
                 for scheme, table in tables.items()
             }
-        wrapped = {scheme: logins(scheme, table) for scheme, table in wrapped.items()}
+        wrapped = {scheme: logins(listener, scheme, table) for scheme, table in wrapped.items()}
         if challenges is None:
             return wrapped
         bare = model.Listener(name=listener.name, bind=(), access_log=listener.access_log)

@@ -360,9 +360,7 @@ class SnapshotBuilder:
             self._listeners[listener.name] = ListenerPlan(
                 listener,
                 column,
-                self._planner(listener).tables(
-                    tables, plans, self._challenges, functools.partial(self._with_logins, listener)
-                ),
+                self._planner(listener).tables(tables, plans, self._challenges, self._with_logins),
                 tls,
                 self._registry,
                 templates=self._templates,

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _STILL_THERE: Final = "You may still be logged in at the identity provider, because its logout is not available."
 
 
-class Endpoint:
+class OwnPath:
     checks_login = True
 
     def __init__(self) -> None:
@@ -31,7 +31,7 @@ class Endpoint:
         return [flow for flow, hosts in self._hosts.items() if hosts.find(head, "")]
 
 
-class Callback(Endpoint):
+class Callback(OwnPath):
     async def check(self, exchange: "BaseExchange") -> "LocalReply":
         request, flows = exchange.values(), self.flows_for(exchange.head)
         answer = dict(parse_qsl(request.head.hidden_query.decode("latin-1")))
@@ -41,7 +41,7 @@ class Callback(Endpoint):
         return await flows[0].finish(exchange, None, answer)
 
 
-class Logout(Endpoint):
+class Logout(OwnPath):
     async def check(self, exchange: "BaseExchange") -> "LocalReply":
         request, flows = exchange.values(), self.flows_for(exchange.head)
         lines = b"".join(dict.fromkeys(flow.without_cookies(request) for flow in flows))
