@@ -24,6 +24,7 @@ nav:
       - how-to/sites.md
       - how-to/routing.md
       - how-to/logins.md
+      - how-to/single-sign-on.md
       - how-to/rate-limits.md
       - how-to/sessions.md
       - how-to/files.md

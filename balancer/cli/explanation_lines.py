@@ -15,7 +15,11 @@ from balancer.diagnosis.explaining.secrecy import HIDDEN
 WIDTH: Final = 80
 _LABEL: Final = 13  # columns for the label of a section
 _COLUMN_MAX: Final = 26  # the maximum width of the name column; a longer name does not widen it for other rows
-_GATES: Final = {"networks": "Networks", "rate_limit": "Rate limit", "basic_auth": "Login", "forward_auth": "Login"}
+_GATES: Final = {
+    "networks": "Networks",
+    "rate_limit": "Rate limit",
+    **dict.fromkeys(("basic_auth", "forward_auth", "jwt", "oidc"), "Login"),
+}
 
 
 def lines_of(found: Explanation) -> Iterator[str]:

@@ -115,9 +115,13 @@ def _pool(login: Jwt | Oidc, place: Path, file: File, source: Source) -> Iterato
     spot, pools, pool = (*place, "pool"), source.names(("pools",)), file.pools.get(login.pool)
     if login.pool not in pools:
         yield source.problem(spot, no_such_pool(login.pool, pools))
-    elif pool is not None and (pool.fastcgi is not None or pool.protocol == "http2" or pool.proxy_protocol != "off"):
+    elif pool is not None and pool.fastcgi is not None:
+        yield source.problem(spot, f"{shown(login.pool)} speaks FastCGI; the provider must answer HTTP requests")
+    elif pool is not None and pool.protocol == "http2":
         yield source.problem(
-            spot, "the provider is asked with HTTP/1.1; name a pool without fastcgi, proxy_protocol and protocol: http2"
+            spot,
+            "the provider is asked with HTTP/1.1, which this pool may not speak; if so, name another",
+            warning=True,
         )
 
 

@@ -14,7 +14,8 @@ from balancer.diagnosis.explaining.case import Case, RefusalError
 from balancer.diagnosis.explaining.explanation import Gate
 from balancer.diagnosis.explaining.limits import rate_text
 from balancer.diagnosis.explaining.secrecy import HIDDEN
-from balancer.errors import CLIENT_DENIED, LOGIN_REQUIRED
+from balancer.diagnosis.explaining.tokens import kind_of, token_gate
+from balancer.errors import CLIENT_DENIED, LOGIN_REQUIRED, TOKEN_REQUIRED
 from balancer.proxy.gates.password_gate import credentials_of
 from balancer.proxy.gates.rate_limit_gate import key_getter
 from balancer.proxy.gates.route_gates import GateSettings, Networks, gate_order
@@ -49,8 +50,9 @@ class RouteGates:
             elif exemption is not None:
                 if not preflight:
                     request.user = b""
-                is_password = isinstance(settings, model.BasicAuth)
-                gate = Gate(kind="basic_auth" if is_password else "forward_auth", verdict="skipped", text=exemption)
+                gate = _skipped(settings, exemption)
+            elif isinstance(settings, model.TokenLogins):
+                gate = token_gate(self._case, settings, request)
             elif isinstance(settings, model.BasicAuth):
                 gate = _password(settings, request)
             else:
@@ -82,6 +84,14 @@ class RouteGates:
         return gates
 
 
+def _skipped(login: GateSettings, text: str) -> Gate:
+    if isinstance(login, model.TokenLogins):
+        return Gate(kind=kind_of(login.each[0]), verdict="skipped", text=text)
+    return Gate(
+        kind="basic_auth" if isinstance(login, model.BasicAuth) else "forward_auth", verdict="skipped", text=text
+    )
+
+
 def _password(login: model.BasicAuth, request: RequestValues) -> Gate:
     realm = f"realm {shown(login.realm)}"
     name, _ = credentials_of(request.head)
@@ -94,6 +104,8 @@ def _password(login: model.BasicAuth, request: RequestValues) -> Gate:
 
 
 def _refusal(settings: GateSettings) -> RefusalError:
+    if isinstance(settings, model.TokenLogins):
+        return RefusalError(TOKEN_REQUIRED, "the client must log in", b"WWW-Authenticate: Bearer\r\n")
     if not isinstance(settings, model.BasicAuth):
         return RefusalError(CLIENT_DENIED, "the client may not use this route")
     realm = settings.realm.replace("\\", "\\\\").replace('"', '\\"').encode("utf-8")

@@ -19,6 +19,7 @@ from balancer.diagnosis.explaining.notes import mirror_notes, route_notes
 from balancer.diagnosis.explaining.question import UNIX
 from balancer.diagnosis.explaining.reasons import meets
 from balancer.diagnosis.explaining.route_search import RouteSearch
+from balancer.diagnosis.explaining.tokens import callback_or_logout, routing_logins, token_gate
 from balancer.errors import (
     BAD_REQUEST,
     BODY_TOO_LARGE,
@@ -51,6 +52,7 @@ from balancer.routing.route_answer import RouteAnswer
 from balancer.routing.values import RequestValues
 
 _PREFLIGHT: Final = model.RespondAction(status=204)
+_NO_ROUTE: Final = model.Route(name="-", action=model.RespondAction(status=404))
 
 
 class HttpWay:
@@ -73,6 +75,7 @@ class HttpWay:
         self._route: model.Route | None = None
         self._call: grpc.Call | None = None
         self._is_preflight = False
+        self._lacks_login = False  # which the conditions of routes need
         self._has_gates = True  # False for the routes that a listener adds itself
 
     def follow(self) -> None:
@@ -92,8 +95,7 @@ class HttpWay:
         )
         self._request = self._case.values(head, view)
         try:
-            self._choose_route()
-            found.action = self._serve()
+            found.action = self._choose_route() or self._serve()
         except ProtocolError as error:
             where = "" if self._route is None else f"route {self._route.name}: "
             if error.outcome is BAD_REQUEST:  # as in `Exchange.refuse`
@@ -130,14 +132,20 @@ class HttpWay:
 
     # The route.
 
-    def _choose_route(self) -> None:
+    def _choose_route(self) -> Action | None:
         """Find the route as `PreflightTable` does: a CORS preflight gets the route of the request that it
-        asks about.
+        asks about. Returns an action if `oidc` answers before all routes.
         """
         listener, request, found = self._listener, self._request, self._found
         to_https = listener.redirect_to_https if request.view.scheme == b"http" else None
         others = {route.name: route for route in self._case.config.routes}
         served = [others.pop(name) for name in (listener.routes if to_https is None else listener.plain_routes)]
+        if (action := callback_or_logout(listener, served, request)) is not None:
+            return action
+        if (logins := routing_logins(listener, served)) is not None:
+            request.user = b""
+            self._lacks_login = token_gate(self._case, logins, request).verdict == "refuses"
+            found.notes.append("Conditions test the user or claims, so a real token may lead to another route.")
         added = [] if to_https is None else [to_https_route(to_https)]
         self._search = RouteSearch([*served, *added], strict=self._strict)
         route, tested = None, request
@@ -161,6 +169,7 @@ class HttpWay:
         self._route = route
         found.route = None if route is None else route.name
         self._request = self._case.values(request.head, request.view, route)
+        return None
 
     def _without_route(self) -> RefusalError:
         allowed = b", ".join(self._search.allowed_methods(self._request))
@@ -180,6 +189,8 @@ class HttpWay:
         if head.length and max_body is not None and head.length > max_body:
             raise RefusalError(BODY_TOO_LARGE, f"Content-Length is over max_body, which is {size_text(max_body)}")
         if route is None:
+            if self._lacks_login:
+                RouteGates(self._case, self._listener, _NO_ROUTE).check(self._request)
             raise self._without_route()
         gates = RouteGates(self._case, self._listener, route)
         if self._has_gates:

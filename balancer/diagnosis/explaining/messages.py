@@ -13,6 +13,7 @@ from balancer.config.schema.path_pattern import Groups
 from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import FieldChange
 from balancer.diagnosis.explaining.field_changes import NEW_ID, FieldChanges
+from balancer.diagnosis.explaining.tokens import identity_edit
 from balancer.errors import Outcome
 from balancer.protocols.grpc import Call
 from balancer.protocols.http1.forwarding import OF_BACKEND
@@ -50,6 +51,7 @@ class Messages:
         self._translates = route is not None and route.rewrite_responses != "off"
         self._has_cors = cors_of(listener, route) is not None
         self._request = request
+        self._forged, self._identity = ([], b"") if route is None else identity_edit(case, route)
         self._gates = case.found.gates
 
     def request(
@@ -60,12 +62,12 @@ class Messages:
         """
         head, configured = self._request.head, self._edits.edit_request
         names = [] if service is None else service.copied
-        replaced = lines_of([name.lower() for name in names])
+        replaced = lines_of([name.lower() for name in (*names, *self._forged)])
         asked = any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in self._gates)
         copied = b"".join(b"\r\n%b: %b" % (name.encode("ascii"), OF_SERVICE) for name in names if asked)
 
         def edit(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-            lines, ours = without_lines(lines, replaced) + copied, without_lines(ours, replaced)
+            lines, ours = without_lines(lines, replaced) + self._identity + copied, without_lines(ours, replaced)
             return (lines, ours) if configured is None else configured(lines, ours)
 
         host = {"keep": None, "backend": OF_BACKEND}.get(pool.host, pool.host.encode("ascii"))

@@ -36,6 +36,11 @@ REQUESTS = {
         ("web", "auth.example.com", "/login", 200, "saw /login"),
         ("web", "app.example.com", "/", 200, "saw /"),
     ],
+    "single-sign-on.yaml": [
+        ("web", "a.example", "/healthz", 200, "saw /healthz"),
+        ("web", "a.example", "/api", 401, ""),
+        ("web", "a.example", "/", 401, ""),
+    ],
     "automatic-https.yaml": [
         ("http", "example.com", "/a", 308, "https://example.com/a"),
         ("https", "example.com", "/", 200, "saw /"),

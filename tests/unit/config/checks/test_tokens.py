@@ -96,7 +96,9 @@ def test_an_empty_mapping_does_not_open_a_route() -> None:
 
 def test_mistakes_across_sections() -> None:
     assert "another secret in line 2" in errors(oidc("client_secret: a"), oidc("client_secret: b"))[0]
-    assert "HTTP/1.1" in errors(jwt("pool: id"), rest="  id: {backends: ['127.0.0.1:2'], protocol: http2}")[0]
+    pool = "  id: {backends: ['127.0.0.1:2'], %s}"
+    assert "FastCGI" in errors(jwt("pool: id"), rest=pool % "fastcgi: {}")[0]
+    assert "HTTP/1.1" in loaded(jwt("pool: id"), rest=pool % "protocol: http2").warnings[0].message
     table = "maps: {plan: {of: '{claim.plan}', values: {a: b}}}"
     assert "claims of the listener" in errors("match: {values: {'{map.plan}': b}}", rest=table)[0]
     for kind in ("tcp", "udp"):

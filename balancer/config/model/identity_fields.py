@@ -1,0 +1,34 @@
+"""The header fields that name a user of `jwt` or `oidc`. No route to the same pool lets clients send them."""
+
+from collections.abc import Iterator
+
+from balancer.config.model import Config, Listener, Route
+from balancer.config.model.tokens import token_logins
+from balancer.config.model.value_names import needs_login
+
+
+def fields_by_pool(config: Config) -> dict[str, set[str]]:
+    routes = {route.name: route for route in config.routes}
+    fields: dict[str, set[str]] = {}
+    for listener in config.listeners:
+        for route in (routes[name] for name in listener.routes):
+            names = set(_fields(listener, route))
+            for pool in receiving_pools(route) if names else ():
+                fields.setdefault(pool, set()).update(names)
+    return fields
+
+
+def receiving_pools(route: Route) -> list[str]:
+    return [*route.answering_pools, *(mirror.pool for mirror in route.mirror)]
+
+
+def _fields(listener: Listener, route: Route) -> Iterator[str]:
+    if (logins := token_logins(listener, route)) is None:
+        return
+    for login in logins.each:
+        yield from login.headers
+    for headers in (listener.headers, *listener.hosts.values(), route.headers):
+        edits = headers.request
+        for name, text in (*edits.set.items(), *edits.add.items(), *edits.default.items()):
+            if name.lower() != "host" and needs_login(text, listener.maps):
+                yield name

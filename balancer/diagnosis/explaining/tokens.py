@@ -1,0 +1,84 @@
+"""Describes `jwt` and `oidc`. Invariant: no token or cookie is verified or shown, and no provider is asked."""
+
+from collections.abc import Sequence
+from typing import Literal
+
+import msgspec
+
+from balancer.config import model
+from balancer.config.model.identity_fields import fields_by_pool, receiving_pools
+from balancer.config.model.tokens import token_logins
+from balancer.config.model.value_names import named, needs_login
+from balancer.diagnosis.explaining.case import Case
+from balancer.diagnosis.explaining.explanation import Action, Gate
+from balancer.diagnosis.explaining.reasons import meets
+from balancer.routing.values import RequestValues, cookie
+
+
+def token_gate(case: Case, logins: model.TokenLogins, request: RequestValues) -> Gate:
+    """If the request may pass, this sets its user, and a placeholder for each claim."""
+    has_token = logins.jwt is not None and _has_token(logins.jwt, request)
+    login = logins.each[0 if has_token else -1]
+    issuer, rules = login.provider.issuer, [*login.require]
+    if isinstance(login, model.Jwt):
+        text = f"a valid token of {issuer} for {' or '.join(login.audiences)} in {login.from_header}"
+    else:
+        has_token = b"balancer-login-" in request.get("header.cookie")
+        text = f"a session from {issuer}"
+        choices = {"email": login.emails or login.domains, login.groups_claim: login.groups}
+        rules += filter(None, [" or ".join(name for name, values in choices.items() if values)])
+    text += f", with allowed claims: {', '.join(rules)}" if rules else ""
+    if has_token or case.asked.user is not None:
+        texts = msgspec.json.encode(case.config).decode()
+        names = [name.removeprefix("claim.") for name in named(texts) if name.startswith("claim.")]
+        request.claims = {name: _placeholder(name) for name in names}
+        request.user = (case.asked.user or "").encode() or _placeholder(login.user)
+        return Gate(kind=kind_of(login), verdict="assumed", text=f"passes with {text}")
+    if logins.oidc is not None:
+        text += "; a browser that loads a page is redirected there with 302"
+    return Gate(kind=kind_of(login), verdict="refuses", text=f"needs {text}; --user NAME shows the way after the login")
+
+
+def kind_of(login: model.TokenLogin) -> Literal["jwt", "oidc"]:
+    return "jwt" if isinstance(login, model.Jwt) else "oidc"
+
+
+def _has_token(login: model.Jwt, request: RequestValues) -> bool:
+    if field := request.get(f"header.{login.from_header}"):
+        return login.from_header.lower() != "authorization" or field.lower().startswith(b"bearer ")
+    return login.from_cookie is not None and bool(cookie(request.head, login.from_cookie.encode()))
+
+
+def _placeholder(claim: str) -> bytes:
+    return f"(the claim {claim})".encode()
+
+
+def identity_edit(case: Case, route: model.Route) -> tuple[list[str], bytes]:
+    """Return the fields that clients cannot send on `route`, and the lines that its login adds."""
+    by_pool, logins = fields_by_pool(case.config), token_logins(case.listener, route) or model.TokenLogins()
+    passed = [gate.kind for gate in case.found.gates if gate.verdict == "assumed"]
+    fields = [field for login in logins.each if kind_of(login) in passed for field in login.headers.items()]
+    lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in fields)
+    return [name for pool in receiving_pools(route) for name in by_pool.get(pool, ())], lines
+
+
+def routing_logins(listener: model.Listener, routes: Sequence[model.Route]) -> model.TokenLogins | None:
+    """Return the logins of the listener if the conditions of `routes` need its user."""
+    own = token_logins(listener, listener)
+    is_needed = own and needs_login(msgspec.json.encode([route.match for route in routes]).decode(), listener.maps)
+    return own if is_needed else None
+
+
+def callback_or_logout(
+    listener: model.Listener, routes: Sequence[model.Route], request: RequestValues
+) -> Action | None:
+    """Return the answer if the request is for a `callback_path` or a `logout_path`."""
+    path = request.head.target.partition(b"?")[0].decode("latin-1")
+    for route in routes:
+        login = (token_logins(listener, route) or model.TokenLogins()).oidc
+        if login is None or path not in (login.callback_path, login.logout_path):
+            continue
+        if meets(model.Match(hosts=route.match.hosts), request):
+            what = "completes a login at" if path == login.callback_path else "ends the session from"
+            return Action(kind="respond", text=f"`oidc` of the route {route.name} {what} {login.provider.issuer}")
+    return None
