@@ -209,7 +209,8 @@ CLIENT_SECRET_REFUSED = _kind(
 CALLBACK_REFUSED = _kind(
     "callback_refused",
     "logins",
-    "A login of `oidc` began in the last 2 minutes, and the provider answers a probe of its callback with 400 or 401.",
+    "A login of `oidc` began in the last 2 minutes, and the provider refuses a probe of its callback. An error page "
+    "with the status 200 is not noticed.",
     "If this is your site, register exactly this callback as a redirect URI at the provider, and check `client_id`. "
     "If its scheme is wrong, add the proxy before the balancer to `trusted_proxies`.",
 )

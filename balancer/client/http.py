@@ -26,6 +26,7 @@ _IDLE_MAX = 16
 # A connection that was idle for this many seconds is not used again. The idle timeout of servers is longer.
 _IDLE_SECONDS = 30.0
 _CONNECT_SECONDS = 3.0
+_KEPT_FIELDS = (b"retry-after", b"date", b"age", b"location")  # in the order of `Response`
 _HEADERS = (
     ("content-type", "application/json"),
     # Without this header field, an etcd would treat a request over TLS as coming from the user in its own certificate.
@@ -108,7 +109,7 @@ class _Connection(asyncio.Protocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._framed = self._framed or name.lower() in (b"content-length", b"transfer-encoding")
-        if name.lower() in (b"retry-after", b"date", b"age"):
+        if name.lower() in _KEPT_FIELDS:
             self._fields[name.lower()] = value
 
     def on_headers_complete(self) -> None:
@@ -175,8 +176,7 @@ class _Connection(asyncio.Protocol):
             body += data
             if len(body) > body_max:
                 raise ExchangeError(f"the answer has more than {body_max} bytes", sent=True)
-        retry_after, date = self._fields.get(b"retry-after", b""), self._fields.get(b"date", b"")
-        return Response(self.status, bytes(body), retry_after, date, b"age" in self._fields)
+        return Response(self.status, bytes(body), *(self._fields.get(name, b"") for name in _KEPT_FIELDS))
 
     def abort(self) -> None:
         self._closed = True

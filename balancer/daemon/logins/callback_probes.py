@@ -18,11 +18,11 @@ from balancer.config.model import Oidc
 from balancer.daemon.logins.documents import ProviderError, is_safe_url
 from balancer.daemon.logins.findings import CALLBACK, LASTS, Findings
 from balancer.daemon.logins.known_provider import KnownProvider
+from balancer.transport.api.http_client import Response
 
 PROBE_GAP = 5.0  # seconds between two probes for one client ID
 ACCEPTED_FOR: Final = 60.0  # seconds for which an accepted callback needs no probe
 ACCEPTED_MAX: Final = 1000  # a provider may accept any host of a domain
-_REFUSALS: Final = (400, 401)  # 403 and 429 can come from a firewall against bots
 
 
 class CallbackProbes:
@@ -66,18 +66,18 @@ class CallbackProbes:
         try:
             while self._next or (self._refused and monotonic() < self._refused_at + LASTS):
                 new, self._next = self._next, ""
-                status = await self._probe(new or self._refused)
-                if status in _REFUSALS and self._is_suspect(new):
+                if await self._probe(new or self._refused) and self._is_suspect(new):
                     self._refused, self._refused_at = new, monotonic()
-                    self._findings.add(CALLBACK, f"status {status} for the redirect URI {new}", monotonic())
+                    self._findings.add(CALLBACK, f"it shows an error page for the redirect URI {new}", monotonic())
                 await asyncio.sleep(PROBE_GAP)
         finally:
             self._is_probing = False
 
-    async def _probe(self, callback: str) -> int | None:
+    async def _probe(self, callback: str) -> bool:
+        """Returns whether the provider refuses the callback."""
         url = self._provider.metadata.login_url
         if not url or self._provider.failure is not None:
-            return None
+            return False
         query = {name: secrets.token_urlsafe(32) for name in ("state", "nonce", "code_challenge")}
         query |= {"response_type": "code", "code_challenge_method": "S256", "scope": " ".join(self._login.scopes)}
         query |= {"client_id": self._login.client_id, "redirect_uri": callback}
@@ -86,7 +86,18 @@ class CallbackProbes:
             response = await self._provider.http.request(url, fields={"accept": "text/html"})
         except ProviderError:
             self._provider.fetch_soon()  # which reports an outage; only browsers need to reach the login page
-            return None
+            return False
+        if _is_error_page(response):
+            return True
         if response.status < 400:
             self.accept(callback)
-        return response.status
+        return False
+
+
+def _is_error_page(response: Response) -> bool:
+    """A 403 alone is none, because it can come from a firewall against bots."""
+    return (
+        response.status in (400, 401)
+        or b"/signin/oauth/error?" in response.location  # Google
+        or (response.status >= 400 and b"Callback URL mismatch" in response.body)  # Auth0
+    )

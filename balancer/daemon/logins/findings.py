@@ -50,7 +50,7 @@ USERINFO: Final = Cause(
     "the provider's userinfo cannot be read",
     "Let the provider send userinfo as plain JSON, or put all needed claims into the ID token.",
 )
-TOKEN: Final = Cause(kinds.LOGINS_FAIL, "the ID token is invalid")
+TOKEN: Final = Cause(kinds.LOGINS_FAIL, "the provider's answer is refused")
 REFUSED: Final = Cause(
     kinds.LOGINS_FAIL,
     "browsers return from the provider with an error",

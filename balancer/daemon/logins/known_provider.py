@@ -155,7 +155,7 @@ class KnownProvider:
         date = seconds_of(response.date)
         if date is None:
             return
-        ahead, behind = date - ended, 0.0 if response.is_from_cache else began - date
+        ahead, behind = date - ended, 0.0 if response.age else began - date  # a cache sends an old Date
         differed, self._date_differs = self._date_differs, max(ahead, behind) > self._leeway + _DATE_PRECISION
         if self._date_differs:
             how = f"{ahead:.0f} s ahead" if ahead > behind else f"{behind:.0f} s behind"

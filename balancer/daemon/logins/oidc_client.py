@@ -60,7 +60,7 @@ class OidcClient:
             self.findings.add(findings.BUSY, "", monotonic())
             return Redeemed(error=findings.BUSY.words, unavailable=True)
         try:
-            return await self._redeem(url, order)
+            redeemed = await self._redeem(url, order)
         except ProviderError as error:
             if self._provider.failure is None:
                 self.findings.add(findings.UNANSWERED, str(error), monotonic(), error.remedy)
@@ -68,6 +68,8 @@ class OidcClient:
             return UNAVAILABLE
         finally:
             self._turns.release()
+        self.findings.end(findings.UNANSWERED)
+        return redeemed
 
     async def _take_turn(self) -> bool:
         self._queued += 1
@@ -81,7 +83,6 @@ class OidcClient:
 
     async def _redeem(self, url: str, order: RedeemCode) -> Redeemed:
         response = await self._request(url, *self._token_request(order))
-        self.findings.end(findings.UNANSWERED)
         tokens = decoded(response.body, Tokens) or Tokens()
         if response.status != 200 or tokens.error:
             code = error_code(tokens.error or "")

@@ -20,13 +20,14 @@ class HttpClientError(BalancerError):
 
 @dataclass(slots=True)
 class Response:
-    """A whole answer with the values of Retry-After and Date. `is_from_cache` means that it has the field Age."""
+    """A whole answer, with the values of the few header fields that callers need."""
 
     status: int = 0
     body: bytes = b""
     retry_after: bytes = b""
     date: bytes = b""
-    is_from_cache: bool = False
+    age: bytes = b""
+    location: bytes = b""
 
 
 def reason_of(error: OSError) -> str:

@@ -364,6 +364,7 @@ async def test_userinfo_is_fetched_only_for_missing_claims(tmp_path: Path) -> No
         ("/token", (200, {"id_token": ID_TOKEN, "access_token": "s3cret\n"}), "logins_fail"),
         ("/token", (500, "s3cret"), "provider_unusable"),
         ("/token", (CLOSES, ""), "provider_unusable"),
+        ("/userinfo", (500, "s3cret"), "provider_unusable"),
         ("/userinfo", (200, "s3cret"), "logins_fail"),
     ],
 )
@@ -421,15 +422,35 @@ async def test_waiting_codes_are_bounded(tmp_path: Path, monkeypatch: pytest.Mon
 # ---- reports
 
 
-async def test_a_refused_callback_is_a_problem_until_it_is_registered(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("answer", "fields"),
+    [((400, ""), ""), ((403, "Callback URL mismatch."), ""), ((302, ""), "Location: /signin/oauth/error?a=b\r\n")],
+)
+async def test_a_refused_callback_is_a_problem_until_it_is_registered(
+    tmp_path: Path, answer: tuple[int, object], fields: str
+) -> None:
     async with running(tmp_path) as scene:
         await scene.start()
-        scene.answers["/authorization"] = 400, ""
+        scene.answers["/authorization"], scene.fields = answer, fields
         await scene.report("began")
         await until(lambda: scene.kinds() == ["callback_refused"])
         assert CALLBACK in scene.providers.problems()[0].text
-        scene.answers["/authorization"] = 302, ""
+        scene.answers["/authorization"], scene.fields = (302, ""), ""
         await until(lambda: not scene.kinds())
+
+
+async def test_clients_cause_no_fetch_or_probe_within_the_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(known_provider, "RENEW_GAP", 200)
+    monkeypatch.setattr(callback_probes, "PROBE_GAP", 200)
+    async with running(tmp_path) as scene:
+        await scene.start()
+        scene.answers["/authorization"] = 400, ""
+        for number in range(20):
+            scene.worker.send(WantProvider(scene.provider, renew=True))
+            await scene.report("began", f"https://host{number}.test/")
+            await scene.redeem()
+        await until(scene.kinds)
+        assert (scene.count("/keys"), scene.count("/authorization"), len(scene.kinds())) == (1, 1, 1)
 
 
 async def test_strangers_raise_no_problem_while_logins_succeed(tmp_path: Path) -> None:
