@@ -28,8 +28,8 @@ class ProviderState(msgspec.Struct, frozen=True, tag=True):
 
     provider: Provider
     keys: bytes = b""
-    authorization_endpoint: str = ""
-    end_session_endpoint: str = ""
+    login_url: str = ""
+    logout_url: str = ""
     error: str = ""
 
 

@@ -89,6 +89,9 @@ class RequestValues:
         self._capture = capture
         self._captured: Mapping[str, bytes] | None = None
 
+    def log_in(self, user: bytes, claims: Mapping[str, bytes] | None) -> None:
+        self.user, self.claims = user, claims
+
     def get(self, name: str) -> bytes:
         return getter(name)(self)
 

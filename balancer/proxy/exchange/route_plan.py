@@ -3,6 +3,7 @@
 `plans/routes.py` makes the plans. A plan never changes afterwards.
 """
 
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -132,6 +133,13 @@ class RoutePlan:
         self.preflight: RoutePlan | None = None
         self.chosen_log: ChosenLog | None = None
         self.log_head: bytes | None = None
+
+    def divert(self, gate: Gate, handler: Handler | None = None) -> "RoutePlan":
+        """Give a new plan only this gate. A `handler` replaces its answer, and applies `max_body` itself."""
+        self.gates = (gate,)
+        if handler is not None:
+            self.handler, self.answer, self.max_body = handler, None, sys.maxsize
+        return self
 
     def split(self, method: bytes) -> Destination:
         """Return `read` for a safe method (RFC 9110 section 9.2.1), and `write` for any other."""

@@ -64,14 +64,14 @@ class CodeFlow:
         request, provider = exchange.values(), self._providers.state(self.login.provider)
         view, whole = request.view, request.head.target.decode("latin-1")
         target = next(each for each in (whole, whole.partition("?")[0], "/") if len(each) <= TARGET_MAX)
-        if not provider.keys or not provider.authorization_endpoint:
+        if not provider.keys or not provider.login_url:
             return pages.failure(exchange, PROVIDER_UNAVAILABLE, _UNREACHABLE, target)
         browser = next(iter(self._browsers(request)), None) or secrets.token_urlsafe(16)
         state = State(wall(), browser, secrets.token_urlsafe(16), secrets.token_urlsafe(32), target)
         callback = pages.own_url(view, self.login.callback_path)
         self._providers.report(self.login, "began", callback)
         url = _with_query(
-            provider.authorization_endpoint,
+            provider.login_url,
             response_type="code",
             client_id=self.login.client_id,
             redirect_uri=callback,
@@ -193,7 +193,7 @@ class CodeFlow:
         await self._verifier.prepare()
         after = self.login.after_logout or ""
         after = pages.own_url(request.view, after) if after.startswith("/") else after
-        url = self._providers.state(self.login.provider).end_session_endpoint
+        url = self._providers.state(self.login.provider).logout_url
         if not url:
             return after
         sealed = next(iter(cookies_of(request.head, self._hint + b"=")), b"")

@@ -29,6 +29,9 @@ class Identity:
         self.user = self.lines = b""
         self.claims: Mapping[str, bytes] | None = None  # None if nothing was verified
 
+    def end_by(self, time: float) -> None:
+        self.until = min(self.until, time)
+
 
 class _Fifo:
     __slots__ = ("_free", "entries")

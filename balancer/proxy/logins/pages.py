@@ -41,5 +41,5 @@ def page(
 
 
 def failure(exchange: "BaseExchange", outcome: Outcome, cause: str, target: str = "/") -> "LocalReply":
-    exchange.open_journal().login = cause
+    exchange.open_journal().note_login(cause)
     return page(exchange, outcome, "The login did not work", f"The cause: {cause}.", link=("Try again", target))

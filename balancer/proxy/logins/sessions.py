@@ -63,7 +63,7 @@ class Sessions:
             return Identity(0.0, TOKEN_REQUIRED, "the session is older than `lifetime`")
         may_lack_group = identity.refusal is not None and session.selection != self._cookies.selection
         if may_lack_group or not self._needed.issubset(session.claims):
-            identity.until = min(identity.until, session.began + FRESH)
+            identity.end_by(session.began + FRESH)
             if identity.until <= now:
                 return Identity(0.0, TOKEN_REQUIRED, "the session lacks claims that the configuration now needs")
         self._identities.put((self, view.authority, sealed), identity)

@@ -68,7 +68,7 @@ class TokenGate:
         exchange.log_in(identity.user, identity)
         if identity.refusal is None:
             return None
-        exchange.open_journal().login = identity.reason
+        exchange.open_journal().note_login(identity.reason)
         return exchange.refusal(identity.refusal, _CHALLENGES.get(identity.refusal.reason, b""))
 
     def _answer_browser(

@@ -33,10 +33,14 @@ class Verifier:
         """Return whether there are newer keys."""
         if self._path is not None:
             return False
-        before, renewed = self._content, self._providers.ask(self._login.provider, renew=True)
-        if wait:
-            await renewed
-        return self._providers.state(self._login.provider).keys != before
+        before, providers, provider = self._content, self._providers, self._login.provider
+        for _ in range(2 if providers.is_renewing(provider) else 1):  # a fetch under way can miss the new key
+            renewed = providers.ask(provider, renew=True)
+            if wait:
+                await renewed
+            if providers.state(provider).keys != before:
+                return True
+        return False
 
     def verify(self, token: bytes) -> Claims:
         """Raises TokenError, or KeysError if there are no keys."""

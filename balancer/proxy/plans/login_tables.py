@@ -1,6 +1,5 @@
 """What `jwt` and `oidc` put in front of the routes of a listener. Only configurations with such logins load this."""
 
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -57,17 +56,16 @@ class ClaimTable:
     def __init__(self, table: AnyTable, gate: TokenGate, pending: RoutePlan, unrouted: RoutePlan) -> None:
         self._table = table
         self._gate = gate
-        self._pending = pending
+        self._pending = pending.divert(self, self)
         self._unrouted = unrouted
         self.allowed_methods = table.allowed_methods
-        pending.gates, pending.handler, pending.answer, pending.max_body = (self,), self, None, sys.maxsize
 
     def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
         assert isinstance(request, RequestValues)
         identity = self._gate.identify(request.head, request.view)
         if identity is None:
             return self._pending
-        request.user, request.claims = identity.user, identity.claims
+        request.log_in(identity.user, identity.claims)
         return self._table.find(request, client) or (None if identity.refusal is None else self._unrouted)
 
     async def check(self, exchange: "BaseExchange") -> "LocalReply | None":
@@ -102,8 +100,7 @@ def with_logins(
         }
         for path, gate in gates.items():
             if path.encode() not in plans:
-                answer = plan(_NO_ROUTE)
-                answer.gates = (gate,)  # only a client that has passed the route's gates has a valid `state`
-                plans[path.encode()] = gate, answer
+                # No other gate is needed: only a client that has passed those of the route has a valid `state`.
+                plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate)
             plans[path.encode()][0].add(flow, route.match.hosts)
     return OwnPathTable(table, plans) if plans else table

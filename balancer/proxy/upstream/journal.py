@@ -70,6 +70,9 @@ class Journal:
         other._attempts, other._decisions = self._attempts, self._decisions
         return other
 
+    def note_login(self, reason: str) -> None:
+        self.login = reason
+
     def begin_wait(self, kind: str, now: float) -> None:
         """Record the start of a wait. It lasts until `end_wait`, the next wait or the next attempt."""
         self.end_wait(now)

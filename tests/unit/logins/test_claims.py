@@ -41,6 +41,10 @@ def test_a_refusal_names_the_claim(change, reason):
         user_claims(CLAIMS | change, None, STAFF, "n", NOW)
 
 
+def test_a_complete_id_token_needs_no_userinfo():
+    assert text_of(user_claims(CLAIMS, None, STAFF, "n", NOW), "sub") == "alice"
+
+
 def test_userinfo_speaks_only_for_its_own_user_and_address():
     info = {"sub": "alice", "email": "a@work.example", "email_verified": True}
     assert denial(user_claims(CLAIMS, info, STAFF, "n", NOW), STAFF) == ""

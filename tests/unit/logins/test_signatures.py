@@ -45,6 +45,14 @@ def test_the_token_cannot_choose_the_algorithm(key, algorithm):
         key_set(PUBLIC, HMACAlgorithm.to_jwk(SECRET, as_dict=True), is_file=True).verify(signed(key, algorithm))
 
 
+def test_a_token_needs_claims_and_a_key_as_long_as_its_hash():
+    keys = key_set(HMACAlgorithm.to_jwk(SECRET, as_dict=True), is_file=True)
+    with pytest.raises(TokenError, match="no JSON object"):
+        keys.verify(jwt.PyJWS().encode(b"[]", SECRET, "HS256").encode())
+    with pytest.raises(TokenError, match="too short"):
+        keys.verify(signed(SECRET * 2, "HS512"))
+
+
 def test_a_secret_counts_only_in_a_file():
     secret = HMACAlgorithm.to_jwk(SECRET, as_dict=True)
     assert key_set(secret, is_file=True).verify(signed(SECRET, "HS256")) == CLAIMS
