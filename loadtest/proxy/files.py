@@ -124,11 +124,16 @@ def warm_up(port: int) -> None:
                 client.getresponse().read()
 
 
-def measure(pid: int, port: int, path: str, folder: Path, seconds: float) -> float:
+def measure(pid: int, port: int, path: str, folder: Path, seconds: float, *, field: str = "") -> float:
     """Return the CPU time per request in microseconds."""
     script = [] if path else ["-s", str(folder / "many.lua")]
     connections = FOR_LARGE_FILES if path.endswith(".bin") else CONNECTIONS
-    argv = [*wrk_for(seconds, connections), *script, f"http://127.0.0.1:{port}{path}"]
+    argv = [
+        *wrk_for(seconds, connections),
+        *script,
+        *(["-H", field] if field else []),
+        f"http://127.0.0.1:{port}{path}",
+    ]
     before = cpu_seconds(pid)
     with on_core(LOAD_CORE):
         told = subprocess.run(argv, capture_output=True, text=True, check=True, timeout=60 + seconds).stdout

@@ -6,6 +6,7 @@ went wrong on the current site: requests without an answer or with an error, and
 """
 
 import base64
+import copy
 import json
 import subprocess
 import time
@@ -46,12 +47,25 @@ class Page:
             with urlopen(f"http://127.0.0.1:{port.read_text().split()[0]}/json/list", timeout=PATIENCE) as answer:
                 targets = json.load(answer)
             address = next(each["webSocketDebuggerUrl"] for each in targets if each["type"] == "page")
-            self._socket = self._open_socket.enter_context(connect(address, max_size=None, max_queue=None))
-            for domain in ("Page", "Network", "Runtime"):
-                self._call(f"{domain}.enable")
+            self._attach(address)
         except BaseException:
             self._process.kill()
             raise
+
+    def _attach(self, address: str) -> None:
+        self._address = address
+        self._socket = self._open_socket.enter_context(connect(address, max_size=None, max_queue=None))
+        for domain in ("Page", "Network", "Runtime"):
+            self._call(f"{domain}.enable")
+
+    def new_tab(self) -> "Page":
+        """Another page with the same cookies. It ends with this one."""
+        target = self._call("Target.createTarget", url="about:blank")["targetId"]
+        tab = copy.copy(self)
+        tab._open = {}
+        tab.visit("")
+        tab._attach(f"{self._address.rpartition('/')[0]}/{target}")
+        return tab
 
     def visit(self, site: str) -> None:
         """Go to another site, such as `http://127.0.0.1:8080`. `open` then loads its pages."""

@@ -25,6 +25,7 @@ SMOKE = {
     "TLS": "tls/test_tls.py::test_both_versions_of_tls_are_supported",
     "WebSocket": "http/test_websockets.py::test_messages_arrive_unchanged_in_both_directions",
     "gRPC": "grpc/test_calls.py::test_the_operator_sees_the_status",
+    "JWT": "logins/test_jwt.py::test_only_a_request_with_a_token_reaches_the_backend",
     "FastCGI": "sites/test_php.py::test_a_script_gets_the_parameters",
     "TCP": "tcp/test_streams.py::test_a_tcp_server_can_send_first_and_the_connection_has_one_log_line",
     "UDP": "udp/test_sessions.py::test_clients_are_balanced_and_keep_their_way",
