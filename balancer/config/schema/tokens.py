@@ -177,12 +177,12 @@ class Oidc(TokenLogin):
     )
     scopes: Annotated[list[Annotated[str, of("scope", _scope)]], OneOrMany()] = key(
         ["openid", "email", "profile"],
-        description="Scopes to ask for; openid is always added. The default gives the address and the name.",
+        description="Scopes to ask for; openid is always added. These: they give the address and the name.",
     )
     headers: dict[HeaderName, Claim] = key(
         {"X-Forwarded-User": "sub", "X-Forwarded-Email": "email"},
-        description="Header fields for backends, each with its claim. Clients cannot send these fields. The default "
-        "has the names that oauth2-proxy uses.",
+        description="Header fields for backends, each with its claim. Clients cannot send these fields. "
+        "These: as in oauth2-proxy.",
     )
     callback_path: OwnPath = key(
         "/oauth2/callback",

@@ -175,3 +175,16 @@ def test_the_access_log_knows_the_user_and_the_places_of_tokens() -> None:
     assert log is not None
     assert ("user", "{user}") in (log.fields or ())
     assert config.listeners[0].token_values == ("cookie.Token", "header.x-token")
+
+
+def test_warnings_about_open_routes_beside_a_login() -> None:
+    text = f"""
+listeners: {{web: {{bind: "127.0.0.1:80", {oidc()}}}}}
+routes:
+  - {{name: old, match: {{path_prefix: /oauth2}}, oidc: off, rate_limits: teams, respond: {{status: 200}}}}
+  - {{name: app, rate_limits: teams, respond: {{status: 200}}}}
+rate_limits: {{teams: {{requests: 1/s, by: "{{claim.team}}"}}}}
+"""
+    path, limit = load(text.encode(), "test.yaml", {}).warnings
+    assert "answers /oauth2/callback itself" in path.message
+    assert "always empty" in limit.message

@@ -44,7 +44,7 @@ def _reason_of(default: object) -> str:
         return f"{str(default).lower()}:"
     if default == "":
         return "Empty:"
-    if isinstance(default, list):
+    if isinstance(default, list | dict):
         return "These:"
     return "Plain text:" if str(default).startswith("text/") else f"{default}"
 

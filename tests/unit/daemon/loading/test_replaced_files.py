@@ -19,6 +19,8 @@ from balancer.config.model import (
     ErrorPages,
     Listener,
     ListenerTls,
+    Oidc,
+    Provider,
     RespondAction,
     Route,
 )
@@ -208,3 +210,17 @@ def test_an_emptied_page_stays_in_use_but_an_emptied_password_file_applies(clock
     it.looks[str(page)] = (3, 0, 0, 3)
     it.look(2)
     assert it.taken[1:] == [{str(page): b"new"}]
+
+
+def test_the_secret_of_a_login_is_replaced_only_by_a_usable_one(clock: list[float], tmp_path: Path) -> None:
+    path = tmp_path / "secret"
+    login = Oidc(provider=Provider(issuer="a"), secret_file=str(path))
+    it = Scene(disk={str(path): b"old"}, looks={str(path): OLD})
+    it.generation.config = Config(listeners=(), routes=(Route(name="a", action=RespondAction(), oidc=login),), pools=())
+    it.watch = ReplacedFiles(it, partial(asyncio.to_thread, read_replaced))
+    it.look()
+    for size in (5, 32):
+        path.write_text("s" * size)
+        it.looks[str(path)] = (1, 0, 0, size)
+        it.look(2)
+    assert it.taken == [{str(path): b"s" * 32}]
