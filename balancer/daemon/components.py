@@ -40,6 +40,7 @@ from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.daemon.names.saved_names import SavedNames
 from balancer.daemon.privileges import runtime_dir
+from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
@@ -85,11 +86,12 @@ class Components:
             from balancer.daemon.cluster.member_upgrade import MemberUpgrade  # now, before its file can be replaced
 
             self.member_upgrade = MemberUpgrade(self.member)
-        coordination = self.coordination = join(config.coordination, self.member, counted, folder)
+        self._found = FoundBackends(counted)
+        coordination = self.coordination = join(config.coordination, self.member, counted, folder, self._found)
         self._live = AppliedLiveChanges(
             folder,
             self.standings,
-            registered=None if coordination is None else coordination.discovery,
+            registered=self._found,
             everywhere=None if coordination is None else coordination.changes,
         )
         loader, names = Loader(config_path), BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
@@ -200,6 +202,7 @@ class Components:
             tasks.create_task(self.reloader.follow_containers(self.operator.reapply, is_sole_daemon))
             await is_sole_daemon.wait()
             tasks.create_task(self.providers.keep_saved())
+            tasks.create_task(self._found.run(lambda _: self.operator.reapply()))
             for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
@@ -227,9 +230,10 @@ class Components:
         yield
         self.health.configure(config, backends, generation.files)
         self.providers.configure(generation)
+        self._found.configure(config, backends)
         yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
-            yield from self.coordination.configure(config, backends)
+            yield from self.coordination.configure(config)
         level = config.log.level
         if level != log_before.level:
             logs.set_level(level)

@@ -55,6 +55,7 @@ class Backend(Struct, frozen=True, kw_only=True):
     max_connections: int | None = None
     backup: bool = False  # used only if no other backend of the pool is usable
     check_port: int | None = None  # the port for health checks; None means the port in `health_check`
+    terminating: bool = False  # it keeps its sessions, and gets other requests only if no other backend is usable
 
     @property
     def looked_up(self) -> str:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from balancer.config.model import Coordination
 from balancer.daemon.cluster.member_process import MemberProcess
+from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.telemetry.aggregate import Aggregate
 
 if TYPE_CHECKING:
@@ -12,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def join(
-    settings: Coordination | None, member: MemberProcess | None, counted: Aggregate, folder: Path
+    settings: Coordination | None, member: MemberProcess | None, counted: Aggregate, folder: Path, found: FoundBackends
 ) -> "ClusterParts | None":
     """Create the parts of the balancer that use the cluster. Return None if this balancer belongs to no cluster.
 
@@ -23,4 +24,4 @@ def join(
     from balancer.daemon.cluster.link import ClusterLink
     from balancer.daemon.cluster.parts import ClusterParts
 
-    return ClusterParts(ClusterLink(settings, None if member is None else member.connections), counted, folder)
+    return ClusterParts(ClusterLink(settings, None if member is None else member.connections), counted, folder, found)

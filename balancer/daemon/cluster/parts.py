@@ -1,11 +1,11 @@
 """All cluster functions of a balancer in one object, which the supervisor starts, configures and ends."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 from balancer.admin.changes import ReloadResult
-from balancer.config.model import Config, ResolvedBackend
+from balancer.config.model import Config
 from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 from balancer.daemon.cluster.cluster_purges import ClusterPurges
 from balancer.daemon.cluster.compaction import Compaction
@@ -18,6 +18,7 @@ from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
+from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
@@ -33,14 +34,14 @@ class ClusterParts:
     that comes into use. Only `run`, `close` and `survey` wait for the cluster.
     """
 
-    def __init__(self, link: ClusterLink, counted: Aggregate, folder: Path) -> None:
+    def __init__(self, link: ClusterLink, counted: Aggregate, folder: Path, found: FoundBackends) -> None:
         self.link = link
         self.nodes = Nodes(link)
         self.membership = Membership(link, self.nodes)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
         self.changes = ClusterLiveChanges(link, folder)
-        self.discovery = Discovery(link, counted, folder)
+        self.discovery = Discovery(link, found, folder)
         self.drained_work = DrainedWork(link, self.nodes, self.changes)
         self.limits = SharedLimits(link, self.nodes)
         self.purges = ClusterPurges(link, self.nodes)
@@ -54,13 +55,12 @@ class ClusterParts:
 
         Also set this balancer's secret for sticky sessions.
         """
-        self.discovery.on_change(reapply)
         self.session_secret.connect(secret, reapply)
 
-    def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> Iterator[None]:
+    def configure(self, config: Config) -> Iterator[None]:
         """Use this generation from now on. Yields often, so that the event loop can do other work."""
         yield from self.changes.configure()
-        self.discovery.configure(config, backends)
+        self.discovery.configure(config)
         self.session_secret.configure(config)
 
     async def run(self) -> None:

@@ -15,8 +15,9 @@ from balancer.admin.changes import ReloadResult
 from balancer.config.model import Backend, BackendsFrom, Config, Pool, ResolvedBackend
 from balancer.daemon.cluster import discovery as module
 from balancer.daemon.cluster import registrations
-from balancer.daemon.cluster.discovery import AGAIN_FIRST, LACKING_AGAIN, REST, Discovery
+from balancer.daemon.cluster.discovery import Discovery
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
+from balancer.daemon.reloading.found_backends import AGAIN_FIRST, LACKING_AGAIN, REST, FoundBackends
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
@@ -47,14 +48,14 @@ class Balancer:
         self.room = 10_000
         self.nameless: set[str] = set()  # hosts without an address
         self.applied: list[tuple[float, ...]] = []
-        self.discovery = Discovery(self.link, self.counted, folder)
-        self.discovery.on_change(self.reapply)
+        self.found = FoundBackends(self.counted)
+        self.discovery = Discovery(self.link, self.found, folder)
         self.config = file
         self.take_into_use()
         self._running: asyncio.Task[None] | None = None
 
     def take_into_use(self) -> None:
-        extended = self.discovery.extend(self.file)
+        extended = self.found.extend(self.file)
         own = {(one.name, backend.name) for one in self.file.pools for backend in one.backends}
         room = self.room
         pools = []
@@ -73,7 +74,8 @@ class Balancer:
             for each in one.backends
             if each.host not in self.nameless
         ]
-        self.discovery.configure(self.config, resolved)
+        self.found.configure(self.config, resolved)
+        self.discovery.configure(self.config)
 
     async def reapply(self) -> ReloadResult:
         self.applied.append((asyncio.get_running_loop().time(),))
@@ -91,7 +93,12 @@ class Balancer:
         return int(self.counted.values(metrics.REGISTERED_BACKENDS, (of, state))[0])
 
     def begin(self) -> None:
-        self._running = asyncio.create_task(self.discovery.run())
+        self._running = asyncio.create_task(self._run())
+
+    async def _run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.discovery.run())
+            tasks.create_task(self.found.run(lambda _: self.reapply()))
 
     async def end(self) -> None:
         assert self._running is not None
@@ -136,7 +143,7 @@ def test_registered_backends_serve_beside_configured_ones_until_their_key_is_del
             await client.delete(PREFIX + "early")
             await until(lambda: it.names() == ["file", "late"], 1)
             assert it.count("in_use") == 1
-            assert it.discovery.extend(FILE_CONFIG).pools[1] is FILE_CONFIG.pools[1]
+            assert it.found.extend(FILE_CONFIG).pools[1] is FILE_CONFIG.pools[1]
         await client.close()
 
     run(scenario)
@@ -534,7 +541,7 @@ def test_without_prefixes_the_saved_file_is_not_changed(tmp_path: Path) -> None:
         it.begin()
         await asyncio.sleep(10)
         assert it.config == file
-        assert it.discovery.extend(file) is file
+        assert it.found.extend(file) is file
         assert it.link.wire.requests == []
         await it.end()
 

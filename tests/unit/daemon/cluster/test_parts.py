@@ -6,17 +6,13 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from balancer.admin.changes import ReloadResult
 from balancer.cluster.store.requests import RangeRequest
 from balancer.daemon.cluster.live_change_keys import Change, key_of
 from balancer.daemon.cluster.parts import ClusterParts
+from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from tests.unit.daemon.cluster.virtual_store import Store, run, until
-
-
-async def _reapply() -> ReloadResult:
-    return ReloadResult(True, 1, [])
 
 
 def _fault(_pool: str, _name: str) -> None:
@@ -25,8 +21,7 @@ def _fault(_pool: str, _name: str) -> None:
 
 def test_an_internal_error_ends_only_the_cluster_features_of_the_daemon(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        parts = ClusterParts(store.link("n1"), Aggregate(), tmp_path)
-        parts.discovery.on_change(_reapply)
+        parts = ClusterParts(store.link("n1"), Aggregate(), tmp_path, FoundBackends(Aggregate()))
         parts.changes.on_change(_fault)
         running = asyncio.create_task(parts.run())
         await until(lambda: parts.nodes.lease is not None)
@@ -43,8 +38,9 @@ def test_an_internal_error_ends_only_the_cluster_features_of_the_daemon(tmp_path
 @pytest.mark.parametrize("wanted", [True, False])
 def test_automatic_compaction_can_be_switched_off(tmp_path: Path, wanted: bool) -> None:
     async def scenario(store: Store) -> None:
-        parts = ClusterParts(store.link("n1", auto_compaction=wanted), Aggregate(), tmp_path)
-        parts.discovery.on_change(_reapply)
+        parts = ClusterParts(
+            store.link("n1", auto_compaction=wanted), Aggregate(), tmp_path, FoundBackends(Aggregate())
+        )
         running = asyncio.create_task(parts.run())
         client = store.client()[0]
         await asyncio.sleep(10)
