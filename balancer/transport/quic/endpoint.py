@@ -185,7 +185,7 @@ class Endpoint:
                     if events[-1][0] == GONE:
                         del self._receivers[connection]
                     receiver(events)
-            except Exception as error:  # as a transport does: only this connection ends
+            except Exception as error:  # noqa: BLE001 - as with a transport, only this connection ends
                 connection.close(_INTERNAL_ERROR)
                 self.send_soon()
                 self._loop.call_exception_handler({"message": "an HTTP/3 connection failed", "exception": error})
