@@ -69,10 +69,14 @@ def _mismatch(claims: Claims, name: str, expected: Collection[str]) -> str:
     return f"the claim `{name}` is {shown(claim(claims, name))}, expected {'a value' if ANY in expected else wanted}"
 
 
-def valid_until(claims: Claims, login: TokenLogin, audiences: Collection[str], now: float) -> float:
-    """Raises TokenError unless the token is valid now."""
+def check_issuer(claims: Claims, login: TokenLogin) -> None:
     if claims.get("iss") != login.provider.issuer:
         raise TokenError(_mismatch(claims, "iss", [login.provider.issuer]))
+
+
+def valid_until(claims: Claims, login: TokenLogin, audiences: Collection[str], now: float) -> float:
+    """Raises TokenError unless the token is valid now."""
+    check_issuer(claims, login)
     if ANY not in audiences and set(audiences).isdisjoint(values_of(claims, "aud")):
         raise TokenError(_mismatch(claims, "aud", audiences))
     expires = _time(claims, "exp")

@@ -88,6 +88,14 @@ class KeySet:
         raise (UnknownKeyError if name is None else SignatureError)("the token's signature is wrong")
 
 
+def unverified_claims(token: bytes) -> Claims:
+    """Anybody can have written these, so use them only to refuse the token. Raises TokenError."""
+    try:
+        return jwt.decode(token, options={"verify_signature": False})
+    except (jwt.PyJWTError, RecursionError):
+        raise TokenError("the token's payload is no JSON object") from None
+
+
 def _described(content: bytes) -> list[dict[str, Any]]:
     content = content.removeprefix(b"\xef\xbb\xbf").lstrip()
     try:

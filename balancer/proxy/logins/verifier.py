@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping
 
 from balancer.config.model import TokenLogin
 from balancer.errors import USER_DENIED
-from balancer.logins.claims import Claims, denial, text_of, trusted
-from balancer.logins.signatures import KeysError, KeySet
+from balancer.logins.claims import Claims, check_issuer, denial, text_of, trusted
+from balancer.logins.signatures import KeysError, KeySet, UnknownKeyError, unverified_claims
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.providers import Providers
 from balancer.routing.values import for_header
@@ -55,7 +55,11 @@ class Verifier:
             if self._problem:
                 self._providers.report(self._login, "keys", self._problem)
             raise KeysError(self._problem or state.error)
-        return self._keys.verify(token)
+        try:
+            return self._keys.verify(token)
+        except UnknownKeyError:
+            check_issuer(unverified_claims(token), self._login)  # a foreign token must not wait for new keys
+            raise
 
 
 def identity_of(claims: Claims, login: TokenLogin, named: Collection[str], until: float) -> Identity:

@@ -109,6 +109,7 @@ def test_the_key_decides_the_algorithm(scene: Scene, provider: Provider, site: s
         f"{head}.{provider.token(sub='root').split('.')[1]}.{signature}",
         f"{head}.{claims}.",
         provider.token(key="second", header=own_key),
+        provider.token(key="second", iss="\ud800"),
         "ä.ö.ü",
     ]
     assert get(scene, site, f"Authorization: Bearer {head}.{claims}.{signature}").status == 200
@@ -120,6 +121,7 @@ def test_the_key_decides_the_algorithm(scene: Scene, provider: Provider, site: s
     ("changed", "status", "cause"),
     [
         ({"iss": "https://other.test"}, 401, '`iss` is "https://other.test", expected "http://127.0.0.1'),
+        ({"iss": "https://other.test", "key": "second"}, 401, '`iss` is "https://other.test"'),
         ({"aud": "account"}, 401, '`aud` is "account", expected "shop"'),
         ({"exp": None}, 401, "`exp` is missing"),
         ({"exp": 1000}, 401, "has expired"),

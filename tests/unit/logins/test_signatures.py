@@ -11,7 +11,7 @@ from jwt.algorithms import HMACAlgorithm, RSAAlgorithm
 from jwt.utils import base64url_encode
 
 from balancer.logins.claims import TokenError
-from balancer.logins.signatures import KeysError, KeySet, SignatureError, UnknownKeyError
+from balancer.logins.signatures import KeysError, KeySet, SignatureError, UnknownKeyError, unverified_claims
 
 RSA = rsa.generate_private_key(65537, 2048)
 PRIVATE = {"RS256": RSA, "PS512": RSA, "ES256": ec.generate_private_key(ec.SECP256R1())}
@@ -94,3 +94,10 @@ def test_odd_headers_are_refused():
         with pytest.raises(TokenError) as raised:
             keys.verify(base64url_encode(header.encode()) + b".e30.AAAA")
         assert str(raised.value).isascii()
+
+
+def test_unverified_claims_need_no_key_but_must_be_an_object() -> None:
+    claims = {"iss": "other", "exp": 1}
+    assert unverified_claims(jwt.encode(claims, "k" * 32).encode()) == claims
+    with pytest.raises(TokenError, match="no JSON object"):
+        unverified_claims(jwt.PyJWS().encode(b"[]", "k" * 32).encode())
