@@ -59,7 +59,9 @@ def test_chromium_logs_in_and_out_in_two_tabs_across_a_reload_and_an_upgrade(
     settings = configuration(origin, site, issuer, after_logout="/bye") | {"workers": 2}
     settings["listeners"]["web"]["limits"] = {"max_requests_per_connection": 1}  # so that both workers get requests
     # Scripts are not redirected, so the provider's session cannot hide the loss of ours.
-    statuses = "Promise.all([...Array(20).keys()].map(n => fetch('/' + n).then(answer => answer.status)))"
+    statuses = (
+        "Promise.all([...Array(20).keys()].map(n => fetch('/' + n).then(got => got.text().then(() => got.status))))"
+    )
     with Daemon(settings, tmp_path) as daemon, Page(tmp_path / "browser") as first:
         second = first.new_tab()
         for page, target in (first, "/first?a=1"), (second, "/second"):
@@ -77,11 +79,12 @@ def test_chromium_logs_in_and_out_in_two_tabs_across_a_reload_and_an_upgrade(
         fill_forms(second)
         assert second.text("body") == "/second alice@example.com"
 
+        first.visit(site)  # do not wait for the requests of the last page
         first.open("/oauth2/logout")
         first.submit("button[name=logout]")
         assert first.text("body") == "/bye"
         assert set(second.run(statuses)) == {401}
-        second.open("/second")
+        second.load("/second")
         assert second.has("input[name=password]")
         assert problems(daemon) == []
 
