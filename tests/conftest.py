@@ -36,7 +36,7 @@ if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
 _PROXIES = ("http_proxy", "https_proxy", "all_proxy", "grpc_proxy")
 _OF_THE_USER = (
     *("LC_", "LANGUAGE", "NO_COLOR", "FORCE_COLOR", "COLUMNS", "LINES", "NOTIFY_SOCKET", "LISTEN_", "ETCDCTL_"),
-    *("BALANCER_ADMIN", "BALANCER_ENDPOINTS", "BALANCER_ETCD_"),
+    *("BALANCER_ADMIN", "BALANCER_ENDPOINTS", "BALANCER_ETCD_", "KUBERNETES_", "KUBECONFIG"),
 )
 if _proxy := os.environ.get("https_proxy") or os.environ.get("HTTPS_PROXY"):  # some tests install packages
     os.environ.setdefault("PIP_PROXY", _proxy)

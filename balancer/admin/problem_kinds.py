@@ -517,6 +517,18 @@ CONTAINERS = _kind(
     "The API of the containers does not answer, or labels have mistakes.",
     "`balancer containers` shows what the balancer can use.",
 )
+KUBERNETES_API = _kind(
+    "kubernetes_api",
+    "kubernetes",
+    "The API server of Kubernetes fails, refuses the login or is silent. Pools keep their last known pods.",
+    "Repair the API server, the login or its rights. The balancer tries again by itself.",
+)
+KUBERNETES_SERVICE = _kind(
+    "kubernetes_service",
+    "kubernetes",
+    "The Service of a pool is missing, lacks the port, or has an address that no pod can have.",
+    "Compare the pool's `backends_from` with `kubectl get endpointslices`.",
+)
 CLIENTS_REFUSED = _kind(
     "clients_refused",
     "requests",

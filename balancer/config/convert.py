@@ -161,8 +161,8 @@ def _health_check(pool: Pool, base: str) -> model.HealthCheck | None:
     )
 
 
-def _backends_from(section: BackendsFrom | None) -> model.BackendsFrom | None:
-    return None if section is None or section.prefix is None else model.BackendsFrom(prefix=section.prefix)
+def _backends_from(section: BackendsFrom | None, base: str) -> model.BackendsFrom | None:
+    return None if section is None else same(section, model.BackendsFrom, base, prefix=section.prefix or "")
 
 
 def _pool(name: str, pool: Pool, base: str) -> model.Pool:
@@ -172,7 +172,7 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
         base,
         name=name,
         backends=tuple(_backend(backend, base) for backend in pool.backends),
-        backends_from=_backends_from(pool.backends_from),
+        backends_from=_backends_from(pool.backends_from, base),
         health_check=_health_check(pool, base),
     )
     if made.protocol == "http2" and made.tls is not None:

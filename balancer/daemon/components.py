@@ -30,6 +30,7 @@ from balancer.daemon.handover.takeover import Predecessor
 from balancer.daemon.handover.takeover_messages import Past, TakeOver
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
@@ -87,6 +88,7 @@ class Components:
 
             self.member_upgrade = MemberUpgrade(self.member)
         self._found = FoundBackends(counted)
+        self._kubernetes = ServiceBackends(self._found, folder, rng)
         coordination = self.coordination = join(config.coordination, self.member, counted, folder, self._found)
         self._live = AppliedLiveChanges(
             folder,
@@ -109,6 +111,7 @@ class Components:
             containers=containers,
             session_secret=session_secret,
             included=opened.included,
+            prepare=self._kubernetes.prepare,
             configure=self._configure,
             on_result=lambda result: self.view.reload_ended(result),
         )
@@ -178,6 +181,7 @@ class Components:
             automatic=self._automatic,
             names=names,
             containers=containers,
+            kubernetes=self._kubernetes,
             parts=self.coordination,
         )
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
@@ -203,6 +207,7 @@ class Components:
             await is_sole_daemon.wait()
             tasks.create_task(self.providers.keep_saved())
             tasks.create_task(self._found.run(lambda _: self.operator.reapply()))
+            tasks.create_task(self._kubernetes.run())
             for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
@@ -231,6 +236,7 @@ class Components:
         self.health.configure(config, backends, generation.files)
         self.providers.configure(generation)
         self._found.configure(config, backends)
+        self._kubernetes.configure(config)
         yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
             yield from self.coordination.configure(config)

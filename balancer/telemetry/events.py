@@ -691,6 +691,24 @@ REGISTRATIONS_UNREADABLE = _event(
     "registration.unreadable", "The saved registered backends cannot be read.", "path", "error"
 )
 
+KUBERNETES_LOST = _event(
+    "kubernetes.lost",
+    "A list or a watch at the API server has failed. The last known pods stay in use.",
+    "namespace",
+    "error",
+)
+KUBERNETES_RECOVERED = _event("kubernetes.recovered", "Lists and watches work again.", "namespace")
+KUBERNETES_SERVICE_UNUSABLE = _event(
+    "kubernetes.service_unusable",
+    "The Service of a pool is missing, lacks the port, or has an address that is refused.",
+    "pool",
+    "problem",
+)
+KUBERNETES_NOT_SAVED = _event(
+    "kubernetes.not_saved", "The pods are in use, but could not be saved for the next start.", "path", "error"
+)
+KUBERNETES_UNREADABLE = _event("kubernetes.unreadable", "The saved pods cannot be read.", "path", "error")
+
 CONTAINERS_REACHED = _event(
     "containers.reached", "The API of the containers answers. `count` is the number of containers.", "api", "count"
 )

@@ -35,6 +35,7 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
     # What containers and their API send must not end the daemon. Both continue with what is known.
     "balancer/daemon/containers/container_routes.py::ContainerRoutes._follow",
     "balancer/daemon/containers/container_routes.py::ContainerRoutes._translation",
+    "balancer/daemon/kubernetes/slice_watch.py::SliceWatch.run",  # likewise for Kubernetes
     "balancer/daemon/starting/startup.py::supervise",
     # The request then gets 500, as for an error that one of its tasks raises.
     "balancer/proxy/exchange/base_exchange.py::BaseExchange._await_gate",

@@ -6,7 +6,7 @@ import { capitalized, clock, counted, duration, failure, number, shortVersion, w
 // The name of an event is `subject.verb`. Events with these subjects count as changes that may explain a curve.
 const CHANGING = new Set([
   ...["daemon", "config", "certificate", "live", "backend", "pool", "name"],
-  ...["containers", "registration", "cluster", "member", "node"],
+  ...["containers", "kubernetes", "registration", "cluster", "member", "node"],
 ]);
 // These events report that something did not change.
 const NO_CHANGES = new Set([

@@ -57,13 +57,10 @@ def member_binds(section: Coordination | None) -> Iterator[tuple[str, str, Path]
 def check_registered(file: File, source: Source) -> Iterator[Problem]:
     first: dict[str, str] = {}
     for name, pool in file.pools.items():
-        if pool.backends_from is None:
+        if pool.backends_from is None or pool.backends_from.prefix is None:
             continue
         place: Path = ("pools", name, "backends_from")
         if source.damaged(place):
-            continue
-        if pool.backends_from.prefix is None:
-            yield source.problem(place, "has no prefix; write such as {prefix: /services/api/}")
             continue
         if file.coordination is None and not source.damaged(_PLACE):
             yield source.problem(

@@ -13,7 +13,7 @@ from balancer.config.schema.fastcgi import FastCgi
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
 from balancer.config.schema.pool_tls import PoolTls
-from balancer.config.schema.pools import Backend, Pool
+from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.scalars import shown
 from balancer.errors import Problem
 
@@ -35,8 +35,11 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
                 spot, f"there is a backend {shown(identity)} in {line}; give one of the two another name"
             )
         yield from _backend_path(backend, spot, pool, source, base)
+    if pool.backends_from is not None and not source.damaged((*place, "backends_from")):
+        yield from _backends_from(pool.backends_from, (*place, "backends_from"), source)
     yield from _weights(pool, place, source)
-    if pool.backends and all(backend.backup for backend in pool.backends) and not source.damaged((*place, "backends")):
+    only_backups = pool.backends and pool.backends_from is None and all(backend.backup for backend in pool.backends)
+    if only_backups and not source.damaged((*place, "backends")):
         yield source.problem(
             (*place, "backends"), "all of them are backups; at least one must serve normally, so remove its `backup`"
         )
@@ -55,6 +58,19 @@ def check_pool(name: str, pool: Pool, source: Source, base: str) -> Iterator[Pro
         yield from _pool_tls(pool.tls, (*place, "tls"), source)
     if pool.health_check is not None and pool.health_check.tls is not None:
         yield from _pool_tls(pool.health_check.tls, (*place, "health_check", "tls"), source)
+
+
+def _backends_from(section: BackendsFrom, place: Path, source: Source) -> Iterator[Problem]:
+    service = section.kubernetes
+    if service is None:
+        if section.prefix is None:
+            yield source.problem(place, "has no source; write such as {prefix: /services/api/} or {kubernetes: shop}")
+    elif section.prefix is not None:
+        yield source.problem(place, "has two sources; keep either prefix or kubernetes")
+    elif service.context is not None and service.kubeconfig is None:
+        yield source.problem(
+            (*place, "kubernetes", "context"), "is a part of a kubeconfig; add kubeconfig, or remove it"
+        )
 
 
 def check_scripts(file: File, source: Source) -> Iterator[Problem]:

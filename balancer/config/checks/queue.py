@@ -64,4 +64,6 @@ def _why_no_queue(pool: Pool) -> str:
 
 def _can_be_full(pool: Pool) -> bool:
     limited = any(backend.max_connections is not None for backend in pool.backends)
-    return limited or pool.respect_retry_after is not None or pool.backends_from is not None
+    if (found := pool.backends_from) is not None:
+        limited = limited or found.kubernetes is None or found.kubernetes.max_connections is not None
+    return limited or pool.respect_retry_after is not None

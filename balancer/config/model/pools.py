@@ -80,10 +80,20 @@ def asks_for_limit(strategy: str, adaptive_concurrency: bool | None) -> bool:
     return strategy == "adaptive" if adaptive_concurrency is None else adaptive_concurrency
 
 
-class BackendsFrom(Struct, frozen=True, kw_only=True):
-    """Additional backends that register themselves in the cluster, one for each key below `prefix`."""
+class KubernetesService(Struct, frozen=True, kw_only=True):
+    service: str
+    port: str | int | None = None  # the name of the Service's port, or the pods' port; None means the only one
+    namespace: str | None = None  # None means that of the service account or the context
+    kubeconfig: str | None = None  # None means the service account of the pod
+    context: str | None = None
+    max_connections: int | None = None  # of each pod
 
-    prefix: str
+
+class BackendsFrom(Struct, frozen=True, kw_only=True):
+    """The source of additional backends: either the keys below `prefix` in the cluster, or the pods of a Service."""
+
+    prefix: str = ""
+    kubernetes: KubernetesService | None = None
 
 
 class Pool(Struct, frozen=True, kw_only=True):

@@ -25,6 +25,7 @@ from balancer.config.schema.fields import (
     share_or_off,
     size_or_off,
 )
+from balancer.config.schema.kubernetes import KubernetesService
 from balancer.config.schema.pool_tls import PoolTls
 from balancer.config.schema.resilience import HealthCheck, OutlierDetection, Retry
 from balancer.config.schema.scalars import shown
@@ -193,14 +194,17 @@ class Backend(Base):
 
 
 class BackendsFrom(Base):
-    """Backends that programs register in the cluster. Each key below the prefix is a backend while its lease exists."""
+    """Backends that come and go: those that programs register in the cluster, or the pods of a Service."""
 
     prefix: Annotated[str, of("prefix of keys", _prefix)] | None = key(
         None,
         description="Each key with this prefix is a backend. The rest of the key is its name. The value is its "
-        "address, or a JSON object with address and weight. Unset: not allowed, because each pool needs "
-        "its own prefix.",
+        "address, or a JSON object with address and weight. Each pool needs its own prefix. Unset: only possible with "
+        "`kubernetes`.",
         example="/services/api/",
+    )
+    kubernetes: KubernetesService | None = key(
+        None, description="A Service of Kubernetes, whose ready pods are backends. Unset: only possible with `prefix`."
     )
 
 
@@ -280,7 +284,7 @@ class Pool(Base):
     )
     backends_from: BackendsFrom | None = key(
         None,
-        description="The keys of a cluster where more backends register themselves. Unset: only `backends` are used.",
+        description="A source of more backends: keys of the cluster, or Kubernetes. Unset: only `backends` are used.",
     )
     timeouts: PoolTimeouts = key(PoolTimeouts, description="Time limits for backends.")
     keepalive: Keepalive = key(

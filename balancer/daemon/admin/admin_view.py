@@ -50,6 +50,7 @@ from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.cache.cache_view import CacheView
 from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
@@ -91,6 +92,7 @@ class AdminView:
         login_problems: Callable[[], list[Problem]],
         automatic: AutomaticCertificates,
         containers: ContainerRoutes,
+        kubernetes: ServiceBackends,
         parts: "ClusterParts | None",
     ) -> None:
         self.counted = counted
@@ -135,7 +137,7 @@ class AdminView:
         self._file_warnings = warnings
         self._login_problems = login_problems
         self._automatic = automatic
-        self._containers = containers
+        self._containers, self._kubernetes = containers, kubernetes
         self._drained = None if parts is None else parts.drained_work
         if self._drained is not None:
             self._drained.connect(self._work_at)
@@ -208,6 +210,8 @@ class AdminView:
             return "draining"
         if not self.ready:
             return "starting"
+        if reason := self._kubernetes.readiness():
+            return reason
         if not self._reaches:
             return f"no backend has an address yet; {self._names_unresolved()}"
         return None if self._workers.ready() or not self.config.workers else "no worker"
@@ -260,6 +264,7 @@ class AdminView:
         found += [problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text) for text in self._automatic.warnings()]
         found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
         found += [problem_kinds.CONTAINERS.problem(text) for text in self._containers.remarks()]
+        found += self._kubernetes.problems()
         if http2.MISSING and any(listener.http2 is not None for listener in self.config.listeners):
             found.append(problem_kinds.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))
         found += [

@@ -268,6 +268,11 @@ class Operator:
         sources = {one.name: one.backends_from for one in self._reloader.file.pools}
         source = sources.get(pool)
         if source is not None and (pool, name) in self._live.registered:
+            if source.kubernetes is not None:
+                raise RefusedChangeError(
+                    f"{shown(name)} is a pod of the Service {source.kubernetes.service}: it goes when Kubernetes "
+                    "removes it; until then, drain it"
+                )
             key = shown(f"{source.prefix}{name}")
             raise RefusedChangeError(
                 f"{shown(name)} registered itself in the cluster: it goes when its key {key} is deleted (`balancer "

@@ -1,6 +1,7 @@
 """Checks the files that a configuration needs: whether they exist, can be read, and have the expected content."""
 
 import os
+import pathlib
 from collections.abc import Iterator
 from typing import Final
 
@@ -11,6 +12,7 @@ from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.reading.source import Path
 from balancer.daemon.acme.file_checks import check_acme_files
+from balancer.daemon.kubernetes.credentials import CredentialsError, of_kubeconfig
 from balancer.daemon.loading.folder_checks import check_folders
 from balancer.daemon.loading.login_files import check_login_files
 from balancer.daemon.loading.page_checks import check_pages
@@ -45,6 +47,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from check_login_files(loaded)
     yield from check_acme_files(config, wall())
     yield from _tokens(config.admin)
+    yield from _kubeconfigs(config)
     for pool in config.pools:
         if pool.sticky is not None and pool.sticky.secret_file is not None:
             yield from _word(("pools", pool.name, "sticky", "secret_file"), pool.sticky.secret_file, "secret")
@@ -62,6 +65,18 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
         impossible = "" if path in NO_FILES else probe(path, _no_log_file)
         if impossible:
             yield log_key(place, loaded), impossible, False
+
+
+def _kubeconfigs(config: model.Config) -> Iterator[Finding]:
+    first_pools: dict[tuple[str, str | None], str] = {}
+    for pool in config.pools:
+        if pool.backends_from and (source := pool.backends_from.kubernetes) and source.kubeconfig:
+            first_pools.setdefault((source.kubeconfig, source.context), pool.name)
+    for (path, context), name in first_pools.items():
+        try:
+            of_kubeconfig(pathlib.Path(path), context)
+        except CredentialsError as error:
+            yield ("pools", name, "backends_from", "kubernetes", "kubeconfig"), str(error), False
 
 
 def _http2_to_backends(config: model.Config) -> Iterator[Finding]:

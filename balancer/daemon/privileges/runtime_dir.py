@@ -36,9 +36,18 @@ REGISTERED_BACKENDS = "registered-backends.json"
 KNOWN_NAMES = "known-names.json"
 SESSION_SECRET = "session-secret"  # the secret for the cookies of sticky sessions
 KNOWN_CONTAINERS = "containers.json"
+KNOWN_PODS = "kubernetes.json"
 KNOWN_PROVIDERS = "providers.json"
 EARLIER_MEMBER = "member-data-dir"  # the path of the data directory of the last cluster member that served
-_KNOWN = (REGISTERED_BACKENDS, KNOWN_NAMES, KNOWN_CONTAINERS, KNOWN_PROVIDERS, SESSION_SECRET, EARLIER_MEMBER)
+_KNOWN = (
+    REGISTERED_BACKENDS,
+    KNOWN_NAMES,
+    KNOWN_CONTAINERS,
+    KNOWN_PODS,
+    KNOWN_PROVIDERS,
+    SESSION_SECRET,
+    EARLIER_MEMBER,
+)
 
 
 class RuntimeDirError(BalancerError):

@@ -72,7 +72,7 @@ class Reloader:
     """Changes the generation in use. Call `start` before all other methods.
 
     `configure` gives a final generation to the rest of the daemon, and yields to let other tasks run. `on_result` gets
-    the result of each reload of the file, except dry runs.
+    the result of each reload of the file, except dry runs. `prepare` finds the backends of a file's new pools.
     """
 
     def __init__(
@@ -89,6 +89,7 @@ class Reloader:
         containers: ContainerRoutes,
         session_secret: SessionSecret,
         included: Included,
+        prepare: Callable[[Config], Awaitable[None]],
         configure: Callable[[Prepare], Iterator[None]],
         on_result: Callable[[ReloadResult], None],
     ) -> None:
@@ -102,6 +103,7 @@ class Reloader:
         self._certificates = certificates
         certificates.on_change(self.reapply)
         self._containers = containers
+        self._prepare = prepare
         self._configure = configure
         self._on_result = on_result
         self._session_secret = session_secret
@@ -132,6 +134,7 @@ class Reloader:
     async def start(self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
         """Make the first generation for the workers to prepare. Raises SlotsExhaustedError and NotUsableError."""
         await self._containers.begin(config)
+        await self._prepare(config)
         target = await self._target_of(config, LookUp.ALL)
         tls_files = tls_files | self._certificates.files(target.config) | self._session_secret.files(target.config)
         await self._health.make_ready(target.config, tls_files)
@@ -181,6 +184,7 @@ class Reloader:
             if emptied := answer.included.emptied_since(self._included):
                 return self._refuse(emptied, quiet=dry_run)
             if not dry_run:
+                await self._prepare(answer.config)
                 return await self._change(answer, discard=discard)
             try:
                 names = LookUp.ALL if look_up else LookUp.NONE

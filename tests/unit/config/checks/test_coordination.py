@@ -237,4 +237,4 @@ def test_registered_backends_need_coordination_and_a_prefix_of_their_own() -> No
     [alone] = registering("{prefix: /a/}", coordination="")
     assert alone.startswith("there is no cluster in which backends could register")
     [empty] = registering("{}")
-    assert empty.startswith("has no prefix")
+    assert empty.startswith("has no source")

@@ -15,6 +15,7 @@ from balancer.daemon.admin.operator import Operator
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.workers.messages import BackendStates
 from balancer.daemon.workers.shared_memory import SharedMemory
@@ -71,6 +72,7 @@ def view_of(
         login_problems=list,
         automatic=cast(AutomaticCertificates, SimpleNamespace(warnings=list)),
         containers=cast(ContainerRoutes, SimpleNamespace(remarks=list)),
+        kubernetes=cast(ServiceBackends, SimpleNamespace(problems=list, readiness=lambda: None)),
         parts=None,
     )
 

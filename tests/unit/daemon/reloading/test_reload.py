@@ -215,6 +215,7 @@ class Scene:
             containers=ContainerRoutes(folder.path),
             session_secret=SessionSecret(folder),
             included=Included(),
+            prepare=lambda _: asyncio.sleep(0),
             configure=self.configure,
             on_result=self.results.append,
         )

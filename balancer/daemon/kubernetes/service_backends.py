@@ -1,0 +1,151 @@
+"""Gives pools the pods of their Services. All pools with the same login and namespace share one watch.
+
+Invariant: a pool keeps its last backends until the API server has reported others.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from balancer.admin import problem_kinds
+from balancer.admin.problem_kinds import Problem
+from balancer.config.model import Config, KubernetesService
+from balancer.daemon.kubernetes.api import Scope
+from balancer.daemon.kubernetes.last_backends import LastBackends
+from balancer.daemon.kubernetes.slice_watch import SliceWatch
+from balancer.daemon.kubernetes.slices import select
+from balancer.daemon.privileges.runtime_dir import KNOWN_PODS
+from balancer.daemon.reloading.found_backends import FoundBackends
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
+
+FIRST_LIST = 3.0  # seconds for which a start or a reload waits for the pods of new pools
+BATCH: Final = 0.02  # seconds between two selections, each of which reads all slices of a Service
+DETAILS_MAX: Final = 5
+
+
+class ServiceBackends:
+    def __init__(self, found: FoundBackends, folder: Path, rng: Random) -> None:
+        self._found = found
+        self._last = LastBackends(folder / KNOWN_PODS)
+        self._rng = rng
+        self._sources: dict[str, KubernetesService] = {}  # by pool
+        self._with_source: set[str] | None = None  # the pools in use with any `backends_from`; None at the start
+        self._pools: dict[Scope, dict[str, list[str]]] = {}  # by scope and Service
+        self._watches: dict[Scope, SliceWatch] = {}
+        self._changed: set[tuple[Scope, str]] = set()
+        self._wake = asyncio.Event()
+        self._awaited: set[str] = set()  # the pools whose pods have been unknown since the start
+        self._faults: dict[str, str] = {}  # by pool
+        found.on_applied(self._awaited.difference_update)
+
+    async def prepare(self, file: Config) -> None:
+        """Find the pods of the pools to which `file` adds a source, so that these pools do not begin empty.
+
+        No pool in use changes, because the file may still be refused.
+        """
+        new = {pool: source for pool, source in _sources(file).items() if pool not in (self._with_source or ())}
+        pools = _by_scope(new)
+        watches = {scope: SliceWatch(scope, self._rng) for scope in pools}
+        if watches:
+            with suppress(TimeoutError):  # `run` tries again, and reports the failure
+                async with asyncio.timeout(FIRST_LIST):
+                    await asyncio.gather(*(watch.try_list() for watch in watches.values()))
+        for scope, by_service in pools.items():
+            for service, names in by_service.items():
+                slices = watches[scope].slices(service)
+                for pool in names:
+                    if slices is not None:
+                        self._last.put(new[pool], select(slices, new[pool]).backends)
+                    backends = self._last.get(new[pool])
+                    self._found.replace(pool, backends or ())
+                    if backends is None and self._with_source is None:
+                        self._awaited.add(pool)
+
+    def configure(self, config: Config) -> None:
+        """Follow the Services of `config` from now on. O(pools)."""
+        self._with_source = {pool.name for pool in config.pools if pool.backends_from is not None}
+        sources = _sources(config)
+        self._last.keep_only(sources.values())
+        if sources == self._sources:
+            return
+        self._faults = {pool: text for pool, text in self._faults.items() if sources.get(pool) == self._sources[pool]}
+        self._awaited.intersection_update(sources)
+        self._sources, self._pools = sources, _by_scope(sources)
+        self._changed = {(scope, service) for scope in self._pools for service in scope.services}
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Only the daemon that owns the runtime folder may run this."""
+        running: dict[Scope, asyncio.Task[None]] = {}
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._last.keep_saved())
+                while True:
+                    await self._wake.wait()
+                    self._wake.clear()
+                    for scope in running.keys() - self._pools.keys():
+                        running.pop(scope).cancel()
+                        del self._watches[scope]
+                    for scope in self._pools.keys() - running.keys():
+                        self._watches[scope] = SliceWatch(scope, self._rng, partial(self._mark_changed, scope))
+                        running[scope] = tasks.create_task(self._watches[scope].run())
+                    changed, self._changed = self._changed, set()
+                    for scope, service in changed:
+                        self._publish(scope, service)
+                        await asyncio.sleep(0)
+                    await asyncio.sleep(BATCH)
+        finally:
+            self._last.save()
+
+    def _mark_changed(self, scope: Scope, service: str) -> None:
+        self._changed.add((scope, service))
+        self._wake.set()
+
+    def _publish(self, scope: Scope, service: str) -> None:
+        if scope not in self._pools or (slices := self._watches[scope].slices(service)) is None:
+            return
+        for pool in self._pools[scope][service]:
+            backends, refused, problem = select(slices, self._sources[pool])
+            self._found.replace(pool, backends, wrong=refused)
+            self._last.put(self._sources[pool], backends)
+            if not backends:  # a Service without pods must not keep all other pools from serving
+                self._awaited.discard(pool)
+            before = self._faults.pop(pool, "")
+            if problem:
+                self._faults[pool] = f"the Service {self._watches[scope].namespace}/{service} {problem}"
+                if self._faults[pool] != before:
+                    log.warning(events.KUBERNETES_SERVICE_UNUSABLE, pool=pool, problem=self._faults[pool])
+
+    # ---- for the admin address
+
+    def readiness(self) -> str | None:
+        """Return why a new daemon is not ready yet. Once this is None, it stays None."""
+        return f"Kubernetes has not listed the pods of pool {min(self._awaited)} yet" if self._awaited else None
+
+    def problems(self) -> list[Problem]:
+        found = [problem_kinds.KUBERNETES_SERVICE.problem(text, pool=pool) for pool, text in self._faults.items()]
+        if errors := sorted({watch.error for watch in self._watches.values() if watch.error}):
+            effect = "the pods are not known yet" if self._awaited else "the last known pods stay in use"
+            problem = problem_kinds.KUBERNETES_API.problem(f"{effect}: {errors[0]}")
+            found.append(problem.with_details(*errors[1 : 1 + DETAILS_MAX]))
+        return found
+
+
+def _sources(config: Config) -> dict[str, KubernetesService]:
+    found = ((pool.name, pool.backends_from) for pool in config.pools)
+    return {name: source.kubernetes for name, source in found if source is not None and source.kubernetes is not None}
+
+
+def _by_scope(sources: Mapping[str, KubernetesService]) -> dict[Scope, dict[str, list[str]]]:
+    groups: dict[tuple[str | None, str | None, str | None], dict[str, list[str]]] = defaultdict(dict)
+    for pool, source in sources.items():
+        groups[source.kubeconfig, source.context, source.namespace].setdefault(source.service, []).append(pool)
+    return {Scope(*login, frozenset(pools)): pools for login, pools in groups.items()}
