@@ -15,7 +15,7 @@ from typing import Any
 PROJECT = Path(__file__).resolve().parent.parent
 # The packages that decide (docs/internals/architecture.md), and the configuration.
 PACKAGES = (
-    *("protocols/http1", "protocols/http2", "routing", "health", "balancing", "cache/rules", "logins"),
+    *("protocols/http1", "protocols/http2", "routing", "health", "balancing", "cache/rules", "protocols/logins"),
     *("cluster/engine", "cluster/raft", "cluster/paxos", "cluster/store", "config"),
 )
 TESTS = (

@@ -13,13 +13,14 @@ def fields_by_pool(config: Config) -> dict[str, set[str]]:
     for listener in config.listeners:
         for route in (routes[name] for name in listener.routes):
             names = set(_fields(listener, route))
-            for pool in receiving_pools(route) if names else ():
+            for pool in receiving_pools(listener, route) if names else ():
                 fields.setdefault(pool, set()).update(names)
     return fields
 
 
-def receiving_pools(route: Route) -> list[str]:
-    return [*route.answering_pools, *(mirror.pool for mirror in route.mirror)]
+def receiving_pools(listener: Listener, route: Route) -> list[str]:
+    service = route.forward_auth or listener.forward_auth
+    return [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
 
 
 def _fields(listener: Listener, route: Route) -> Iterator[str]:

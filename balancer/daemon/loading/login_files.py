@@ -77,7 +77,7 @@ def _read(key: str, path: str) -> bytes:
 
 @lru_cache(maxsize=1)  # most reloads change no key
 def _problems_of_keys(*contents: bytes) -> list[str]:
-    command = python_process.command("balancer.logins.check_keys")
+    command = python_process.command("balancer.protocols.logins.check_keys")
     answer = subprocess.check_output(
         command, input=msgspec.json.encode(contents), env=python_process.environ(), timeout=_CHECK_SECONDS
     )

@@ -14,7 +14,7 @@ import msgspec
 
 from balancer.config.model import Provider
 from balancer.errors import BalancerError
-from balancer.logins.claims import claim, shown
+from balancer.protocols.logins.claims import claim, shown
 
 T = TypeVar("T")
 

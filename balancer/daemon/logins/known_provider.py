@@ -16,8 +16,8 @@ from balancer.daemon.logins.documents import Metadata, ProviderError
 from balancer.daemon.logins.findings import CLOCK, KEYS, Findings
 from balancer.daemon.logins.provider_http import ProviderHttp
 from balancer.daemon.workers.messages import Prepare
-from balancer.logins.messages import REPLY_SECONDS, ProviderState
 from balancer.protocols.http1.dates import seconds_of
+from balancer.protocols.logins.messages import REPLY_SECONDS, ProviderState
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import Response

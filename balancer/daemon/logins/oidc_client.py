@@ -17,7 +17,7 @@ from balancer.daemon.logins.documents import ProviderError, Tokens, decoded, err
 from balancer.daemon.logins.findings import Cause, Findings
 from balancer.daemon.logins.known_provider import KnownProvider, is_outage
 from balancer.daemon.logins.provider_http import SilenceError
-from balancer.logins.messages import LoginReport, RedeemCode, Redeemed
+from balancer.protocols.logins.messages import LoginReport, RedeemCode, Redeemed
 from balancer.transport.api.http_client import Response
 
 IN_FLIGHT_MAX = 16  # each needs a descriptor and a TLS handshake; enough for about 100 logins per second

@@ -20,7 +20,7 @@ from balancer.daemon.logins.oidc_client import UNAVAILABLE, OidcClient
 from balancer.daemon.logins.provider_http import ProviderHttp, StandingOf
 from balancer.daemon.logins.saved_providers import SavedProviders
 from balancer.daemon.workers.messages import Message, Prepare
-from balancer.logins.messages import LoginReport, ProviderState, RedeemCode, WantProvider
+from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, WantProvider
 from balancer.transport.ipc.message_channel import ChannelError, Received
 
 KEPT_FOR = 120.0  # seconds for which a removed provider or client still serves the requests of older generations

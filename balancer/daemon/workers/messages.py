@@ -14,7 +14,7 @@ from balancer.config.model import Bind, Config, Log, ResolvedBackend
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.standing import Standing
 from balancer.health.streak import Streak
-from balancer.logins.messages import LoginMessage
+from balancer.protocols.logins.messages import LoginMessage
 from balancer.telemetry.recent_events import LoggedEvent
 from balancer.telemetry.registry import EARLIER_BOUNDS, Sample
 from balancer.telemetry.request_record import Recorded

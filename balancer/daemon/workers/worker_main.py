@@ -60,7 +60,7 @@ from balancer.daemon.workers.messages import (
 )
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.errors import ConfigError
-from balancer.logins.messages import ProviderState
+from balancer.protocols.logins.messages import ProviderState
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
 from balancer.proxy.upstream.outcome_reports import FailureReport, SuccessReport

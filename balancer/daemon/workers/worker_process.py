@@ -28,7 +28,7 @@ from balancer.daemon.workers.messages import (
     Start,
 )
 from balancer.errors import BalancerError
-from balancer.logins.messages import LoginMessage
+from balancer.protocols.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
 from balancer.transport.sockets.linux import exit_descriptor
 

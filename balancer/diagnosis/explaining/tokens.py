@@ -59,7 +59,7 @@ def identity_edit(case: Case, route: model.Route) -> tuple[list[str], bytes]:
     passed = [gate.kind for gate in case.found.gates if gate.verdict == "assumed"]
     fields = [field for login in logins.each if kind_of(login) in passed for field in login.headers.items()]
     lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in fields)
-    return [name for pool in receiving_pools(route) for name in by_pool.get(pool, ())], lines
+    return [name for pool in receiving_pools(case.listener, route) for name in by_pool.get(pool, ())], lines
 
 
 def routing_logins(listener: model.Listener, routes: Sequence[model.Route]) -> model.TokenLogins | None:

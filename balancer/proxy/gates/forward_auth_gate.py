@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
+    from balancer.proxy.logins.identity_gate import IdentityGate
     from balancer.proxy.upstream.pool_plan import PoolPlan
     from balancer.routing.values import RequestValues
 
@@ -56,9 +57,20 @@ _BY_STATUS: Final = {503: AUTH_UNAVAILABLE, 504: AUTH_TIMEOUT}
 class _Service:
     """One login service. `replaced` finds the lines of the fields that it may set."""
 
-    __slots__ = ("_copied", "_destination", "_editor", "_path", "_sign_in", "_timeout", "replaced", "user_field")
+    __slots__ = (
+        "_copied",
+        "_destination",
+        "_editor",
+        "_identity",
+        "_path",
+        "_sign_in",
+        "_timeout",
+        "replaced",
+        "user_field",
+    )
 
-    def __init__(self, settings: model.ForwardAuth, pool: "PoolPlan") -> None:
+    def __init__(self, settings: model.ForwardAuth, pool: "PoolPlan", identity: "IdentityGate | None") -> None:
+        self._identity = identity
         pairs = [name.partition(">") for name in settings.copy_headers]
         names = [(source, target or source) for source, _, target in pairs]
         self._copied = [(source.lower().encode("ascii"), target.encode("ascii")) for source, target in names]
@@ -81,6 +93,8 @@ class _Service:
         editor = self._editor.for_request(exchange.values())
 
         def edit(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
+            if self._identity is not None:  # the service may decide by the user of `jwt` or `oidc`
+                lines, ours = self._identity.edit(lines, ours, exchange.identity)
             for service in earlier:
                 lines, ours = without_lines(lines, service.replaced), without_lines(ours, service.replaced)
             lines = without_lines(without_lines(lines + copied, _DESCRIBING), _ABOUT_BODY)
@@ -119,10 +133,12 @@ class ForwardAuthGate:
 
     __slots__ = ("_replaced", "_services", "_user_position", "checks_login")
 
-    def __init__(self, settings: model.ForwardAuth, pools: "Mapping[str, PoolPlan]") -> None:
+    def __init__(
+        self, settings: model.ForwardAuth, pools: "Mapping[str, PoolPlan]", identity: "IdentityGate | None" = None
+    ) -> None:
         self.checks_login = True
         self._services = [
-            _Service(each, pools[name]) for each, name in zip(settings.chain, settings.pools, strict=True)
+            _Service(each, pools[name], identity) for each, name in zip(settings.chain, settings.pools, strict=True)
         ]
         self._replaced = _lines_named(settings.copied)
         self._user_position = settings.user_position

@@ -6,7 +6,7 @@ explain` describes it. A request that one gate refuses never reaches the later g
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from balancer.config import model
 from balancer.config.model.tokens import token_logins
@@ -18,6 +18,9 @@ from balancer.proxy.gates.network_gate import LoginGate, NetworkGate, clients_of
 from balancer.proxy.gates.password_gate import PasswordGate, users_of
 from balancer.proxy.gates.rate_limit_gate import ClientLimit, TextLimit
 from balancer.routing.networks import AccessList
+
+if TYPE_CHECKING:
+    from balancer.proxy.logins.identity_gate import IdentityGate
 
 SHORT: Final = 100  # preparing a list with this number of networks takes about a millisecond
 
@@ -67,28 +70,31 @@ def _forward_auth(listener: model.Listener, route: model.Route) -> model.Forward
 def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
     gates: list[Gate] = []
     exempt: AccessList | None = None
+    identity = None if sources.logins is None else sources.logins.identity_gate(listener, route)
     for settings in gate_order(listener, route):
         if isinstance(settings, model.RateLimit):
             gates.append(ClientLimit(settings) if settings.by == "{client}" else TextLimit(settings))
         elif not isinstance(settings, Networks):
-            login = _login_gate(settings, sources)
+            login = _login_gate(settings, sources, identity)
             gates.append(login if exempt is None else LoginGate(exempt, login))
         elif settings.replace_login:
             exempt = settings.clients
         else:
             gates.append(NetworkGate(settings.clients))
-    if sources.logins is not None and (last := sources.logins.identity_gate(route)) is not None:
-        gates.append(last)
-    return tuple(gates)
+    return tuple(gates) if identity is None else (*gates, identity)
 
 
-def _login_gate(settings: model.TokenLogins | model.BasicAuth | model.ForwardAuth, sources: GateSources) -> Login:
+def _login_gate(
+    settings: model.TokenLogins | model.BasicAuth | model.ForwardAuth,
+    sources: GateSources,
+    identity: "IdentityGate | None",
+) -> Login:
     if isinstance(settings, model.TokenLogins):
         assert sources.logins is not None
         return sources.logins.token_gate(settings)
     if isinstance(settings, model.BasicAuth):
         return PasswordGate(users_of(settings, sources.files), settings.realm)
-    return ForwardAuthGate(settings, sources.pools)
+    return ForwardAuthGate(settings, sources.pools, identity)
 
 
 def slow_parts(

@@ -6,9 +6,9 @@ from typing import Final
 from balancer.clock import wall
 from balancer.config.model import Jwt
 from balancer.errors import LOGINS_BUSY, PROVIDER_UNAVAILABLE, TOKEN_INVALID
-from balancer.logins.claims import EarlyError, TokenError, valid_until
-from balancer.logins.signatures import KeysError, SignatureError, UnknownKeyError
 from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.logins.claims import EarlyError, TokenError, valid_until
+from balancer.protocols.logins.signatures import KeysError, SignatureError, UnknownKeyError
 from balancer.proxy.logins.identities import Identities, Identity
 from balancer.proxy.logins.providers import Providers
 from balancer.proxy.logins.sessions import cookies_of

@@ -20,10 +20,10 @@ import msgspec
 from balancer.clock import wall
 from balancer.config.model import Oidc
 from balancer.errors import CALLBACK_INVALID, LOGIN_FAILED, PROVIDER_UNAVAILABLE, Outcome
-from balancer.logins.claims import Claims, EarlyError, ExpiredError, TokenError, reduced, shown, user_claims
-from balancer.logins.cookies import COOKIE_MAX, Cookies, Session, State
-from balancer.logins.messages import RedeemCode, Redeemed, Stage
-from balancer.logins.signatures import KeysError, SignatureError
+from balancer.protocols.logins.claims import Claims, EarlyError, ExpiredError, TokenError, reduced, shown, user_claims
+from balancer.protocols.logins.cookies import COOKIE_MAX, Cookies, Session, State
+from balancer.protocols.logins.messages import RedeemCode, Redeemed, Stage
+from balancer.protocols.logins.signatures import KeysError, SignatureError
 from balancer.proxy.logins import pages
 from balancer.proxy.logins.providers import Providers
 from balancer.proxy.logins.sessions import TRIED_MAX, cookies_of

@@ -8,9 +8,10 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-from balancer.logins.cookies import MARK
 from balancer.protocols.http1.forwarding import RequestEdit
+from balancer.protocols.logins.cookies import MARK
 from balancer.proxy.exchange.base_exchange import BaseExchange
+from balancer.proxy.logins.identities import Identity
 from balancer.routing.edits import RouteEdits
 
 _COOKIE: Final = b"cookie:"
@@ -28,12 +29,15 @@ class IdentityGate:
     def check(self, exchange: BaseExchange) -> None:
         if exchange.user is None and self._forged is not None:
             exchange.log_in(b"")  # otherwise {user} is a name that the client claims
-        exchange.change_fields(_Change(self, b"" if exchange.identity is None else exchange.identity.lines).extend)
+        exchange.change_fields(_Change(self, exchange.identity).extend)
 
-    def without_forged(self, lines: bytes) -> bytes:
-        return lines if self._forged is None else self._forged.sub(b"", lines)
+    def edit(self, lines: bytes, ours: bytes, identity: Identity | None) -> tuple[bytes, bytes]:
+        lines = self._without_cookies(lines)
+        if self._forged is not None:
+            lines, ours = self._forged.sub(b"", lines), self._forged.sub(b"", ours)
+        return lines if identity is None else lines + identity.lines, ours
 
-    def without_cookies(self, lines: bytes) -> bytes:
+    def _without_cookies(self, lines: bytes) -> bytes:
         if not self._cookies or MARK not in lines:
             return lines
         kept = []
@@ -48,9 +52,9 @@ class IdentityGate:
 class _Change:
     """The change for one request."""
 
-    def __init__(self, gate: IdentityGate, added: bytes) -> None:
+    def __init__(self, gate: IdentityGate, identity: Identity | None) -> None:
         self._gate = gate
-        self._added = added
+        self._identity = identity
         self._next: RequestEdit | None = None
 
     def extend(self, edits: RouteEdits) -> RouteEdits:
@@ -58,6 +62,5 @@ class _Change:
         return RouteEdits(self._edit, edits.edit_response, edits.edit_error)
 
     def _edit(self, lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-        gate = self._gate
-        lines, ours = gate.without_forged(gate.without_cookies(lines)) + self._added, gate.without_forged(ours)
+        lines, ours = self._gate.edit(lines, ours, self._identity)
         return (lines, ours) if self._next is None else self._next(lines, ours)

@@ -1,14 +1,15 @@
 """Makes the gates of `jwt` and `oidc` for a configuration. Routes with equal settings share their known tokens."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from balancer.config import model
+from balancer.config.model.identity_fields import fields_by_pool, receiving_pools
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
-from balancer.config.model.tokens import all_logins, token_logins
-from balancer.config.model.value_names import named, needs_login
-from balancer.logins.cookies import Cookies
+from balancer.config.model.tokens import all_logins
+from balancer.config.model.value_names import named
+from balancer.protocols.logins.cookies import Cookies
 from balancer.proxy.logins.bearer_tokens import BearerTokens
 from balancer.proxy.logins.code_flow import CodeFlow
 from balancer.proxy.logins.identity_gate import IdentityGate
@@ -33,34 +34,11 @@ def settings_of(config: model.Config, files: Mapping[str, bytes]) -> Settings:
     claims = frozenset(
         name.removeprefix("claim.") for name in named(_key(config).decode()) if name.startswith("claim.")
     )
-    routes = {route.name: route for route in config.routes}
-    fields: dict[str, set[str]] = {}
-    for listener in config.listeners:
-        for route in (routes[name] for name in listener.routes):
-            for pool in _pools(route):
-                fields.setdefault(pool, set()).update(_identity_fields(listener, route))
-    guarded = {pool: names for pool, names in fields.items() if names}
-    return Settings(logins, {path: files[path] for path in paths if path is not None}, claims, guarded)
+    return Settings(logins, {path: files[path] for path in paths if path is not None}, claims, fields_by_pool(config))
 
 
 def _key(settings: object) -> bytes:
     return msgspec.json.encode(settings)
-
-
-def _pools(route: model.Route) -> list[str]:
-    return [*route.answering_pools, *(mirror.pool for mirror in route.mirror)]
-
-
-def _identity_fields(listener: model.Listener, route: model.Route) -> Iterator[str]:
-    if (logins := token_logins(listener, route)) is None:
-        return
-    for login in logins.each:
-        yield from login.headers
-    for headers in (listener.headers, *listener.hosts.values(), route.headers):
-        edits = headers.request
-        for name, text in (*edits.set.items(), *edits.add.items(), *edits.default.items()):
-            if name.lower() != "host" and needs_login(text, listener.maps):
-                yield name
 
 
 class LoginPlans:
@@ -95,7 +73,7 @@ class LoginPlans:
         jwt, oidc = _key(logins.jwt), _key(logins.oidc)
         return TokenGate(self._tokens.get(jwt), self._sessions.get(oidc), self._flows.get(oidc))
 
-    def identity_gate(self, route: model.Route) -> IdentityGate | None:
-        pools = _pools(route)
+    def identity_gate(self, listener: model.Listener, route: model.Route) -> IdentityGate | None:
+        pools = receiving_pools(listener, route)
         fields = {name for pool in pools for name in self.settings.fields.get(pool, ())}
         return IdentityGate(fields, self._cookie_names) if fields or (pools and self._cookie_names) else None

@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 from balancer.clock import monotonic
 from balancer.config.model import Oidc, Provider, TokenLogin
-from balancer.logins.messages import (
+from balancer.protocols.logins.messages import (
     REPLY_SECONDS,
     LoginReport,
     ProviderState,

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final
 from balancer.clock import wall
 from balancer.config.model import Oidc
 from balancer.errors import TOKEN_REQUIRED
-from balancer.logins.claims import tested_claims
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.logins.claims import tested_claims
 from balancer.proxy.logins.identities import Identities, Identity
 from balancer.proxy.logins.verifier import identity_of
 
 if TYPE_CHECKING:
-    from balancer.logins.cookies import Cookies
+    from balancer.protocols.logins.cookies import Cookies
 
 TRIED_MAX: Final = 4  # cookies with the same name, which can come from other domains or paths
 # For this many seconds, a session counts as up to date. Otherwise balancers with different files would cause a loop.

@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping
 
 from balancer.config.model import TokenLogin
 from balancer.errors import USER_DENIED
-from balancer.logins.claims import Claims, check_issuer, denial, text_of, trusted
-from balancer.logins.signatures import KeysError, KeySet, UnknownKeyError, unverified_claims
+from balancer.protocols.logins.claims import Claims, check_issuer, denial, text_of, trusted
+from balancer.protocols.logins.signatures import KeysError, KeySet, UnknownKeyError, unverified_claims
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.providers import Providers
 from balancer.routing.values import for_header

@@ -48,12 +48,16 @@ class ClaimTable:
     """Shows the user of the listener's login to conditions.
 
     A request with a new token first gets the plan `pending`. This object is its gate, which verifies the token, and its
-    handler, which routes the request again. Without a login and a route, `unrouted` asks for the login.
+    handler, which routes the request again. Without a login and a route, `unrouted` asks for the login. If a token
+    cannot be verified now, only the routes in `exempt`, which do not have this login, serve its request.
     """
 
     needs_values = checks_login = True
 
-    def __init__(self, table: AnyTable, gate: TokenGate, pending: RoutePlan, unrouted: RoutePlan) -> None:
+    def __init__(
+        self, table: AnyTable, gate: TokenGate, pending: RoutePlan, unrouted: RoutePlan, exempt: set[str]
+    ) -> None:
+        self._exempt = exempt
         self._table = table
         self._gate = gate
         self._pending = pending.divert(self, self)
@@ -64,13 +68,18 @@ class ClaimTable:
         assert isinstance(request, RequestValues)
         identity = self._gate.identify(request.head, request.view)
         if identity is None:
-            return self._pending
+            return self._pending if request.user is None else self._table.find(request, client)
         request.log_in(identity.user, identity.claims)
         return self._table.find(request, client) or (None if identity.refusal is None else self._unrouted)
 
     async def check(self, exchange: "BaseExchange") -> "LocalReply | None":
         identity = await self._gate.verify(exchange)
-        return None if identity.until else self._gate.apply(exchange, identity)  # without a verdict, no route is right
+        if identity.until:  # `find` now knows the token
+            return None
+        exchange.log_in(b"")
+        request = exchange.values()
+        route = self._table.find(request, request.view.address)
+        return None if route is not None and route.name in self._exempt else self._gate.apply(exchange, identity)
 
     def begin(self, exchange: "Exchange") -> None:
         exchange.route_again()
@@ -87,7 +96,8 @@ def with_logins(
     own = token_logins(listener, listener)
     conditions = msgspec.json.encode([route.match for route in routes]).decode()
     if own is not None and needs_login(conditions, listener.maps):
-        table = ClaimTable(table, logins.token_gate(own), plan(_NO_ROUTE), plan(_NO_ROUTE))
+        exempt = {route.name for route in routes if _provider(token_logins(listener, route)) != _provider(own)}
+        table = ClaimTable(table, logins.token_gate(own), plan(_NO_ROUTE), plan(_NO_ROUTE), exempt)
         routes = [*routes, _NO_ROUTE]
     plans: dict[bytes, tuple[Callback | Logout, RoutePlan]] = {}
     for route in routes:
@@ -104,3 +114,7 @@ def with_logins(
                 plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate)
             plans[path.encode()][0].add(flow, route.match.hosts)
     return OwnPathTable(table, plans) if plans else table
+
+
+def _provider(logins: model.TokenLogins | None) -> model.Provider | None:
+    return None if logins is None or logins.jwt is None else logins.jwt.provider

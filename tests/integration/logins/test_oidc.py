@@ -40,7 +40,7 @@ def scene(provider: Provider, origin: Origin, tmp_path_factory: pytest.TempPathF
             "match": {"hosts": ["docs.test"], "path_prefix": "/docs"},
             "rewrite": {"strip_prefix": "/docs"},
         },
-        copied={"oidc": provider.oidc(), "mirror": "copies"},
+        copied={"forward_auth": {"pool": "app", "path": "/judge"}, "oidc": provider.oidc(), "mirror": "copies"},
         wiki={"oidc": provider.oidc()},
         blog={"oidc": provider.oidc(client_id="blog")},
         groups={"oidc": provider.oidc(client_id="groups", headers={"X-Groups": "groups"})},
@@ -253,11 +253,11 @@ def test_an_open_route_passes_neither_the_session_nor_forged_fields(shop: str) -
     assert "root" not in dict(seen.fields).values()
 
 
-def test_a_mirror_gets_the_same_identity_as_the_backend(daemon: Daemon, origin: Origin) -> None:
+def test_a_mirror_and_a_login_service_get_the_same_identity_as_the_backend(daemon: Daemon, origin: Origin) -> None:
     page = url(daemon, "copied", "/copied")
     assert ask(page, f"Cookie: {session(page)}", "X-Forwarded-User: root").status == 200
     assert eventually(lambda: len(origin.seen("/copied")) == 2)
-    for seen in origin.seen("/copied"):
+    for seen in (*origin.seen("/copied"), origin.seen("/judge")[-1]):
         assert (seen.all("X-Forwarded-User"), seen.all("Cookie")) == (["alice"], [])
 
 

@@ -64,6 +64,16 @@ def test_the_daemon_starts_without_the_provider_and_later_keeps_its_keys(
         assert (ask(api, provider.bearer()).status, visitor.ask(shop).status) == (200, 200)
 
 
+def test_an_open_route_ignores_a_token_that_conditions_cannot_verify(
+    shared: SharedDaemon, provider: Provider, origin: Origin
+) -> None:
+    provider.is_down = True
+    settings = sites(origin, alice={"match": {"values": {"{user}": "alice"}}}, api={}, open={"jwt": "off"})
+    settings["listeners"]["web"]["jwt"] = provider.jwt()
+    daemon = shared.begin(settings)
+    assert [ask(url(daemon, site), provider.bearer()).status for site in ("open", "api", "none")] == [200, 503, 503]
+
+
 def test_requests_and_uploads_wait_for_a_new_key_and_share_its_fetch(
     shared: SharedDaemon, provider: Provider, origin: Origin
 ) -> None:

@@ -8,7 +8,7 @@ from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig
 from balancer.daemon.loading.login_files import FILE_BYTES, LOGIN_PREFIX
-from balancer.logins.check_keys import problem_of
+from balancer.protocols.logins.check_keys import problem_of
 
 FILE = """
 listeners: {web: {bind: "127.0.0.1:80"}}

@@ -23,7 +23,7 @@ from balancer.daemon.logins import callback_probes, findings, known_provider, oi
 from balancer.daemon.logins.documents import ProviderError, lacks_claims, read_metadata
 from balancer.daemon.workers.messages import Message, Prepare
 from balancer.health.standing import Standing
-from balancer.logins.messages import LoginReport, ProviderState, RedeemCode, Redeemed, Stage, WantProvider
+from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, Redeemed, Stage, WantProvider
 from balancer.transport.ipc.message_channel import Channel, pair
 from balancer.transport.tls.certificate_authority import Authority
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from balancer.config.model import Jwt, Oidc, Provider
-from balancer.logins.claims import TokenError, denial, reduced, text_of, user_claims, valid_until
+from balancer.protocols.logins.claims import TokenError, denial, reduced, text_of, user_claims, valid_until
 
 NOW = 1_800_000_000
 PROVIDER = Provider(issuer="https://id.example")

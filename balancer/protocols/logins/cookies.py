@@ -15,9 +15,9 @@ from typing import Final
 import msgspec
 
 from balancer.config.model import Oidc
-from balancer.logins.claims import ANY, tested_claims
-from balancer.logins.seals import Seal
 from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.logins.claims import ANY, tested_claims
+from balancer.protocols.logins.seals import Seal
 
 MARK: Final = b"balancer-login-"  # in the name of each cookie
 COOKIE_MAX: Final = 4096  # bytes with name and attributes; browsers drop larger cookies (RFC 6265 section 6.1)
@@ -57,7 +57,7 @@ class Cookies:
             whole = [(name, (ANY,)) for name in ("sub", login.user, *login.headers.values(), *named)]
             for name, values in (*whole, *tested_claims(login)):
                 self.kept.setdefault(name, set()).update(values)
-        if "email" in self.kept:
+        if "email" in self.kept and not all(login.unverified_emails for login in logins):
             self.kept["email_verified"] = {ANY}
         self.selection = _digest(self.kept)
 

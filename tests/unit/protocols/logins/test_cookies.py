@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from balancer.config.model import Oidc, Provider
-from balancer.logins.cookies import Cookies, Session
 from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.logins.cookies import Cookies, Session
 
 LOGIN = Oidc(provider=Provider(issuer="https://id.example"), client_id="shop", groups=("a",))
 SESSION = Session(1.0, "", {"sub": "alice"})

@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from jwt.algorithms import HMACAlgorithm, RSAAlgorithm
 from jwt.utils import base64url_encode
 
-from balancer.logins.claims import TokenError
-from balancer.logins.signatures import KeysError, KeySet, SignatureError, UnknownKeyError, unverified_claims
+from balancer.protocols.logins.claims import TokenError
+from balancer.protocols.logins.signatures import KeysError, KeySet, SignatureError, UnknownKeyError, unverified_claims
 
 RSA = rsa.generate_private_key(65537, 2048)
 PRIVATE = {"RS256": RSA, "PS512": RSA, "ES256": ec.generate_private_key(ec.SECP256R1())}

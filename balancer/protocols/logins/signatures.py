@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
 
 from balancer.errors import BalancerError
-from balancer.logins.claims import Claims, TokenError, shown
+from balancer.protocols.logins.claims import Claims, TokenError, shown
 
 KEYS_MAX: Final = 200  # providers publish up to about ten
 TRIED_MAX: Final = 10  # keys for one token without a `kid`, because each costs a verification

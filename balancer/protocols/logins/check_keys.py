@@ -7,7 +7,7 @@ import sys
 
 import msgspec
 
-from balancer.logins.signatures import KeysError, KeySet
+from balancer.protocols.logins.signatures import KeysError, KeySet
 
 
 def problem_of(content: bytes) -> str:
