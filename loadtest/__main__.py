@@ -39,6 +39,7 @@ _SECTIONS = {
     },
     "Daemon": {
         "reload": ("daemon.reload", "Pauses of a reload, and how soon a new backend is used."),
+        "changes": ("daemon.changes", "CPU time to add or remove a backend, with 10 and 1,000 pools."),
         "dashboard": ("daemon.dashboard", "CPU time of an open dashboard."),
     },
     "Cluster": {

@@ -143,6 +143,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     drained_by: tuple[str, ...] = ()
     keeps_sessions: bool = False
     backup: bool = False
+    terminating: bool = False
     max_connections: int | None = None
     in_flight: int = 0
     in_flight_elsewhere: dict[str, int | None] = {}
@@ -376,6 +377,7 @@ def _backend_status(
         drained_by=operator.drained_by(*labels),
         keeps_sessions=together.keeps_sessions,
         backup=backend.backup,
+        terminating=backend.terminating,
         max_connections=backend.max_connections,
         in_flight=sum(facts.in_flight(one.slot) for one in resolved),
         in_flight_elsewhere=facts.elsewhere(*labels),

@@ -330,7 +330,9 @@ class Failover:
 
     def _logged_in(self) -> BackendState | None:
         backend = self._request.login
-        return backend if backend is not None and not self._attempts and self._state.claim(backend, self._rng) else None
+        if backend is None or self._attempts or backend not in self._state.backends:  # it may have left since
+            return None
+        return backend if self._state.claim(backend, self._rng) else None
 
     def _home(self, now: float) -> BackendState | None:
         """Return the backend of the client's session, if it may still be used. Room is reserved only for a trial."""

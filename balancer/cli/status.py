@@ -262,6 +262,7 @@ def _state(backend: BackendStatus, role: str | None) -> str:
     if role and backend.state == "unhealthy":
         style = "dim"  # a backend with another role is not a problem, so do not show it in red
     marks = [word for word, holds in (("backup", backend.backup), (backend.source, backend.source != "file")) if holds]
+    marks += ["terminating"] if backend.terminating else []
     state = f"[{style}]{escape(backend.word)}[/]"
     return f"{state} [dim]({', '.join(marks)})[/]" if marks else state
 

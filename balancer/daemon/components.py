@@ -49,6 +49,7 @@ from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.messages import Counters, EndTunnels, LogLevel, Prepare
+from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
 from balancer.daemon.workers.worker_slots import Workers
@@ -113,6 +114,7 @@ class Components:
             included=opened.included,
             prepare=self._kubernetes.prepare,
             configure=self._configure,
+            configure_pools=self._configure_pools,
             on_result=lambda result: self.view.reload_ended(result),
         )
         self.operator = Operator(
@@ -128,7 +130,7 @@ class Components:
             coordination.connect(self.operator.reapply, session_secret)
             coordination.limits.connect(self.memory, self.workers)
             coordination.purges.connect(self.workers.cache)
-        self._name_refresh: NameRefresh = NameRefresh(names, self._dead_names, counted, self.operator.reapply)
+        self._name_refresh: NameRefresh = NameRefresh(names, self._dead_names, counted, self.operator.update_pools)
         self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
@@ -143,7 +145,7 @@ class Components:
         self._dead_names = DeadNames(lambda slot: self.standings.serves(slot))
         self.standings: Standings = Standings(
             send=lambda slot, message: self.workers.send(slot, message),
-            workers=lambda: [child.slot for child in self.workers.ready()],
+            workers=self._serving,
             counted=self._counted,
             rng=rng,
             now=monotonic,
@@ -166,7 +168,11 @@ class Components:
         self.providers = Providers(saved, self.standings.standing, self.workers.send_all)
         self.workers.on_login = self.providers.received
         self.health = HealthChecks(self.standings, rng)
-        self._slots = SharedMemorySlots(self.memory, self._counted, self.workers.pull_counters)
+        self._retiring = RetiringSlots(self._counted, self._serving, self.standings.has)
+        self._slots = SharedMemorySlots(self.memory, self._counted, self.workers.pull_counters, self._retiring)
+
+    def _serving(self) -> list[int]:
+        return [child.slot for child in self.workers.ready()]
 
     def _make_admin(self, tokens: Tokens, names: BackendNames, containers: ContainerRoutes) -> None:
         self.view: AdminView = AdminView(
@@ -203,10 +209,10 @@ class Components:
             tasks.create_task(self._traffic.run())
             tasks.create_task(self.workers.tickets.run())
             tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
-            tasks.create_task(self.reloader.follow_containers(self.operator.reapply, is_sole_daemon))
+            tasks.create_task(self.reloader.follow_containers(self.operator.update_containers, is_sole_daemon))
             await is_sole_daemon.wait()
             tasks.create_task(self.providers.keep_saved())
-            tasks.create_task(self._found.run(lambda _: self.operator.reapply()))
+            tasks.create_task(self._found.run(self.operator.update_pools))
             tasks.create_task(self._kubernetes.run())
             for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
                 tasks.create_task(part.run())
@@ -247,11 +253,23 @@ class Components:
             if self.member is not None:
                 self.member.set_level(level)
 
+    def _configure_pools(self, old: Prepare, new: Prepare) -> Iterator[None]:
+        """Like `_configure`, for the components that know backends. The part `new` replaces the part `old`."""
+        part, backends = new.config, new.backends
+        self.config = self.reloader.in_use.table.config
+        self.view.update_pools(new.generation, self.config, part.pools, backends)
+        self.operator.removed.update_pools(backends, old.backends, wall())
+        yield from self.standings.update_pools(part.pools, backends)
+        self._dead_names.update_pools(part, backends)
+        self.health.update_pools(part, backends, old.backends)
+        self.providers.update_pools(new)
+        self._found.update_pools(part.pools, backends)
+
     def _generation(self) -> Prepare:
         return self.reloader.generation
 
     def _current(self) -> tuple[int, Config]:
-        return self.reloader.generation.generation, self.reloader.generation.config
+        return self.reloader.in_use.number, self.reloader.in_use.table.config
 
     def reopen_moved_logs(self) -> None:
         """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""
@@ -263,6 +281,8 @@ class Components:
         self.metrics.add(slot, report.samples)
         self.standings.results(report.results)
         RECENT.add(report.events)
+        if report.retiring is not None:
+            self._retiring.reported(slot, report.retiring)
         if report.recorded is not None:
             self._requests.kept.add(report.recorded.requests, report.recorded.skipped)
             self.traces.add(report.recorded)

@@ -27,6 +27,7 @@ class Use(IntEnum):
     NEW = 6  # it was added to a running pool, and no health check has had a result yet
     FAILING = 7  # its health checks fail, and it is ejected
     BUSY = 8  # its health checks time out, but it answers requests
+    TERMINATING = 9  # it works, but is about to end; it serves only if no other backend can
 
 
 def use_of(
@@ -58,6 +59,12 @@ def use_of(
     if health is Health.CHECKING:
         return Use.NEW if added else Use.CHECKING
     return Use.USABLE
+
+
+def while_terminating(use: Use, *, needs_role: bool) -> Use:
+    """Correct `use_of` for a terminating backend. Its failure is expected, and must not cause a panic."""
+    may_work = use is Use.USABLE or (use in (Use.CHECKING, Use.NEW) and not needs_role)
+    return Use.TERMINATING if may_work else Use.BARRED
 
 
 class Tally:
@@ -108,6 +115,7 @@ _CHECKING = frozenset({Use.CHECKING})
 _EJECTED = frozenset({Use.EJECTED})
 _NOT_KNOWN_BAD = frozenset({Use.USABLE, Use.CHECKING})
 _NEW = frozenset({Use.NEW})
+_TERMINATING = frozenset({Use.TERMINATING})
 _NOT_FAILING = frozenset({Use.USABLE, Use.CHECKING, Use.UNHEALTHY, Use.BUSY})
 _MAY_ANSWER = frozenset({Use.EJECTED, Use.BUSY})
 _EXPECTED = _NOT_FAILING | {Use.EJECTED, Use.FAILING}
@@ -143,7 +151,7 @@ def rule(tally: Tally, panic_threshold: float) -> Ruling:
             return Ruling(Tier.PRIMARY, _USABLE)
     if backups[Use.USABLE]:
         return Ruling(Tier.BACKUP, _USABLE)
-    for use in (_CHECKING, _NEW):
+    for use in (_CHECKING, _NEW, _TERMINATING):
         for tier, counts in ((Tier.PRIMARY, primaries), (Tier.BACKUP, backups)):
             if any(counts[each] for each in use):
                 return Ruling(tier, use)
@@ -160,7 +168,7 @@ def rule_by_role(tally: Tally) -> Ruling:
     If no backend has the role, the pool counts as down only after all checks have had a result. Until then, an
     unchecked backend may still have the role.
     """
-    for use in (_USABLE, _EJECTED):
+    for use in (_USABLE, _TERMINATING, _EJECTED):
         for tier, counts in ((Tier.PRIMARY, tally.primaries), (Tier.BACKUP, tally.backups)):
             if any(counts[each] for each in use):
                 return Ruling(tier, use)

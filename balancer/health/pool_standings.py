@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from balancer.config import model
 from balancer.health.checks import Health, HealthTracker
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
-from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of
+from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of, while_terminating
 from balancer.health.known_backend import BackendFacts, EventKind, HealthEvent, History, KnownBackend, State, Wanted
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
@@ -450,6 +450,8 @@ class PoolStandings:
             added=known.added,
             busy=known.busy,
         )
+        if wanted.entry.terminating:
+            use = while_terminating(use, needs_role=self._role is not None)
         if use is not known.use:
             self._tally.remove(known.use, backup=known.backup)
             self._tally.add(use, backup=known.backup)
@@ -481,7 +483,9 @@ class PoolStandings:
             reserve = known.backup and not eligible and known.use is Use.USABLE
             keeps = known.wanted.has_sessions and known.wanted.weight > 0 and known.up
             keeps = keeps or (known.use is Use.EJECTED and self._serves_sessions_while_ejected(known))
-            releases = known.past_grace or (known.use is Use.BARRED and not keeps)
+            is_leaving = known.use is Use.TERMINATING and not eligible
+            keeps = keeps or (is_leaving and self._sticky is not None and self._sticky.by == "cookie")
+            releases = known.past_grace or ((known.use is Use.BARRED or is_leaving) and not keeps)
             standing = Standing(
                 slot,
                 eligible,
@@ -519,9 +523,10 @@ def _counts(tally: Tally) -> str:
 
 
 def _counted(counts: Sequence[int]) -> str:
+    troubled = Use.UNHEALTHY, Use.BUSY, Use.NEVER_HEALTHY, Use.EJECTED, Use.FAILING
     others = [
         f", {counts[use]} {use.name.lower().replace('_', ' ')}"
-        for use in (Use.UNHEALTHY, Use.BUSY, Use.NEVER_HEALTHY, Use.EJECTED, Use.FAILING, Use.CHECKING, Use.NEW)
+        for use in (*troubled, Use.CHECKING, Use.NEW, Use.TERMINATING)
         if counts[use]
     ]
     return f"{counts[Use.USABLE]} of {sum(counts) - counts[Use.BARRED]} usable{''.join(others)}"

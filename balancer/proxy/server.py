@@ -9,7 +9,9 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from balancer.balancing.backend import BackendState, LoadTable
+import msgspec
+
+from balancer.balancing.backend import Address, BackendState, LoadTable
 from balancer.balancing.queue_tables import QueueTables
 from balancer.clock import monotonic
 from balancer.config import model
@@ -26,7 +28,7 @@ from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.exchange.tracer import Tracer
 from balancer.proxy.plans.challenges import Challenges
 from balancer.proxy.plans.live_states import LiveStates
-from balancer.proxy.plans.snapshot import Snapshot
+from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
 from balancer.proxy.udp.ports import UdpPorts
 from balancer.proxy.upstream.attempt import Attempt
@@ -112,7 +114,8 @@ class ProxyServer(ConnectionServer):
         `columns` has the number of each listener's column in the table of connections. By default, these numbers begin
         with 1.
         """
-        return at_once(self._building(config, backends, files, generation, columns or {}))
+        self.retired.hold(True)
+        return at_once(self._building(config, backends, files, generation, columns or {}, old=self._snapshot))
 
     async def prepare_in_slices(
         self,
@@ -124,7 +127,24 @@ class ProxyServer(ConnectionServer):
         columns: Mapping[str, int],
     ) -> Snapshot:
         """Like `prepare`, but with pauses in which the current generation serves requests. Calls must not overlap."""
-        return await in_slices(self._building(config, backends, files, generation, columns))
+        self.retired.hold(True)
+        return await in_slices(self._building(config, backends, files, generation, columns, old=self._snapshot))
+
+    async def prepare_pools(
+        self, pools: tuple[model.Pool, ...], backends: Sequence[model.ResolvedBackend], generation: int
+    ) -> Snapshot:
+        """Prepare other backends for `pools`, whose settings stay. Return a snapshot of only these pools, for
+        `commit_pools`.
+        """
+        whole = self.snapshot
+        config = msgspec.structs.replace(whole.config, listeners=(), routes=(), pools=pools)
+        old = msgspec.structs.replace(whole, config=config, backends=self._backends_of(pools), logins=None)
+        self.retired.expect({(one.pool, one.name, Address(*one.address)) for one in backends})
+        return await in_slices(self._building(config, backends, whole.files, generation, {}, old=old))
+
+    def _backends_of(self, pools: Sequence[model.Pool]) -> dict[BackendKey, BackendState]:
+        plans = self.snapshot.pools
+        return {(one.pool, one.name, one.address): one for pool in pools for one in plans[pool.name].state.backends}
 
     def _building(
         self,
@@ -133,15 +153,16 @@ class ProxyServer(ConnectionServer):
         files: Mapping[str, bytes],
         generation: int,
         columns: Mapping[str, int],
+        *,
+        old: Snapshot | None,
     ) -> Steps:
-        self.retired.hold(True)
         return SnapshotBuilder(
             config,
             backends,
             files,
             generation=generation,
             columns=columns,
-            old=self._snapshot,
+            old=old,
             draining=self.retired.backends(),
             loads=self.loads,
             registry=self.registry,
@@ -174,6 +195,23 @@ class ProxyServer(ConnectionServer):
         if old is not None:
             self.retired.replaced(old, snapshot, monotonic())
             self.free_spares()
+
+    def commit_pools(self, part: Snapshot) -> None:
+        """Use the result of `prepare_pools`. All plans stay. O(backends of these pools)."""
+        whole, pools = self.snapshot, part.config.pools
+        removed = {key: state for key, state in self._backends_of(pools).items() if key not in part.backends}
+        for update in part.updates:
+            update()
+        for key in removed:
+            del whole.backends[key]
+        whole.backends.update(part.backends)
+        self.retired.hold(False)
+        self.live.update_pools(part, removed.values())
+        self.silence_watch.update_pools(pools, len(whole.backends))
+        config = msgspec.structs.replace(whole.config, pools=tuple(self.live.settings.values()))
+        self._snapshot = msgspec.structs.replace(whole, config=config, generation=part.generation)
+        self.udp.reloaded(part.pools)
+        self.retired.update_pools(part, removed)
 
     def rebuild_pools(self) -> None:
         """Rebuild all pools after the number of workers has changed, because some strategies depend on this number.

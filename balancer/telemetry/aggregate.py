@@ -6,11 +6,11 @@ begins at zero. As in the registries, the configuration limits the number of ser
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Kind
-from balancer.telemetry.registry import CELL_COUNTS, EARLIER_BOUNDS, SLICE, Known, Sample, in_buckets
+from balancer.telemetry.registry import BACKEND_FAMILIES, CELL_COUNTS, EARLIER_BOUNDS, SLICE, Known, Sample, in_buckets
 
 SUPERVISOR = -1  # the worker number for gauges that the supervisor sets itself
 
@@ -123,6 +123,14 @@ class Aggregate:
                 if not by_labels and by_pool.get(pool) is by_labels:
                     del by_pool[pool]
                 yield
+
+    def forget_backends(self, backends: Collection[tuple[str, str]]) -> None:
+        """Remove the series of these backends, each given as pool and name. O(series of their pools)."""
+        for pool in {pool for pool, _ in backends}:
+            for family in BACKEND_FAMILIES:
+                by_labels = self._series[family].get(pool, {})
+                for labels in [labels for labels in by_labels if labels[:2] in backends]:
+                    del by_labels[labels]
 
     def values(self, family: str, labels: tuple[str, ...]) -> list[float]:
         """Return the values of one series, in the layout that `telemetry.registry` describes. They are 0 if nothing was

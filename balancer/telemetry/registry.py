@@ -25,6 +25,10 @@ _FAMILIES_WITH_RATE_LIMITS = "http2_requests_total session_requests_total rate_l
 
 # The number of lists that are processed before the event loop can run again. This takes one or two milliseconds.
 SLICE = 1000
+# The series of a removed backend are deleted by its name, but a request that ends later can create one again. So all
+# series are checked after this many removals.
+FULL_SWEEP_AFTER = 1000
+BACKEND_FAMILIES = frozenset(name for name, family in FAMILIES.items() if family.labels[:2] == ("pool", "backend"))
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
@@ -79,12 +83,15 @@ class Known:
             },
         }
 
+    def add(self, backends: Iterable[tuple[str, str]]) -> None:
+        self._backends.update(backends)
+
     def has(self, family: str, labels: tuple[str, ...]) -> bool:
         if family in (PROBLEMS, PROBLEM_EFFECTS):  # each scrape replaces these series
             return True
-        names = FAMILIES[family].labels
-        if names[:2] == ("pool", "backend"):
+        if family in BACKEND_FAMILIES:
             return labels[:2] in self._backends
+        names = FAMILIES[family].labels
         return all(
             name not in self._values or value in self._values[name] for name, value in zip(names, labels, strict=True)
         )
@@ -101,6 +108,7 @@ class Registry:
         # first report.
         self._cells: dict[tuple[str, tuple[str, ...]], tuple[Cells, Cells]] = {}
         self._leaving: set[tuple[str, tuple[str, ...]]] = set()
+        self._of_backend: dict[tuple[str, ...], list[tuple[str, tuple[str, ...]]]] = {}  # by pool and name
 
     def cells(self, family: str, *labels: str) -> Cells:
         """Return the list of cells for a series.
@@ -111,6 +119,8 @@ class Registry:
         found = self._cells.get(key)
         if found is None:
             found = self._cells[key] = [0] * CELL_COUNTS[FAMILIES[family].kind], []
+            if family in BACKEND_FAMILIES:
+                self._of_backend.setdefault(labels[:2], []).append(key)
         elif key in self._leaving:
             self._leaving.discard(key)
         return found[0]
@@ -122,10 +132,14 @@ class Registry:
         Yields after every SLICE lists.
         """
         for place, key in enumerate(list(self._cells), start=1):
-            if not known.has(*key):
+            if not known.has(*key) and key in self._cells:
                 self._leaving.add(key)
             if place % SLICE == 0:
                 yield
+
+    def forget_backend(self, pool: str, name: str) -> None:
+        """Like `forget`, for the series of one backend."""
+        self._leaving.update(self._of_backend.get((pool, name), ()))
 
     def changes(self) -> list[Sample]:
         """Return a sample for each list that has changed since the last call. O(lists)."""
@@ -137,15 +151,26 @@ class Registry:
         Each part covers `size` lists and may be empty. As soon as a part was yielded, its changes count as reported. So
         the caller must send every part that it has received.
         """
+        leaving = list(self._leaving)
+        for start in range(0, len(leaving), size):
+            yield self._samples(leaving[start : start + size])
         every = list(self._cells.items())
         for start in range(0, len(every), size):
             # Usually, only a few lists have changed. So find them with a fast comparison first. This keeps the cost low
             # for an idle worker with 20,000 routes.
-            different = [key for key, (cells, last_sent) in every[start : start + size] if cells != last_sent]
-            if self._leaving:
-                different += [key for key, _ in every[start : start + size] if key in self._leaving]
-            samples = [sample for key in different if (sample := self._change(key)) is not None]
-            yield [sample for sample in samples if sample.family in self._sent_families]
+            yield self._samples([key for key, (cells, last_sent) in every[start : start + size] if cells != last_sent])
+
+    def _samples(self, keys: list[tuple[str, tuple[str, ...]]]) -> list[Sample]:
+        samples = [sample for key in keys if (sample := self._change(key)) is not None]
+        return [sample for sample in samples if sample.family in self._sent_families]
+
+    def _remove(self, key: tuple[str, tuple[str, ...]]) -> None:
+        del self._cells[key]
+        if key[0] in BACKEND_FAMILIES:
+            backend = key[1][:2]
+            self._of_backend[backend].remove(key)
+            if not self._of_backend[backend]:
+                del self._of_backend[backend]
 
     def _change(self, key: tuple[str, tuple[str, ...]]) -> Sample | None:
         found = self._cells.get(key)
@@ -154,7 +179,7 @@ class Registry:
         cells, last_sent = found
         if key in self._leaving:
             self._leaving.discard(key)
-            del self._cells[key]
+            self._remove(key)
             news = last_sent != cells if last_sent else any(cells)
             return self._difference(key, cells, last_sent) if news else None
         if last_sent == cells:

@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -41,6 +41,7 @@ PAUSE = 0.002  # seconds between a client's requests
 QUIET = 3.0  # seconds of watching while nothing happens
 AFTER = 1.0  # seconds of watching after a reload's answer: what is replaced is tidied up then
 PATIENCE = 60.0
+CHECKOUT = (sys.executable, "-m", "balancer")
 _OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 Address = tuple[str, int]
@@ -85,11 +86,11 @@ class Daemon:
 
 
 @asynccontextmanager
-async def running(folder: Path, text: str) -> AsyncIterator[Daemon]:
+async def running(folder: Path, text: str, program: Sequence[str] = CHECKOUT) -> AsyncIterator[Daemon]:
     """`balancer run` with this configuration, ready."""
     file = folder / "balancer.yaml"
     file.write_text(text)
-    command = [sys.executable, "-m", "balancer", "run", str(file)]
+    command = [*program, "run", str(file)]
     with (folder / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment())
     try:
@@ -120,10 +121,10 @@ async def tasks(*coroutines: Awaitable[None]) -> AsyncIterator[None]:
                 raise outcome
 
 
-def head_of(folder: Path) -> list[str]:
+def head_of(folder: Path, workers: int = 2) -> list[str]:
     """The lines that every configuration here begins with."""
     return [
-        "workers: 2",
+        f"workers: {workers}",
         "admin: {bind: 127.0.0.1:0}",
         "log: {access: off}",
         "shutdown_delay: 10ms",

@@ -63,8 +63,8 @@ class Backend(Struct, frozen=True, kw_only=True):
         return SERVICE + self.service if self.service and not self.host else self.host
 
     def differs_only_in_name(self, other: "Backend") -> bool:
-        """Whether all settings except the name are equal. The names may be equal, too."""
-        return other == self or other == msgspec.structs.replace(self, name=other.name)
+        """Whether all settings except the name are equal. The names may be equal, too. `terminating` is no setting."""
+        return other == self or other == msgspec.structs.replace(self, name=other.name, terminating=other.terminating)
 
 
 # The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.

@@ -43,7 +43,7 @@ from balancer.admin.udp_listeners import UdpListeners, UdpStatus
 from balancer.admin.worker_load import Reading, WorkerLoad
 from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
-from balancer.config.model import Config, ResolvedBackend
+from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
@@ -52,6 +52,7 @@ from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.workers import backend_slots
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.protocols.http2 import session as http2
@@ -105,7 +106,9 @@ class AdminView:
         self._generation = 0
         self._without_role: list[str] = []  # the pools whose health check has no `role`, but may need one
         self._needed: set[str | None] = set()
-        self._unresolved: list[tuple[str, str]] = []  # the pool and name of each backend without an address
+        self._unresolved: dict[str, list[str]] = {}  # the backends without an address, by pool
+        self._addresses: dict[tuple[str, ...], str] = {}  # by pool and name
+        self._examined: Config | None = None
         # Becomes True when any backend has an address, or when a configuration has no backends. It never becomes False
         # again.
         self._reaches = False
@@ -165,33 +168,44 @@ class AdminView:
 
     def serve_generation(self, generation: int, config: Config, backends: Sequence[ResolvedBackend]) -> None:
         """From now on, show this generation and the addresses of its backends. O(backends)."""
-        self._generation = generation
-        self.config = config
-        self._without_role = pools_without_role(config)
         self._needed = needed_pools(config)
         self.problem_view.configure(config)
-        self._udp.configure(config)
-        self._silent.configure(config)
         self._failing.without_http = {listener.name for listener in config.listeners if not listener.is_http}
-        self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.finds_limit}
-        self.traffic.use_addresses(
-            {(pool.name, one.name): address_of(one) for pool in config.pools for one in pool.backends}
-        )
-        self._by_pool = {pool.name: [] for pool in self.config.pools}
+        self._by_pool, self._unresolved, self._slots, self._first_slots, self._addresses = {}, {}, {}, {}, {}
+        self.traffic.use_addresses(self._addresses)
+        self.update_pools(generation, config, config.pools, backends)
+        self._examine_pools()
+
+    def update_pools(
+        self, generation: int, config: Config, pools: Sequence[Pool], backends: Sequence[ResolvedBackend]
+    ) -> None:
+        """Like `serve_generation`, if only `pools` have changed. They have `backends`."""
+        self._generation, self.config = generation, config
+        for pool in pools:
+            resolved = {one.name for one in self._by_pool.get(pool.name, ())}
+            for name in resolved:
+                self._first_slots.pop(self._slots.pop((pool.name, name))[0], None)
+            for name in (*resolved, *self._unresolved.pop(pool.name, ())):
+                self._addresses.pop((pool.name, name), None)
+        self._by_pool |= backend_slots.by_pool(pools, backends)
         for backend in backends:
-            self._by_pool[backend.pool].append(backend)
-        self._unresolved = [
-            (pool.name, backend.name)
-            for pool in config.pools
-            for resolved in [{one.name for one in self._by_pool[pool.name]}]
-            for backend in pool.backends
-            if backend.name not in resolved
-        ]
+            slots = self._slots.setdefault((backend.pool, backend.name), [])
+            slots.append(backend.slot)
+            self._first_slots[slots[0]] = backend.pool, backend.name
+        for pool in pools:
+            self._addresses.update(((pool.name, one.name), address_of(one)) for one in pool.backends)
+            if unresolved := [one.name for one in pool.backends if (pool.name, one.name) not in self._slots]:
+                self._unresolved[pool.name] = unresolved
         self._reaches = self._reaches or bool(backends) or not self._unresolved
-        self._slots = {}
-        for backend in backends:
-            self._slots.setdefault((backend.pool, backend.name), []).append(backend.slot)
-        self._first_slots = {slots[0]: names for names, slots in self._slots.items()}
+
+    def _examine_pools(self) -> None:
+        """Update what the search for problems knows about the backends of all pools. O(pools) after a change."""
+        if self._examined is not self.config:
+            config = self._examined = self.config
+            self._without_role = pools_without_role(config)
+            self._udp.configure(config)
+            self._silent.configure(config)
+            self._failing.adaptive_pools = {pool.name for pool in config.pools if pool.finds_limit}
 
     def backends(self) -> list[ResolvedBackend]:
         return [backend for pool in self._by_pool.values() for backend in pool]
@@ -227,8 +241,9 @@ class AdminView:
     def _names_unresolved(self) -> str:
         if not self._unresolved:
             return ""
-        named = ", ".join(f"{backend} of pool {pool}" for pool, backend in self._unresolved[:NAMES_SHOWN])
-        more = len(self._unresolved) - NAMES_SHOWN
+        unresolved = [(pool, name) for pool in self._by_pool for name in self._unresolved.get(pool, ())]
+        named = ", ".join(f"{backend} of pool {pool}" for pool, backend in unresolved[:NAMES_SHOWN])
+        more = len(unresolved) - NAMES_SHOWN
         return f"without an address: {named}" + (f" and {more:,} more" if more > 0 else "")
 
     def _member_remark(self) -> str:
@@ -250,6 +265,7 @@ class AdminView:
         return await self.listed_problems(await self.problems(), await self._statuses(no_tallies()))
 
     async def problems(self) -> list[Problem]:
+        self._examine_pools()
         found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
         found += self._silent.problems() + self._full.stream_problems() + self._login_problems()
         found += await self._refusals.problems(RECENT, wall())

@@ -6,7 +6,7 @@ commands are refused.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 
 from balancer.admin.changes import LiveWeight, NewBackend, RefusedChangeError, ReloadResult, UnknownBackendError
 from balancer.admin.status import Condition
@@ -129,8 +129,9 @@ class Operator:
         self._refuse_during_upgrade()
         entry = spec.entry()
         async with self._one_at_a_time:
-            await self._reapply(lambda live, file: live.with_backend(file, pool, entry))
-            settings = next(one for one in self._reloader.generation.config.pools if one.name == pool)
+            await self._edit(pool, lambda live, file: live.with_backend(file, pool, entry))
+            settings = self._reloader.pool(pool)
+        assert settings is not None
         notes = [] if settings.health_check is None else [f"it gets no work {_WITHOUT_WORK[State.CHECKING]}"]
         if slow := slow_start_of(settings, [entry.name], [entry.name]):
             notes.append(f"it gets less than its share at first ({slow})")
@@ -140,20 +141,25 @@ class Operator:
         self._refuse_during_upgrade()
         async with self._one_at_a_time:
             self._refuse_registered(pool, name)
-            await self._reapply(lambda live, file: live.without_backend(file, pool, name))
+            await self._edit(pool, lambda live, file: live.without_backend(file, pool, name))
 
-    async def _reapply(self, edit: Edit) -> None:
-        result = await self._reloader.reapply(edit=edit)
+    async def _edit(self, pool: str, edit: Edit) -> None:
+        result = await self._reloader.update_pools([pool], edit=edit)
         if not result.ok:
             raise RefusedChangeError("; ".join(result.problems))
 
     async def reapply(self) -> ReloadResult:
-        """Apply the configuration again without reading the file.
-
-        Used when registered backends or addresses have changed.
-        """
+        """Apply the configuration again without reading the file."""
         async with self._one_at_a_time:
             return await self._reloader.reapply()
+
+    async def update_pools(self, names: Collection[str]) -> ReloadResult:
+        async with self._one_at_a_time:
+            return await self._reloader.update_pools(names)
+
+    async def update_containers(self) -> ReloadResult:
+        async with self._one_at_a_time:
+            return await self._reloader.update_containers()
 
     async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
         if not dry_run:
@@ -212,7 +218,8 @@ class Operator:
     # ---- here and in the whole cluster
 
     def _refuse_without_sessions(self, pool: str) -> None:
-        sticky = next((each.sticky for each in self._reloader.file.pools if each.name == pool), None)
+        settings = self._reloader.pool(pool)
+        sticky = None if settings is None else settings.sticky
         if sticky is None:
             raise RefusedChangeError(
                 f"pool {shown(pool)} has no `sticky`, so there are no sessions to keep; drain without --keep-sessions"
@@ -265,8 +272,8 @@ class Operator:
         return notes
 
     def _refuse_registered(self, pool: str, name: str) -> None:
-        sources = {one.name: one.backends_from for one in self._reloader.file.pools}
-        source = sources.get(pool)
+        settings = self._reloader.pool(pool)
+        source = None if settings is None else settings.backends_from
         if source is not None and (pool, name) in self._live.registered:
             if source.kubernetes is not None:
                 raise RefusedChangeError(

@@ -14,15 +14,21 @@ class RemovedBackends:
 
     def __init__(self, in_flight: Callable[[int], int]) -> None:
         self._in_flight = in_flight
-        self._present: Sequence[ResolvedBackend] = ()
+        self._present: dict[int, ResolvedBackend] = {}  # by slot
         self._removed: list[tuple[ResolvedBackend, float]] = []  # each with the Unix time of its removal
 
     def configure(self, backends: Sequence[ResolvedBackend], now: float) -> None:
         """Use the addresses of a new generation. O(backends)."""
+        self.update_pools(backends, list(self._present.values()), now)
+
+    def update_pools(self, backends: Sequence[ResolvedBackend], before: Sequence[ResolvedBackend], now: float) -> None:
+        """Use `backends` in place of `before`."""
         slots = {one.slot for one in backends}
-        known = self._busy() + [(one, now) for one in self._present if one.slot not in slots]
+        known = self._busy() + [(one, now) for one in before if one.slot not in slots]
         self._removed = [each for each in known if each[0].slot not in slots]
-        self._present = backends
+        for one in before:
+            self._present.pop(one.slot, None)
+        self._present.update((one.slot, one) for one in backends)
 
     def _busy(self) -> list[tuple[ResolvedBackend, float]]:
         return [each for each in self._removed if self._in_flight(each[0].slot)]

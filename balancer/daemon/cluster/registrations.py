@@ -121,6 +121,7 @@ class Registrations:
         self._backends: tuple[Backend, ...] | None = ()
         self._problems: dict[bytes, str] = {}
         self._further_problems = 0
+        self._encoded: tuple[object, msgspec.Raw] = None, msgspec.Raw()  # with the `backends` that it was made from
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -233,6 +234,12 @@ class Registrations:
             ),
         )
 
+    def encoded(self) -> msgspec.Raw:
+        """Return `to_saved` as JSON. O(keys) after a change, otherwise O(1)."""
+        if self._encoded[0] is not self.backends:
+            self._encoded = self.backends, msgspec.Raw(msgspec.json.encode(self.to_saved()))
+        return self._encoded[1]
+
     @classmethod
     def from_saved(cls, saved: "SavedPool") -> "Registrations":
         """Create the registrations from the result of `to_saved`. Leave out entries that have become invalid."""
@@ -268,7 +275,7 @@ def _encoded(text: str) -> bytes:
 
 
 def to_bytes(pools: Mapping[str, Registrations]) -> bytes:
-    saved = _Saved(version=VERSION, pools={name: known.to_saved() for name, known in pools.items()})
+    saved = {"version": VERSION, "pools": {name: known.encoded() for name, known in pools.items()}}
     return msgspec.json.encode(saved) + b"\n"
 
 

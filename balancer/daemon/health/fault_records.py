@@ -102,6 +102,9 @@ class FaultRecords:
         """Forget each slot for which `stays` is false. O(records)."""
         self._records = {slot: record for slot, record in self._records.items() if stays(slot)}
 
+    def forget(self, slot: int) -> None:
+        self._records.pop(slot, None)
+
     def succeeded(self, slot: int, times: AnswerTimes, now: float) -> None:
         self._of(slot).pace.add(times, now)
 

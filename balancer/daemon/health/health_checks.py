@@ -25,7 +25,8 @@ class HealthChecks:
         self._states = states
         self._rng = rng
         self._schedule = self._new_schedule()
-        self._for_roles: dict[int, Check] = {}  # the checks of pools with a role
+        self._checks: dict[int, Check] = {}
+        self._keys: dict[str, dict[str, ClientKey]] = {}  # by pool and protocol
         self._contexts: dict[ClientKey, ssl.SSLContext] = {}
         self._unable_logged = False
 
@@ -46,11 +47,25 @@ class HealthChecks:
 
     def configure(self, config: Config, backends: Sequence[ResolvedBackend], files: Mapping[str, bytes]) -> None:
         """Probe these backends from now on. Call `make_ready` and `Standings.configure` first."""
+        digests = Digests(files)
+        keys = self._keys = {pool.name: _context_keys(pool, digests) for pool in config.pools if pool.health_check}
+        self._contexts = {key: self._contexts[key] for of_pool in keys.values() for key in of_pool.values()}
+        self._checks = self._checks_of(config, backends)
+        self._schedule.configure(self._checks)
+
+    def update_pools(
+        self, part: Config, backends: Sequence[ResolvedBackend], before: Sequence[ResolvedBackend]
+    ) -> None:
+        """Like `configure`, for pools that have `backends` in place of `before`."""
+        checks = self._checks_of(part, backends)
+        for backend in before:
+            self._checks.pop(backend.slot, None)
+        self._checks |= checks
+        self._schedule.update(checks, [backend.slot for backend in before])
+
+    def _checks_of(self, config: Config, backends: Sequence[ResolvedBackend]) -> dict[int, Check]:
         trackers = self._states.checks()
         pools = {pool.name: pool for pool in config.pools if pool.health_check is not None}
-        digests = Digests(files)
-        keys = {name: _context_keys(pool, digests) for name, pool in pools.items()}
-        self._contexts = {key: self._contexts[key] for of_pool in keys.values() for key in of_pool.values()}
         ports = {
             (name, backend.name): backend.check_port
             for name, pool in pools.items()
@@ -69,14 +84,13 @@ class HealthChecks:
             protocol = pool.check_protocol(own_port=bool(socket_path) or check.port in (None, port))
             if protocol == "http2":
                 check = msgspec.structs.replace(check, protocol=protocol)
-            key = keys[pool.name].get(protocol)
+            key = self._keys[pool.name].get(protocol)
             tls: Tls | None = None if key is None else (self._contexts[key], _server_name(pool, backend.host))
             # A separate port for health checks may belong to another server, which expects no PROXY header.
             other_port = check.port is not None
             target = Target(backend.address, backend.host, "off" if other_port else pool.proxy_protocol)
             checks[backend.slot] = Check(backend.slot, target, check, tls, trackers[backend.slot])
-        self._schedule.configure(checks)
-        self._for_roles = {slot: check for slot, check in checks.items() if check.health_check.role is not None}
+        return checks
 
     async def run(self) -> None:
         """Probe until cancelled."""
@@ -90,9 +104,10 @@ class HealthChecks:
         After an upgrade, the old daemon may still have connections for hours. A connection must end when its backend
         loses its role.
         """
-        if self._for_roles:
+        for_roles = {slot: check for slot, check in self._checks.items() if check.health_check.role is not None}
+        if for_roles:
             self._schedule = self._new_schedule()  # the old schedule may still be ending its probes
-            self._schedule.configure(self._for_roles)
+            self._schedule.configure(for_roles)
             await self.run()
 
     async def _tick(self) -> None:

@@ -10,7 +10,7 @@ In each turn of the event loop, only a few probes start, in the order in which t
 import asyncio
 import heapq
 import math
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from itertools import count
 from random import Random
@@ -99,23 +99,27 @@ class HealthSchedule:
         other slots keep the time of their next probe. Running probes of removed or changed slots are cancelled, and
         their results are ignored.
         """
-        now = self._now()
-        entries: dict[int, _Entry] = {}
+        self.update(checks, list(self._entries))
+
+    def update(self, checks: Mapping[int, Check], replaced: Iterable[int]) -> None:
+        """Like `configure`, but slots outside `replaced` stay as they are."""
+        now, entries = self._now(), self._entries
+        for slot in replaced:
+            entry = entries.get(slot)
+            if entry is not None and not (slot in checks and _is_same(entry.check, checks[slot])):
+                del entries[slot]
+                if entry.task is not None:
+                    entry.task.cancel()
         for slot, check in checks.items():
-            entry = self._entries.get(slot)
-            if entry is not None and _is_same(entry.check, check):
-                entry.check = check
-            else:
-                entry = _Entry(check, now)
-            entries[slot] = entry
-        self._entries = entries
-        for slot, entry in self._running.items():
-            if entries.get(slot) is not entry and entry.task is not None:
-                entry.task.cancel()
-        self._heap = [
-            (entry.due, next(self._numbers), entry) for slot, entry in entries.items() if slot not in self._running
-        ]
-        heapq.heapify(self._heap)
+            if slot in entries:
+                entries[slot].check = check
+                continue
+            entries[slot] = _Entry(check, now)
+            if slot not in self._running:
+                heapq.heappush(self._heap, (now, next(self._numbers), entries[slot]))
+        if len(self._heap) > 2 * len(entries):  # otherwise, removed entries leave the heap when they are due
+            self._heap = [each for each in self._heap if entries.get(each[2].check.slot) is each[2]]
+            heapq.heapify(self._heap)
         self._wake()
 
     async def run(self) -> None:
@@ -147,6 +151,8 @@ class HealthSchedule:
                 return False
             entry = heapq.heappop(heap)[2]
             check = entry.check
+            if self._entries.get(check.slot) is not entry:
+                continue
             entry.task = loop.create_task(self._probe(check.target, check.health_check, check.tls))
             running[check.slot] = entry
             entry.task.add_done_callback(partial(self._ended, entry))

@@ -25,6 +25,7 @@ from balancer.config.renames import Renames, find_renames
 from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.health.fault_records import FaultRecords
 from balancer.daemon.health.kept_sessions import KeptSessions
+from balancer.daemon.workers.backend_slots import by_pool
 from balancer.daemon.workers.messages import BackendStates, Outcomes, Results
 from balancer.health.checks import HealthTracker
 from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History
@@ -123,18 +124,15 @@ class Standings:
 
         Each step handles whole pools. Other methods may run between the steps.
         """
-        now = self._now()
-        by_pool: dict[str, list[ResolvedBackend]] = {pool.name: [] for pool in config.pools}
-        for backend in backends:
-            by_pool[backend.pool].append(backend)
+        now, grouped = self._now(), by_pool(config.pools, backends)
         places_before, checked_before = self._places.copy(), set(self._checks)
-        self._forget(config, by_pool)
+        self._forget(config, grouped)
         self._checksums = {pool.name: _checksum(pool) for pool in config.pools}
         self._kept_sessions.configure(config)
         yield
         taken = 0
         for pool in config.pools:
-            self._configure_pool(pool, by_pool[pool.name], now, starting=starting)
+            self._configure_pool(pool, grouped[pool.name], now, starting=starting)
             taken += len(pool.backends)
             if taken >= BACKENDS_PER_SLICE:
                 taken = 0
@@ -155,13 +153,35 @@ class Standings:
             self._settle_trial(slot)
         self._send()
 
-    def _forget(self, config: Config, by_pool: Mapping[str, Sequence[ResolvedBackend]]) -> None:
+    def update_pools(self, pools: Sequence[Pool], backends: Iterable[ResolvedBackend]) -> Iterator[None]:
+        """Like `configure_in_slices`, for pools in which only the backends change. O(their backends)."""
+        grouped, taken = by_pool(pools, backends), 0
+        for pool in pools:
+            if taken >= BACKENDS_PER_SLICE:
+                taken = 0
+                self._send()
+                yield
+            taken += len(pool.backends)
+            standings = self._pools[pool.name]
+            names, slots, trials = set(standings.names), set(standings.slots), set(standings.trials)
+            self._configure_pool(pool, grouped[pool.name], self._now(), starting=False)
+            for name in names.difference(standings.names):
+                self._forget_backend_metrics(pool.name, name)
+            for name in standings.names:
+                self._set_up(standings, name)
+            for slot in slots.symmetric_difference(standings.slots):
+                self._records.forget(slot)
+            for slot in trials.union(standings.trials):
+                self._settle_trial(slot)
+        self._send()
+
+    def _forget(self, config: Config, grouped: Mapping[str, Sequence[ResolvedBackend]]) -> None:
         """Forget the removed pools, and give the renamed pools their new names."""
         self._gauges.clear()  # `configure_in_slices` adds the gauges again when it has configured all pools
         self._forget_metrics(config)
         places = self._places
-        names = {places[one.slot].pool: name for name, each in by_pool.items() for one in each if one.slot in places}
-        free = by_pool.keys() - names.values()
+        names = {places[one.slot].pool: name for name, each in grouped.items() for one in each if one.slot in places}
+        free = grouped.keys() - names.values()
         for name, standings in self._pools.items():
             if standings not in names and name in free:  # all its backends are new
                 names[standings] = name
@@ -402,6 +422,9 @@ class Standings:
         place = self._places.get(slot)
         return None if place is None else place.pool.standing(slot)
 
+    def has(self, pool: str, name: str) -> bool:
+        return pool in self._pools and name in self._pools[pool].names
+
     def serves(self, slot: int) -> bool:
         """Whether `slot` has a backend that is not drained and has a weight above 0."""
         place = self._places.get(slot)
@@ -426,11 +449,11 @@ class Standings:
         """Return the weight in use, which is 0 during a drain. Raises UnknownBackendError."""
         return self._pool_with(pool, name).wanted(name).in_use
 
-    def changed_live(self) -> list[tuple[str, str]]:
-        """Return pool and name of each backend that is drained or has a live weight. O(backends)."""
+    def changed_live(self, pools: Iterable[str] | None = None) -> list[tuple[str, str]]:
+        """Return pool and name of each backend that is drained or has a live weight, in `pools` or in all."""
         return [
             (pool.name, name)
-            for pool in self._pools.values()
+            for pool in (self._pools.values() if pools is None else [self._pools[name] for name in pools])
             for name in pool.names
             if (wanted := pool.wanted(name)).drained or wanted.weight != wanted.entry.weight
         ]
@@ -499,7 +522,8 @@ class Standings:
                 self._settle_trial(event.slot)
                 self._count_event(place, event)
                 other_role = pool.role is not None and event.kind is EventKind.BECAME_UNHEALTHY
-                expected = other_role or not pool.wanted(place.name).in_use
+                wanted = pool.wanted(place.name)
+                expected = other_role or not wanted.in_use or wanted.entry.terminating
                 self._records.happened(event.slot, event, self._now(), expected=expected)
                 _log_backend(place, event)
 
@@ -535,7 +559,9 @@ class Standings:
     def _set_gauges(self) -> None:
         """Set some of the gauges that are still missing after a new configuration."""
         for _ in range(min(len(self._gauges), GAUGES_PER_TICK)):
-            self._set_up(*self._gauges.popleft())
+            pool, name = self._gauges.popleft()
+            if name in pool.names:
+                self._set_up(pool, name)
 
     def _forget_metrics(self, config: Config) -> None:
         """Remove the metrics of pools and backends that are not in `config`."""
@@ -546,10 +572,13 @@ class Standings:
                 self._counted.remove(metrics.POOL_HAS_ROLE, (pool,))
             for name in standings.names:
                 if name not in kept.get(pool, ()):
-                    for family in (metrics.BACKEND_UP, metrics.BACKEND_EJECTIONS, metrics.EJECTIONS_DETECTED):
-                        self._counted.remove(family, (pool, name))
-                    for result in ("passed", "failed"):
-                        self._counted.remove(metrics.HEALTH_CHECKS, (pool, name, result))
+                    self._forget_backend_metrics(pool, name)
+
+    def _forget_backend_metrics(self, pool: str, name: str) -> None:
+        for family in (metrics.BACKEND_UP, metrics.BACKEND_EJECTIONS, metrics.EJECTIONS_DETECTED):
+            self._counted.remove(family, (pool, name))
+        for result in ("passed", "failed"):
+            self._counted.remove(metrics.HEALTH_CHECKS, (pool, name, result))
 
 
 def _checksum(pool: Pool) -> int:

@@ -65,6 +65,11 @@ class KnownProvider:
         self.is_in_use, self._has_oidc, self._leeway, self._discovery_due = True, has_oidc, leeway, 0.0
         self.fetch_soon()
 
+    def update_pool(self, part: Prepare) -> None:
+        if self.http.configure(part) and self.is_in_use:
+            self._reconfigured.set()
+            self.fetch_soon()
+
     def retire(self) -> None:
         """From now on, fetch only when a worker asks."""
         self.is_in_use = False

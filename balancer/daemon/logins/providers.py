@@ -66,6 +66,13 @@ class Providers:
         self._retire(now)
         self._save()
 
+    def update_pools(self, part: Prepare) -> None:
+        """The pools of `part` have other backends."""
+        pools = {pool.name for pool in part.config.pools}
+        for provider, known in self._known.items():
+            if provider.pool in pools:
+                known.update_pool(part)
+
     def _add(self, provider: Provider) -> KnownProvider:
         known = self._known[provider] = KnownProvider(provider, ProviderHttp(provider, self._standing), self._fetched)
         if provider.keys_file is None:  # the others can only have a problem with their clock

@@ -67,6 +67,9 @@ class GroupsInUse:
         before, self._used[server] = self._used.get(server), name
         return before != name
 
+    def forget(self, server: Server) -> None:
+        self._used.pop(server, None)
+
     def keep(self, servers: Iterable[Server]) -> None:
         for gone in self._used.keys() - frozenset(servers):
             del self._used[gone]

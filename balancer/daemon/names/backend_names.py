@@ -1,7 +1,7 @@
 """The known addresses of backends' host names, for the present configuration and for the next one.
 
-Invariant: the addresses of a name change only if `known_name.after` accepts a DNS answer. `version` grows with each
-change, so that other modules can notice that their copies of the addresses are out of date.
+Invariant: the addresses of a name change only if `known_name.after` accepts a DNS answer. Each change puts the pools
+that use the name into `outdated`, until they use the new addresses.
 """
 
 import asyncio
@@ -51,31 +51,33 @@ class BackendNames:
         self._this_machine = socket.gethostname()
         self._saved = saved
         self._known = {} if saved is None else {name: KnownName(means) for name, means in saved.load().items()}
-        # The names of the present configuration. At the start, these are the names that the last daemon saved.
-        self._in_use = frozenset(self._known)
+        self._names_of: dict[str, Collection[str]] = {}  # the names in use, by pool
+        # For each name in use: its pools, each with a flag for SRV records. The DNS servers that the configuration
+        # lists are asked for SRV names, and for the servers in their records.
+        self._pools_of: dict[str, dict[str, bool]] = {}
+        self._unused: set[str] = set()  # looked up for a configuration that is not in use
+        self._changed_at: dict[str, int] = {}  # the `version` of each name's last change
+        self._touched: dict[str, None] = {}
         self._groups = GroupsInUse()
         # The names that the log has already reported as having no address.
-        self._without_address: frozenset[str] = frozenset()
+        self._without_address: set[str] = set()
         # For each backend with too many addresses for the shared memory: how many were left out. The log has already
         # reported these numbers.
         self._left_out: Mapping[Place, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self.settings = Dns()
         """The DNS settings of the present configuration."""
-        # The SRV names, and the servers in their records. For these names, we ask the DNS servers that the
-        # configuration lists.
-        self._of_services: frozenset[str] = frozenset()
+        self._servers_of: dict[str, set[Server]] = {}  # the keys of `servers`, by pool
         self.servers: dict[Server, list[Place]] = {}
         """Maps each server in use that has several groups of addresses to its backends."""
-        self.uses = 0
-        """The number of times that a new configuration came into use."""
         self._records_changed = 0  # the number of changes of SRV records
         self._expanded_at = 0  # the value of `_records_changed` when a configuration was last expanded
         self.version = 0
         """The number of changes of addresses so far."""
-        self.version_in_use = 0
+        self.outdated: set[str] = set()
+        """The pools that do not use the present addresses of their names."""
         self.news = asyncio.Event()
-        """Set when one of the counters above changes. `NameRefresh` then checks the names again."""
+        """Set when addresses or the names in use change. `NameRefresh` then checks the names again."""
 
     # ---- for a new configuration
 
@@ -89,7 +91,7 @@ class BackendNames:
         into use.
         """
         if keep:
-            self._known = {name: known for name, known in self._known.items() if name in self._in_use}
+            self._drop_unused(self._unused)
         names = {backend.looked_up for pool in config.pools for backend in pool.backends if backend.service}
         if not names:
             return config
@@ -108,13 +110,17 @@ class BackendNames:
         """Return all addresses for `config` within about `timeout` seconds. `again` and `keep` are as for `expand`."""
         hosts: dict[str, Sequence[str]] = {}
         services: dict[str, str] = {}
+        pools: dict[str, dict[str, bool]] = {}
         for pool in config.pools:
             for backend in pool.backends:
                 if is_name(backend):
                     hosts[backend.host] = config.dns.servers if backend.service else ()
+                    pools.setdefault(pool.name, {}).setdefault(backend.host, False)
+                    pools[pool.name][backend.host] |= bool(backend.service)
                 if backend.service:
                     known_service = self._known.get(SERVICE + backend.service, KnownName())
                     services[SERVICE + backend.service] = "" if backend.host else known_service.error
+                    pools.setdefault(pool.name, {})[SERVICE + backend.service] = True
         known = await self._look_up_all(hosts, again=again, keep=keep, timeout=timeout)
         groups = {host: group(host, known[host].means, self._this_machine) for host in hosts}
         if any(len(found) > 1 for found in groups.values()):
@@ -128,29 +134,68 @@ class BackendNames:
             if number % PER_TURN == 0:
                 await asyncio.sleep(0)
         errors = {host: "" if known[host].means else known[host].error for host in hosts}
-        return Resolution(addresses, services | errors, version)
+        return Resolution(addresses, services | errors, version, pools=pools)
 
     def use(self, config: Config, resolution: Resolution) -> None:
-        """Record that `config` is in use, with the addresses in `resolution`.
-
-        This costs O(backends) if names have several groups of addresses.
-        """
+        """Record that `config` is in use, with the addresses in `resolution`. O(backends)."""
         self.settings = config.dns
-        self._in_use = frozenset(resolution.names)
-        self._known = {name: known for name, known in self._known.items() if name in self._in_use}
-        own = {backend.host for pool in config.pools for backend in pool.backends if backend.service}
-        self._of_services = frozenset(own.union(name for name in self._in_use if name.startswith(SERVICE)))
-        several = (host for host, known in self._known.items() if len(known.means) > 1 and not host.startswith(SERVICE))
-        groups = {host: self.groups(host) for host in several}
-        self.servers = _servers(config, groups) if any(len(found) > 1 for found in groups.values()) else {}
+        self._replace(set(self._names_of), config, resolution)
+        self._drop_unused(self._known)
         self._groups.keep(self.servers)
-        self.version_in_use = resolution.version
-        self.uses += 1
+
+    def update_pools(self, part: Config, resolution: Resolution) -> None:
+        """Like `use`, but the other pools stay as they are."""
+        self._replace({pool.name for pool in part.pools}, part, resolution)
+
+    def _replace(self, pools: set[str], config: Config, resolution: Resolution) -> None:
+        former = [(pool, name) for pool in pools for name in self._names_of.pop(pool, ())]
+        for pool, name in former:
+            del self._pools_of[name][pool]
+        self.outdated -= pools
+        for pool, names in resolution.pools.items():
+            self._names_of[pool] = names
+            for name, of_service in names.items():
+                self._pools_of.setdefault(name, {})[pool] = of_service
+                self._touched[name] = None
+                if self._changed_at.get(name, 0) > resolution.version:
+                    self.outdated.add(pool)
+        self._drop_unused(name for _, name in former)
+        self._replace_servers(pools, config, resolution.names)
         self._log_without_address(config, resolution.names)
         for (pool, backend), count in resolution.left_out.items() - self._left_out.items():
             log.warning(events.ADDRESSES_LEFT_OUT, pool=pool, backend=backend, count=count)
-        self._left_out = resolution.left_out
+        others = {place: count for place, count in self._left_out.items() if place[0] not in pools}
+        self._left_out = {**others, **resolution.left_out}
         self.news.set()
+
+    def _replace_servers(self, pools: set[str], config: Config, names: Iterable[str]) -> None:
+        former = {server for pool in pools for server in self._servers_of.pop(pool, ())}
+        for server in former:
+            self.servers[server] = [place for place in self.servers[server] if place[0] not in pools]
+        hosts = (name for name in names if name in self._known and not name.startswith(SERVICE))
+        groups = {host: self.groups(host) for host in hosts if len(self._known[host].means) > 1}
+        for server, places in _servers(config, groups).items() if groups else ():
+            self.servers.setdefault(server, []).extend(places)
+            for pool, _ in places:
+                self._servers_of.setdefault(pool, set()).add(server)
+        for server in former:
+            if not self.servers[server]:
+                del self.servers[server]
+                self._groups.forget(server)
+
+    def _drop_unused(self, names: Iterable[str]) -> None:
+        for name in list(names):
+            self._unused.discard(name)
+            if not self._pools_of.get(name):
+                for by_name in (self._known, self._pools_of, self._changed_at):
+                    by_name.pop(name, None)
+                self._without_address.discard(name)
+                self._touched[name] = None
+
+    def take_touched(self) -> Collection[str]:
+        """Return the names that have come into use again, or have left it, since the last call."""
+        touched, self._touched = self._touched, {}
+        return touched
 
     @property
     def is_complete(self) -> bool:
@@ -203,11 +248,9 @@ class BackendNames:
 
     def forget(self) -> None:
         """Stop all lookups, because no configuration is in use any more."""
-        self._known = {}
-        self._in_use = frozenset()
-        self.servers = {}
-        self.version_in_use = self.version
-        self.uses += 1
+        self._names_of, self._pools_of, self._servers_of, self.servers = {}, {}, {}, {}
+        self._drop_unused(self._known)
+        self.outdated.clear()
         self.news.set()
 
     # ---- while names are in use
@@ -222,7 +265,9 @@ class BackendNames:
         Returns the names that were looked up. After a slow lookup, the remaining names are skipped.
         """
         servers = self.settings.servers
-        answers = await self._ask({name: servers if name in self._of_services else () for name in names})
+        answers = await self._ask(
+            {name: servers if any(self._pools_of.get(name, {}).values()) else () for name in names}
+        )
         for name, answer in answers.items():
             self.answered(name, answer)
         return answers.keys()
@@ -263,7 +308,7 @@ class BackendNames:
         found = await asyncio.gather(*(self._first_accepting(groups[server[0]], server[1]) for server in wanted))
         for server, name in zip(wanted, found, strict=True):
             if name is not None and self._groups.accepted(server, name):
-                self._changed()
+                self._changed(server[0])
 
     def _after(self, name: str, answer: Answer, now: float) -> KnownName:
         return after(self._known.get(name, KnownName()), answer, now, grace=self.settings.grace, family=family)
@@ -271,12 +316,17 @@ class BackendNames:
     def _set(self, name: str, known: KnownName) -> None:
         before = self._known.get(name)
         self._known[name] = known
+        if before is None:
+            self._unused.add(name)
         if before is None or before.means != known.means:
             self._records_changed += name.startswith(SERVICE)
-            self._changed()
+            self._changed(name)
 
-    def _changed(self) -> None:
+    def _changed(self, name: str) -> None:
         self.version += 1
+        if name in self._known:
+            self._changed_at[name] = self.version
+        self.outdated.update(self._pools_of.get(name, ()))
         self.news.set()
 
     def _log_without_address(self, config: Config, names: Mapping[str, str]) -> None:
@@ -288,7 +338,8 @@ class BackendNames:
                 if backend.looked_up in new:
                     about = log.bind(pool=pool.name, backend=backend.name, host=backend.looked_up)
                     about.warning(events.NAME_FAILED, error=names[backend.looked_up])
-        self._without_address = without
+        self._without_address.difference_update(names)
+        self._without_address |= without
 
 
 def _servers(config: Config, groups: Mapping[str, Groups]) -> dict[Server, list[Place]]:

@@ -5,7 +5,7 @@ for all addresses that it has in one pool. One failing address is not enough: it
 lookup could remove it together with its sessions.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from balancer.config.model import SERVICE, Config, ResolvedBackend
 from balancer.daemon.workers.backend_slots import is_name
@@ -30,36 +30,48 @@ class DeadNames:
 
     def __init__(self, serves: Callable[[int], bool]) -> None:
         self._serves = serves
-        self._backends: dict[int, ResolvedBackend] = {}
-        self._uses: dict[tuple[object, ...], _Use] = {}
+        self._backends: dict[str, list[ResolvedBackend]] = {}  # by pool
+        self._uses: dict[str, dict[object, _Use]] = {}  # by pool
         self._of_slot: dict[int, list[_Use]] = {}
-        self._of_name: dict[str, list[_Use]] = {}
+        self._of_name: dict[str, set[_Use]] = {}
         self._failed_at: dict[int, float] = {}  # by slot, for unreachable addresses
 
     def configure(self, config: Config, backends: Iterable[ResolvedBackend]) -> None:
         """An address that keeps its slot keeps its state. O(backends)."""
-        entries = {(pool.name, each.name): each for pool in config.pools for each in pool.backends if is_name(each)}
-        before, self._backends = self._backends, {one.slot: one for one in backends if (one.pool, one.name) in entries}
-        self._failed_at = {
-            slot: at
-            for slot, at in self._failed_at.items()
-            if slot in self._backends and self._backends[slot].address == before[slot].address
-        }
-        former, self._uses, self._of_slot, self._of_name = self._uses, {}, {}, {}
-        for slot, backend in self._backends.items():
-            entry = entries[backend.pool, backend.name]
-            self._add(slot, entry.host, (backend.pool, entry.name))
-            if entry.service:  # backups that work do not show that the other records are valid
-                self._add(slot, SERVICE + entry.service, (backend.pool, entry.service, entry.backup))
-        for key, use in self._uses.items():
-            if key in former and former[key].dead_since is not None and self._is_dead(use):
-                use.dead_since = former[key].dead_since
+        self._replace(list(self._backends), config, backends)
 
-    def _add(self, slot: int, name: str, key: tuple[object, ...]) -> None:
-        use = self._uses.get(key)
+    def update_pools(self, part: Config, backends: Iterable[ResolvedBackend]) -> None:
+        """Like `configure`, but the other pools stay as they are."""
+        self._replace([pool.name for pool in part.pools], part, backends)
+
+    def _replace(self, pools: Sequence[str], config: Config, backends: Iterable[ResolvedBackend]) -> None:
+        entries = {(pool.name, each.name): each for pool in config.pools for each in pool.backends if is_name(each)}
+        named = {one.slot: one for one in backends if (one.pool, one.name) in entries}
+        for one in (one for pool in pools for one in self._backends.pop(pool, ())):
+            self._of_slot.pop(one.slot, None)
+            if one.slot not in named or named[one.slot].address != one.address:
+                self._failed_at.pop(one.slot, None)
+        former = [(pool, key, use) for pool in pools for key, use in self._uses.pop(pool, {}).items()]
+        for backend in named.values():
+            self._backends.setdefault(backend.pool, []).append(backend)
+            entry = entries[backend.pool, backend.name]
+            self._add(backend, entry.host, entry.name)
+            if entry.service:  # backups that work do not show that the other records are valid
+                self._add(backend, SERVICE + entry.service, (entry.service, entry.backup))
+        for pool, key, was in former:
+            self._of_name[was.name].remove(was)
+            if not self._of_name[was.name]:
+                del self._of_name[was.name]
+            use = self._uses.get(pool, {}).get(key)
+            if use is not None and was.dead_since is not None and self._is_dead(use):
+                use.dead_since = was.dead_since
+
+    def _add(self, backend: ResolvedBackend, name: str, key: object) -> None:
+        slot, uses = backend.slot, self._uses.setdefault(backend.pool, {})
+        use = uses.get(key)
         if use is None:
-            use = self._uses[key] = _Use(name)
-            self._of_name.setdefault(name, []).append(use)
+            use = uses[key] = _Use(name)
+            self._of_name.setdefault(name, set()).add(use)
         self._of_slot.setdefault(slot, []).append(use)
         if slot not in self._failed_at:
             use.reachable.add(slot)

@@ -5,7 +5,7 @@ lookups of other names. This matters because a DNS server that does not answer o
 """
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from heapq import heappop, heappush
 from typing import NamedTuple
 
@@ -62,9 +62,8 @@ class LookUpSchedule:
         self._failing_first = True  # alternates, so that neither kind starves
         self._phase = 0.0
 
-    def keep(self, names: Iterable[str]) -> None:
-        for gone in self._names.keys() - frozenset(names):
-            del self._names[gone]
+    def forget(self, name: str) -> None:
+        self._names.pop(name, None)
 
     def plan(self, name: str, now: float, pause: float | None, *, failing: bool) -> None:
         """Look up `name` every `pause` seconds, or never if `pause` is None.

@@ -5,15 +5,14 @@
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
-from balancer.admin.changes import ReloadResult
 from balancer.clock import monotonic
 from balancer.daemon.names.address_groups import Server
 from balancer.daemon.names.backend_names import TRIES_MAX, BackendNames
 from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.known_name import KnownName, pause
 from balancer.daemon.names.look_up_schedule import Batch, LookUpSchedule
+from balancer.daemon.reloading.found_backends import AGAIN_FIRST, AGAIN_MAX, REST, REST_MAX, UpdatePools
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -25,31 +24,21 @@ TRY_EVERY = 1.0
 """The groups of a server's addresses are tested at this interval in seconds, until one group accepts a connection."""
 LOOK_AT = 10
 """Each round checks only one in this many of the servers that have already chosen their group of addresses."""
-# The pause after a change is REST times as long as the change took, but at most REST_MAX seconds. So changes take only
-# a third of the time, even if addresses change all the time.
-REST = 2.0
-REST_MAX = 5.0
 ROOM_AGAIN = 10.0  # if there was no room for some addresses, the daemon tries to add them again after this many seconds
-# A refused change is tried again after a pause. These are the first and the longest pause in seconds. If a worker has
-# died, it is replaced during the pause.
-AGAIN_FIRST, AGAIN_MAX = 0.2, 5.0
 
 
 class NameRefresh:
-    """Looks up the names and applies changes. `reapply()` makes the workers use the present addresses in `names`.
+    """Looks up the names and applies changes. `update` makes the workers use the present addresses in `names`.
 
     `counted` has the metrics of the backends.
     """
 
-    def __init__(
-        self, names: BackendNames, dead: DeadNames, counted: Aggregate, reapply: Callable[[], Awaitable[ReloadResult]]
-    ) -> None:
+    def __init__(self, names: BackendNames, dead: DeadNames, counted: Aggregate, update: UpdatePools) -> None:
         self._names = names
         self._dead = dead
         self._counted = counted
-        self._reapply = reapply
+        self._update = update
         self._schedule = LookUpSchedule()
-        self._followed = 0  # the value of `BackendNames.uses` when the schedule was last adapted to a configuration
         self._changed = asyncio.Event()
         self._failing: set[str] = set()  # the names that still have addresses, although their last lookup failed
         self._connects_failed: dict[Server, float] = {}  # the number of failed connections at the last check
@@ -86,20 +75,15 @@ class NameRefresh:
     # ---- lookups
 
     def _follow(self) -> None:
-        """Plan the lookups of the names in a new configuration. If addresses have changed, start to apply them.
-
-        O(names) after a new configuration, and otherwise O(1).
-        """
-        names = self._names
-        if self._followed != names.uses:
-            self._followed = names.uses
-            known = names.known()
-            self._schedule.keep(known)
-            self._failing &= known.keys()
-            now = monotonic()
-            for name, each in known.items():
-                self._plan(name, each, now)
-        if names.version != names.version_in_use:
+        """Plan the lookups of the names in a new configuration. If addresses have changed, start to apply them."""
+        known, now = self._names.known(), monotonic()
+        for name in self._names.take_touched():
+            if name in known:
+                self._plan(name, known[name], now)
+            else:
+                self._schedule.forget(name)
+                self._failing.discard(name)
+        if self._names.outdated:
             self._changed.set()
 
     async def _look_up(self, batch: Batch) -> None:
@@ -142,10 +126,10 @@ class NameRefresh:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            if self._names.version == self._names.version_in_use:
+            if not self._names.outdated:
                 continue  # a reload has already applied the change
             began = monotonic()
-            if (await self._reapply()).ok:
+            if (await self._update(set(self._names.outdated))).ok:
                 again = AGAIN_FIRST
                 rest = min(REST * (monotonic() - began), REST_MAX)
                 await asyncio.sleep(rest if self._names.is_complete else ROOM_AGAIN)

@@ -34,20 +34,26 @@ class NotUsableError(BalancerError):
 
 
 class Target(msgspec.Struct, frozen=True):
-    """The configuration to use, with the addresses of its backends."""
+    """The configuration to use, or a part of it, with the addresses of its backends."""
 
     as_read: Config
     """The configuration of the file."""
-    file: Config
-    """`as_read` with the routes of containers. Each `srv:NAME` is replaced by the servers in its SRV record."""
+    extended: Config
+    """`as_read` with the routes and pools of containers."""
     live: LivePlan
     """The plan for the live settings: which of them stay in effect, and which end."""
     config: Config
-    """The configuration to use: `file` plus the registered backends and the backends that operators added. If the
+    """The configuration to use: `extended` plus the backends of SRV records, sources and operators. If the
     shared memory has no room for all of these added backends, some are left out.
     """
     resolution: Resolution
     """The addresses of the backends in `config`. This is empty if no names were looked up for the plan."""
+
+    @property
+    def incomplete(self) -> set[str]:
+        """The pools in which backends are left out."""
+        pairs = zip(self.live.config.pools, self.config.pools, strict=True)
+        return {used.name for wanted, used in pairs if len(used.backends) < len(wanted.backends)}
 
 
 class ReloadPlan(msgspec.Struct, frozen=True):
@@ -116,6 +122,11 @@ def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Re
         is_sticky = any(pool.sticky is not None for pool in config.pools)
         files.append(f"{'sticky sessions' if is_sticky else 'logins'} have another secret")
     return (*found.changes, *files, *_other_addresses(old, config, target.resolution))
+
+
+def pool_changes_in_words(old: Prepare, target: Target) -> list[str]:
+    """Like `changes_in_words`, for two parts that differ only in backends."""
+    return [*difference(old.config, target.config).changes, *_other_addresses(old, target.config, target.resolution)]
 
 
 def _other_files(old: Prepare, config: Config, files: dict[str, bytes]) -> Iterator[str]:

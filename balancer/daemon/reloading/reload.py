@@ -3,21 +3,21 @@ it.
 
 This module makes every change of the configuration. The cause may be a signal, a changed file, a command, new addresses
 of a host name, a newly registered backend, or a replaced certificate. docs/internals/life-of-a-reload.md follows one
-reload through the code.
+reload through the code. A change of backends takes only their pools through these steps (see `pool_table`).
 
 Invariant: there is only one change at a time. A change that fails before the first Commit leaves everything as it was.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from enum import Enum
 
 import msgspec
 
-from balancer.admin.changes import ReloadResult
+from balancer.admin.changes import ReloadResult, UnknownBackendError
 from balancer.clock import monotonic
-from balancer.config.model import Config
+from balancer.config.model import Config, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
@@ -28,13 +28,22 @@ from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Inclu
 from balancer.daemon.names.backend_names import TIMEOUT, BackendNames
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.process_setup import Settling
-from balancer.daemon.reloading.plan import NotUsableError, ReloadPlan, Target, changes_in_words, renames_of
-from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit
+from balancer.daemon.reloading.generation import Generation
+from balancer.daemon.reloading.plan import (
+    NotUsableError,
+    ReloadPlan,
+    Target,
+    changes_in_words,
+    pool_changes_in_words,
+    renames_of,
+)
+from balancer.daemon.reloading.pool_table import PoolTable
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
-from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.workers.messages import Prepare, PreparePools
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots
 from balancer.daemon.workers.worker_slots import Workers
@@ -72,7 +81,8 @@ class Reloader:
     """Changes the generation in use. Call `start` before all other methods.
 
     `configure` gives a final generation to the rest of the daemon, and yields to let other tasks run. `on_result` gets
-    the result of each reload of the file, except dry runs. `prepare` finds the backends of a file's new pools.
+    the result of each reload of the file, except dry runs. `configure_pools` is like `configure`, and gets the old and
+    the new part. `prepare` finds the backends of a file's new pools.
     """
 
     def __init__(
@@ -91,6 +101,7 @@ class Reloader:
         included: Included,
         prepare: Callable[[Config], Awaitable[None]],
         configure: Callable[[Prepare], Iterator[None]],
+        configure_pools: Callable[[Prepare, Prepare], Iterator[None]],
         on_result: Callable[[ReloadResult], None],
     ) -> None:
         self._loader = loader
@@ -105,11 +116,15 @@ class Reloader:
         self._containers = containers
         self._prepare = prepare
         self._configure = configure
+        self._configure_pools = configure_pools
         self._on_result = on_result
         self._session_secret = session_secret
         self._included = included  # as the configuration in use has found them
-        self._generation: Prepare | None = None
-        self._target: Target | None = None  # the target of the last applied plan
+        self._generation: Generation | None = None
+        # These three have the values of the last `Target`.
+        self._as_read = Config(listeners=(), routes=(), pools=())
+        self._extended = PoolTable(self._as_read)
+        self._incomplete: set[str] = set()
         self._one_at_a_time = asyncio.Lock()
         self._settling = Settling()
         # The reloads that were requested but have not begun. The keys are the arguments of `_reload`.
@@ -120,16 +135,17 @@ class Reloader:
         """Whether the last change was refused only because a worker died or did not answer."""
 
     @property
-    def generation(self) -> Prepare:
-        """The generation in use, as a message for new workers."""
+    def in_use(self) -> Generation:
         assert self._generation is not None, "start comes first"
         return self._generation
 
     @property
-    def file(self) -> Config:
-        """The configuration of the file when it was last applied. SRV records are replaced by their servers."""
-        assert self._target is not None, "start comes first"
-        return self._target.file
+    def generation(self) -> Prepare:
+        """The generation in use, as a message for new workers."""
+        return self.in_use.whole
+
+    def pool(self, name: str) -> Pool | None:
+        return self.in_use.table.pools.get(name)
 
     async def start(self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
         """Make the first generation for the workers to prepare. Raises SlotsExhaustedError and NotUsableError."""
@@ -140,8 +156,8 @@ class Reloader:
         await self._health.make_ready(target.config, tls_files)
         backends, columns = self._slots.take(1, target.config, target.resolution)
         rows = self._workers.rows(worker_slots)
-        self._generation = Prepare(1, target.config, backends, tls_files, columns, rows)
-        for _ in self._configure(self._generation):
+        self._generation = Generation(Prepare(1, target.config, backends, tls_files, columns, rows))
+        for _ in self._configure(self.generation):
             pass
         self._live.use(target.live)
         self._use(target)
@@ -191,28 +207,49 @@ class Reloader:
                 plan = await self._plan(answer, names, discard=discard, keep=False)
             except NotUsableError as error:
                 return self._refuse(error.problems, quiet=True)
-            return ReloadResult(True, self.generation.generation, plan.words, list(plan.warnings))
+            return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
 
-    async def reapply(self, replaced: Mapping[str, bytes] | None = None, *, edit: Edit | None = None) -> ReloadResult:
+    async def reapply(self, replaced: Mapping[str, bytes] | None = None) -> ReloadResult:
         """Apply the configuration again, after something outside the configuration file has changed. This does not
         count as a reload.
 
         This method does not read the configuration file or the TLS files, and does not repeat DNS lookups. `replaced`
-        has new contents of TLS files, by path. `edit` changes the live settings as an operator asked. Exceptions of
-        `edit` are passed on to the caller.
+        has new contents of TLS files, by path.
         """
         async with self._one_at_a_time:
             if self._closed:
                 return self._refuse([STOPPING], quiet=True)
-            assert self._target is not None, "start comes first"
             files = {path: (replaced or {}).get(path, content) for path, content in self.generation.files.items()}
-            return await self._change(GoodConfig(self._target.as_read, (), files), edit=edit, reread=False)
+            return await self._change(GoodConfig(self._as_read, (), files), reread=False)
+
+    async def update_pools(self, names: Collection[str], *, edit: Edit | None = None) -> ReloadResult:
+        """Like `reapply`, if only the backends of these pools may have changed. O(their backends).
+
+        `edit` changes their live settings as an operator asked. Its exceptions are passed on to the caller. With
+        `edit`, an unknown pool raises UnknownBackendError.
+        """
+        async with self._one_at_a_time:
+            if self._closed:
+                return self._refuse([STOPPING], quiet=True)
+            pools = self._extended.pools
+            if edit is not None and (unknown := [name for name in names if name not in pools]):
+                raise UnknownBackendError(unknown[0], None, pools)
+            return await self._change_pools([pools[name] for name in sorted(names) if name in pools], edit)
+
+    async def update_containers(self) -> ReloadResult:
+        """Apply the present containers. If their routes and settings stay, only their pools change."""
+        async with self._one_at_a_time:
+            if self._closed:
+                return self._refuse([STOPPING], quiet=True)
+            await self._containers.prepare(self._as_read)
+            pools = self._extended.with_other_backends(self._containers.extend(self._as_read))
+            if pools is not None:
+                return await self._change_pools(pools)
+            return await self._change(GoodConfig(self._as_read, (), self.generation.files), reread=False)
 
     async def follow_containers(self, reapply: Callable[[], Awaitable[ReloadResult]], is_sole: asyncio.Event) -> None:
         """Call `reapply` after each change of a container, but only when `is_sole` is set."""
-        assert self._target is not None, "start comes first"
-        target = self._target
-        await self._containers.run(lambda: (self._target or target).as_read, reapply, is_sole)
+        await self._containers.run(lambda: self._as_read, reapply, is_sole)
 
     def close(self) -> None:
         """Cancel the running reloads, and refuse later changes. Call this when the daemon stops."""
@@ -224,38 +261,32 @@ class Reloader:
 
     # ---- the plan
 
-    async def _target_of(
-        self,
-        file: Config,
-        look_up: LookUp,
-        *,
-        discard: bool = False,
-        edit: Edit | None = None,
-        keep: bool = True,
-    ) -> Target:
+    async def _target_of(self, file: Config, look_up: LookUp, *, discard: bool = False, keep: bool = True) -> Target:
         """Decide which configuration to use, and look up its names. With `keep`, remember the answers."""
         await self._containers.prepare(file)
         extended = self._containers.extend(file)
         if look_up is LookUp.NONE:
             expanded = self._names.expanded(extended)
-            live = self._live.plan(expanded, discard=discard, edit=edit)
-            return Target(file, expanded, live, await self._certificates.expand(live.config), Resolution({}))
+            live = self._live.plan(expanded, discard=discard)
+            return Target(file, extended, live, await self._certificates.expand(live.config), Resolution({}))
         again = look_up is LookUp.ALL
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self._names.expand(extended, again=again, keep=keep, timeout=timeout)
-        live = self._live.plan(expanded, discard=discard, edit=edit, finds_renames=look_up.finds_renames)
+        live = self._live.plan(expanded, discard=discard, finds_renames=look_up.finds_renames)
         resolution = await self._names.resolve(live.config, again=again, keep=keep, timeout=timeout)
         # Let other tasks run here. With a large configuration, each of these steps takes tens of milliseconds.
         await asyncio.sleep(0)
-        optional = live.registered | _of_services(live.config) | _of_containers(live.config)
-        config, resolution = self._slots.fitting(live.config, resolution, optional)
-        return Target(file, expanded, live, await self._certificates.expand(config), resolution)
+        config, resolution = self._slots.fitting(live.config, resolution, _optional(live))
+        return Target(file, extended, live, await self._certificates.expand(config), resolution)
 
-    async def _plan(
-        self, file: GoodConfig, look_up: LookUp, *, discard: bool = False, edit: Edit | None = None, keep: bool = True
-    ) -> ReloadPlan:
+    async def _target_of_pools(self, part: Config, edit: Edit | None) -> Target:
+        live = self._live.plan_pools(await self._names.expand(part, again=False, timeout=NEW_NAME_TIMEOUT), edit)
+        resolution = await self._names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
+        return Target(self._as_read, part, live, *self._slots.fitting(live.config, resolution, _optional(live)))
+
+    async def _plan(self, file: GoodConfig, look_up: LookUp, *, discard: bool = False, keep: bool = True) -> ReloadPlan:
         """Return everything that changes if `file` is applied, but change nothing. Raises NotUsableError."""
-        target = await self._target_of(file.config, look_up, discard=discard, edit=edit, keep=keep)
+        target = await self._target_of(file.config, look_up, discard=discard, keep=keep)
         files = file.files | self._certificates.files(target.config)
         if keep:  # only a dry run has `keep=False`, and a dry run must not create a secret
             files |= self._session_secret.files(target.config)
@@ -272,15 +303,13 @@ class Reloader:
 
     # ---- applying the plan
 
-    async def _change(
-        self, file: GoodConfig, *, discard: bool = False, edit: Edit | None = None, reread: bool = True
-    ) -> ReloadResult:
+    async def _change(self, file: GoodConfig, *, discard: bool = False, reread: bool = True) -> ReloadResult:
         """Plan and apply a change. It counts as a reload if the file was read for it (`reread`)."""
         began = monotonic()
         self.worth_another_try = False
         self._settling.begin()
         try:
-            plan = await self._plan(file, LookUp.ALL if reread else LookUp.NEW, discard=discard, edit=edit)
+            plan = await self._plan(file, LookUp.ALL if reread else LookUp.NEW, discard=discard)
             if plan.changes:
                 await self._apply(plan)
             else:
@@ -289,17 +318,12 @@ class Reloader:
             self.worth_another_try = error.passing
             return self._refuse(error.problems, reread=reread)
         if plan.words:
-            log.info(
-                events.RELOADED,
-                generation=self.generation.generation,
-                changes=_shortened(plan.words),
-                duration_ms=round((monotonic() - began) * 1000),
-            )
+            self._log_change(plan.words, began)
         elif reread:
-            log.info(events.RELOAD_UNNEEDED, generation=self.generation.generation)
+            log.info(events.RELOAD_UNNEEDED, generation=self.in_use.number)
         self._use(plan.target)
         self._settling.settle()
-        result = ReloadResult(True, self.generation.generation, plan.words, list(plan.warnings))
+        result = ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
         if reread:
             self._included = file.included
             self._certificates.retry()
@@ -311,7 +335,7 @@ class Reloader:
 
         If this raises NotUsableError, nothing has changed, and everything that this method opened is closed.
         """
-        target, number = plan.target, self.generation.generation + 1
+        target, number = plan.target, self.in_use.number + 1
         try:
             await self._health.make_ready(target.config, plan.tls_files)
         except ValueError as error:
@@ -333,7 +357,7 @@ class Reloader:
                         raise NotUsableError(*problems, passing=passing)
                     # The change cannot be undone from here on. Workers that start later prepare this generation.
                     opened.pop_all()
-                    self._generation = generation
+                    self._generation = Generation(generation)
                     self._slots.rename(plan.renames)
                     for _ in self._configure(generation):
                         await asyncio.sleep(0)
@@ -345,20 +369,75 @@ class Reloader:
             raise NotUsableError(str(error)) from error
         _log_listeners(sockets, target.config)
 
+    async def _change_pools(self, pools: Sequence[Pool], edit: Edit | None = None) -> ReloadResult:
+        """Plan and apply the backends of `pools`, and try again those that had no slot."""
+        began = monotonic()
+        wanted = {name: self._extended.pools[name] for name in sorted(self._incomplete)}
+        wanted |= {pool.name: pool for pool in pools}
+        old = self.in_use.part(list(wanted))
+        target = await self._target_of_pools(self._extended.part(wanted.values()), edit)
+        if words := pool_changes_in_words(old, target):
+            try:
+                await self._apply_pools(old, target)
+            except NotUsableError as error:
+                return self._refuse(error.problems, reread=False)
+        else:
+            self._live.update_pools(target.live, target.config)
+        self._extended.update(pools)
+        self._incomplete = target.incomplete
+        self._names.update_pools(target.config, target.resolution)
+        words += target.live.ended
+        if words:
+            self._log_change(words, began)
+        return ReloadResult(True, self.in_use.number, words, [])
+
+    async def _apply_pools(self, old: Prepare, target: Target) -> None:
+        """Like `_apply`. `target` replaces the part `old`."""
+        number = old.generation + 1
+        try:
+            backends = self._slots.take_for_pools(number, target.config, target.resolution)
+        except SlotsExhaustedError as error:
+            raise NotUsableError(str(error)) from error
+        new = Prepare(number, target.config, backends, old.files)
+        message = PreparePools(number, target.config.pools, backends)
+        with ExitStack() as opened:
+            opened.callback(self._slots.release, number)
+            async with self._workers.gate.alone():
+                workers = self._workers.ready()
+                problems, passing = await two_phase_commit.prepare(workers, message)
+                if problems:
+                    raise NotUsableError(*problems, passing=passing)
+                opened.pop_all()
+                self.in_use.update(new)
+                self._slots.update_pools(old, new)
+                for _ in self._configure_pools(old, new):
+                    await asyncio.sleep(0)
+                self._live.update_pools(target.live, target.config)
+                await two_phase_commit.commit(workers, message)
+
+    def _log_change(self, words: list[str], began: float) -> None:
+        duration_ms = round((monotonic() - began) * 1000)
+        log.info(events.RELOADED, generation=self.in_use.number, changes=_shortened(words), duration_ms=duration_ms)
+
     def _use(self, target: Target) -> None:
         """Record that the workers use the configuration of `target`."""
-        self._target = target
+        self._as_read, self._extended, self._incomplete = target.as_read, PoolTable(target.extended), target.incomplete
         self._containers.configure(target.as_read)
         self._names.use(target.config, target.resolution)
         self._certificates.use(target.config)
 
     def _refuse(self, problems: list[str], *, quiet: bool = False, reread: bool = True) -> ReloadResult:
-        result = ReloadResult(False, self.generation.generation, [], problems)
+        result = ReloadResult(False, self.in_use.number, [], problems)
         if not quiet:
-            log.error(events.RELOAD_REFUSED, generation=self.generation.generation, problems=_shortened(problems))
+            log.error(events.RELOAD_REFUSED, generation=self.in_use.number, problems=_shortened(problems))
             if reread:
                 self._on_result(result)
         return result
+
+
+def _optional(live: LivePlan) -> frozenset[tuple[str, str]]:
+    """Return the backends that are left out if no slot is free."""
+    return live.registered | _of_services(live.config) | _of_containers(live.config)
 
 
 def _of_services(config: Config) -> frozenset[tuple[str, str]]:

@@ -21,6 +21,7 @@ from balancer.config.model import Backend, Config
 from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES
+from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.live_changes import Everywhere, Layers, LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
 from balancer.telemetry import events
@@ -104,10 +105,10 @@ class AppliedLiveChanges:
         self.everywhere = everywhere
         self.changes = self._read()
         """The live changes that operators made for this balancer alone."""
-        self.registered: frozenset[tuple[str, str]] = frozenset()
+        self.registered: set[tuple[str, str]] = set()
         """The pool and name of each registered backend that is in use."""
         self._first: LivePlan | None = None  # the plan of the start, whose renames were guessed
-        self._file: Config | None = None  # the `file` of the last plan that was used
+        self._file: PoolTable | None = None  # the `file` of the last plan that was used
         self._config: Config | None = None  # the configuration of the generation in use
         self._backends: Backends | None = None  # the backends of `_config`
         if everywhere is not None:
@@ -115,21 +116,17 @@ class AppliedLiveChanges:
 
     # ---- a change of the configuration
 
-    def plan(
-        self, file: Config, *, discard: bool = False, edit: Edit | None = None, finds_renames: bool = True
-    ) -> LivePlan:
+    def plan(self, file: Config, *, discard: bool = False, finds_renames: bool = True) -> LivePlan:
         """Decide which live changes stay in effect when `file` is used. This method changes nothing. O(backends).
 
-        `discard` ends all live changes. `edit` is an operator's edit of the live changes. Its exceptions are passed on
-        to the caller.
+        `discard` ends all live changes.
         """
         extended = file if self._registrations is None else self._registrations.extend(file)
-        wanted = self.changes if edit is None else edit(self.changes, extended)
         if self._file is None:
-            renames = wanted.possible_renames(file)
+            renames = self.changes.possible_renames(file)
         else:
-            renames = renames_in_file(self._file, extended) if finds_renames else NO_RENAMES
-        kept, ended = self._carried(wanted, extended, renames, discard=discard)
+            renames = renames_in_file(self._file.config, extended) if finds_renames else NO_RENAMES
+        kept, ended = self._carried(self.changes, extended, renames, discard=discard)
         registered = _further(file, extended)
         return LivePlan(extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames)
 
@@ -140,8 +137,35 @@ class AppliedLiveChanges:
         if self.changes is not plan.before:
             kept, ended = self._carried(self.changes, plan.file, plan.renames, discard=plan.discard)
         self._first = plan if self._file is None else None
-        self._file, self.registered = plan.file, plan.registered
+        self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(kept, ended)
+
+    def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
+        """Like `plan`, but the other pools stay as they are. Call `update_pools` in place of `use`."""
+        extended = part if self._registrations is None else self._registrations.extend(part)
+        kept, ended = (self.changes if edit is None else edit(self.changes, extended)).carried_to_pools(extended)
+        registered = _further(part, extended)
+        return LivePlan(extended, kept.apply(extended), self.changes, kept, (*ended,), registered, False, NO_RENAMES)
+
+    def update_pools(self, plan: LivePlan, part: Config) -> None:
+        """Like `configure` and `use`. `part` has the backends of the plan that have got slots."""
+        assert self._file is not None, "the first configuration is in use"
+        kept, ended = plan.kept, list(plan.ended)
+        if self.changes is not plan.before:
+            kept, ended = self.changes.carried_to_pools(plan.file)
+        for words in ended:
+            log.info(events.LIVE_CHANGE_ENDED, change=words)
+        if kept is not self.changes:
+            self._keep(kept)
+        layers, changed = self.values, set(self._standings.changed_live(pool.name for pool in part.pools))
+        for pool in part.pools:
+            self.registered -= {(pool.name, entry.name) for entry in self._file.pools[pool.name].backends}
+            self.backends()[pool.name] = {entry.name: entry for entry in pool.backends}
+            for entry in pool.backends:
+                if (pool.name, entry.name) in changed or layers.in_use(pool.name, entry) != (entry.weight, False):
+                    self._apply(pool.name, entry, kept)
+        self.registered |= plan.registered
+        self._file.update(plan.file.pools)
 
     def correct_renames(self, renames: Renames) -> None:
         """Replace the guessed renames of the start by those that the predecessor's backends show."""
@@ -187,7 +211,7 @@ class AppliedLiveChanges:
         """
         assert self._file is not None, "the first configuration is in use"
         changes = self.changes.with_change(
-            self._file, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions
+            self._file.config, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions
         )
         self._apply(pool, self.entry(pool, name), changes)
         self._keep(changes)

@@ -171,6 +171,19 @@ class LiveChanges:
         changes, changes_ended = self._changes_for(entries, renames)
         return LiveChanges(changes, added.values()), ended + changes_ended
 
+    def carried_to_pools(self, part: model.Config) -> "tuple[LiveChanges, list[str]]":
+        """Like `carried_to`, but the changes of other pools stay. Returns this object if all changes stay."""
+        pools = {pool.name for pool in part.pools}
+        changes, added = self._changes.values(), self._added.values()
+        own = LiveChanges((one for one in changes if one.pool in pools), (one for one in added if one.pool in pools))
+        kept, ended = own.carried_to(part)
+        if (kept._changes, kept._added) == (own._changes, own._added):
+            return self, ended
+        return LiveChanges(
+            [*(one for one in changes if one.pool not in pools), *kept._changes.values()],
+            [*(one for one in added if one.pool not in pools), *kept._added.values()],
+        ), ended
+
     def _changes_for(self, entries: dict[_Key, model.Backend], renames: Renames) -> tuple[list[LiveChange], list[str]]:
         """If a server has lost its name, its change goes to its new name and to every added backend with its address.
         So a drain also holds in all parts of a split pool.

@@ -1,11 +1,11 @@
 """Makes the workers' list of backends: one entry for each address, with its slot in the shared memory."""
 
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from balancer.config.model import Backend, Config, ResolvedBackend
+from balancer.config.model import Backend, Config, Pool, ResolvedBackend
 from balancer.config.renames import NO_RENAMES, Renames
 from balancer.daemon.workers.shared_memory import Identity, SlotAllocator
 
@@ -19,12 +19,14 @@ class Resolution(msgspec.Struct, frozen=True):
     - `version`: the value of `BackendNames.version` for these addresses. It changes whenever a name gets other
       addresses.
     - `left_out`: for each backend, the number of its addresses that did not fit into the shared memory.
+    - `pools`: the names of each pool that has some. The value says whether the name comes from an SRV record.
     """
 
     addresses: dict[tuple[str, str], tuple[Address, ...]]
     names: Mapping[str, str] = msgspec.field(default_factory=dict)
     version: int = 0
     left_out: Mapping[tuple[str, str], int] = msgspec.field(default_factory=dict)
+    pools: Mapping[str, Mapping[str, bool]] = msgspec.field(default_factory=dict)
 
 
 def with_slots(
@@ -54,6 +56,13 @@ def with_slots(
         )
         for (pool, backend, address), slot in zip(rows, numbers, strict=True)
     )
+
+
+def by_pool(pools: Iterable[Pool], backends: Iterable[ResolvedBackend]) -> dict[str, list[ResolvedBackend]]:
+    grouped: dict[str, list[ResolvedBackend]] = {pool.name: [] for pool in pools}
+    for backend in backends:
+        grouped[backend.pool].append(backend)
+    return grouped
 
 
 def is_name(backend: Backend) -> bool:

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from balancer.config.model import Bind, Config, Log, ResolvedBackend
+from balancer.config.model import Bind, Config, Log, Pool, ResolvedBackend
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.standing import Standing
 from balancer.health.streak import Streak
@@ -82,6 +82,14 @@ class Prepare(Struct, frozen=True, tag=True):
     files: dict[str, bytes] = {}
     columns: dict[str, int] = {}
     rows: tuple[int, ...] = ()
+
+
+class PreparePools(Struct, frozen=True, tag=True):
+    """Like `Prepare`, for a generation that differs from the one in use only in the backends of `pools`."""
+
+    generation: int
+    pools: tuple[Pool, ...]
+    backends: tuple[ResolvedBackend, ...]
 
 
 class Prepared(Struct, frozen=True, tag=True):
@@ -196,6 +204,13 @@ class Results(msgspec.Struct, frozen=True, array_like=True):
     failures: Streak
 
 
+class Retiring(msgspec.Struct, frozen=True, array_like=True):
+    """A worker in `generation` has sent the last counts of all removed backends, except for those with `slots`."""
+
+    generation: int
+    slots: frozenset[int]
+
+
 class Counters(Struct, frozen=True, tag=True):
     """Worker: how much its counters have increased since the last report, and the present values of its gauges.
 
@@ -207,6 +222,7 @@ class Counters(Struct, frozen=True, tag=True):
     events: tuple[LoggedEvent, ...] = ()
     recorded: Recorded | None = None
     results: tuple[Results, ...] = ()
+    retiring: Retiring | None = None
 
 
 class ListenOn(msgspec.Struct, frozen=True):
@@ -310,6 +326,7 @@ Message = (
     Hello
     | Ready
     | Prepare
+    | PreparePools
     | Prepared
     | Refused
     | Commit

@@ -198,7 +198,7 @@ class Allocator(Generic[K]):
         self._what = what
         self._held: dict[K, _Held[K]] = {}
         self._leaving: dict[int, _Held[K]] = {}  # the names that no generation contains any more, by their numbers
-        self._generations: dict[int, list[_Held[K]]] = {}
+        self._generations: dict[int, dict[_Held[K], None]] = {}
         self._free: list[int] = []
         self._next = 0
 
@@ -223,12 +223,28 @@ class Allocator(Generic[K]):
         for name in new:
             self._held[name] = _Held(name, self._free.pop() if self._free else self._claim())
         known = [self._held[name] for name in wanted]
-        distinct = self._generations[generation] = list(dict.fromkeys(known))
+        distinct = self._generations[generation] = dict.fromkeys(known)
         for held in distinct:
             held.users += 1
             if held.users == 1:
                 self._leaving.pop(held.number, None)
         return [held.number for held in known]
+
+    def inherit(self, generation: int, former: int, replaced: Iterable[K]) -> None:
+        """Move the names of `former` to `generation`, except for `replaced`. These must include all names that both
+        have. O(replaced + names of `generation`).
+        """
+        kept = self._generations.pop(former)
+        for held in {self._held[name] for name in replaced}:
+            del kept[held]
+            self._let_go(held)
+        kept |= self._generations[generation]
+        self._generations[generation] = kept
+
+    def _let_go(self, held: _Held[K]) -> None:
+        held.users -= 1
+        if not held.users:
+            self._leaving[held.number] = held
 
     def rename(self, renamed: Mapping[K, K]) -> None:
         """Let the numbers of the old names belong to the new names from now on."""
@@ -252,9 +268,7 @@ class Allocator(Generic[K]):
         generation).
         """
         for held in self._generations.pop(generation):
-            held.users -= 1
-            if not held.users:
-                self._leaving[held.number] = held
+            self._let_go(held)
         return self.sweep(busy)
 
     def sweep(self, busy: Callable[[int], bool]) -> list[int]:

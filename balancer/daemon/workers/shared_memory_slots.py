@@ -2,7 +2,8 @@
 
 Invariant: a column gets a new owner (a backend or a listener) when two conditions are met: all workers have left the
 generations that contain the previous owner, and the column counts no more requests or connections. When a column has
-become free, the metrics of its previous owner are deleted, too.
+become free, the metrics of its previous owner are deleted, too. For a change of some pools, `retiring_slots` has the
+first condition.
 """
 
 import asyncio
@@ -13,6 +14,8 @@ import msgspec
 from balancer.config.model import Config, ResolvedBackend
 from balancer.config.renames import NO_RENAMES, Renames
 from balancer.daemon.workers.backend_slots import Resolution, is_name, with_slots
+from balancer.daemon.workers.messages import Prepare
+from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import (
     CONNECTION_COLUMNS,
     REGISTERED_MAX,
@@ -23,7 +26,7 @@ from balancer.daemon.workers.shared_memory import (
     SlotsExhaustedError,
 )
 from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.registry import Known
+from balancer.telemetry.registry import FULL_SWEEP_AFTER, Known
 
 EVERY = 1.0  # seconds between two checks for columns that have become free
 # One eighth of the columns is reserved for later changes of the file; optional backends never get these columns.
@@ -51,13 +54,18 @@ def room_for(config: Config) -> int:
 class SharedMemorySlots:
     """Gives columns to backends and listeners. Before metrics are deleted, `pull` fetches the last counts."""
 
-    def __init__(self, memory: SharedMemory, counted: Aggregate, pull: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self, memory: SharedMemory, counted: Aggregate, pull: Callable[[], Awaitable[None]], retiring: RetiringSlots
+    ) -> None:
+        self._retiring = retiring
         self._memory = memory
         self._counted = counted
         self._pull = pull
         self._backends: SlotAllocator = Allocator(memory.backend_columns)
         self._listeners: Allocator[str] = Allocator(CONNECTION_COLUMNS - 1, "listeners")
         self._series_due = False
+        self._retired = 0  # slots from `retiring` since all metrics were last checked
+        self._known: Known | None = None  # while metrics are deleted: those that stay
 
     def take(
         self, generation: int, config: Config, resolution: Resolution, renames: Renames = NO_RENAMES
@@ -66,6 +74,27 @@ class SharedMemorySlots:
 
         If there are not enough free columns, this raises SlotsExhaustedError, and no column is taken.
         """
+        self._known = None
+        return self._take(generation, config, resolution, renames)
+
+    def take_for_pools(self, generation: int, part: Config, resolution: Resolution) -> tuple[ResolvedBackend, ...]:
+        """Like `take`, for a change of some pools. Call `update_pools` or `release` next."""
+        backends, _ = self._take(generation, part, resolution, NO_RENAMES)
+        if self._known is not None:
+            self._known.add((pool.name, one.name) for pool in part.pools for one in pool.backends)
+        return backends
+
+    def update_pools(self, old: Prepare, new: Prepare) -> None:
+        """Let the generation of the part `new` continue that of the part `old`."""
+        replaced = [(one.pool, one.name, one.address) for one in old.backends]
+        self._backends.inherit(new.generation, old.generation, replaced)
+        self._listeners.inherit(new.generation, old.generation, ())
+        kept = {one.slot for one in new.backends}
+        self._retiring.add([one for one in old.backends if one.slot not in kept], new.generation)
+
+    def _take(
+        self, generation: int, config: Config, resolution: Resolution, renames: Renames
+    ) -> tuple[tuple[ResolvedBackend, ...], dict[str, int]]:
         backends = with_slots(config, resolution, self._backends, generation, renames)
         names = [listener.name for listener in config.listeners]
         try:
@@ -145,30 +174,35 @@ class SharedMemorySlots:
         """
         while True:
             await asyncio.sleep(EVERY)
+            retired = self._retiring.sweep()
+            self._retired += len(retired)
             if not self._series_due and self._backends.settled() and self._listeners.settled():
                 continue
             limit = min(oldest(), current()[0])
             for generation in [each for each in self._backends.living() if each < limit]:
                 self.release(generation)
-            freed = self._backends.sweep(self._busy_backend) + self._listeners.sweep(self._busy_listener)
-            if freed:
+            freed = set(self._backends.sweep(self._busy_backend)) - retired
+            if self._listeners.sweep(self._busy_listener) or freed or self._retired >= FULL_SWEEP_AFTER:
                 self._series_due = True
             if self._series_due and len(self._backends.living()) == 1:
-                self._series_due = False
+                self._series_due, self._retired = False, 0
                 await self._forget(current)
 
     async def _forget(self, current: Callable[[], tuple[int, Config]]) -> None:
         await self._pull()
-        generation, config = current()
-        known = Known(config, [(pool, name) for pool, name, _ in self._backends.names()])
+        if len(self._backends.living()) > 1:
+            self._series_due = True
+            return
+        known = self._known = Known(current()[1], [(pool, name) for pool, name, _ in self._backends.names()])
         for _ in self._counted.forget(known):
             await asyncio.sleep(0)
-            if current()[0] != generation or len(self._backends.living()) > 1:
-                self._series_due = True  # there is a new generation, so `known` is out of date
+            if self._known is not known:
+                self._series_due = True  # there is a new configuration, so `known` is out of date
                 return
+        self._known = None
 
     def _busy_backend(self, slot: int) -> bool:
-        return self._memory.total(Area.IN_FLIGHT, slot) > 0
+        return slot in self._retiring or self._memory.total(Area.IN_FLIGHT, slot) > 0
 
     def _busy_listener(self, slot: int) -> bool:
         return self._memory.total(Area.CONNECTIONS, slot + 1) > 0

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
-from balancer.daemon.workers.messages import Abort, Commit, Message, Prepare
+from balancer.daemon.workers.messages import Abort, Commit, Message, Prepare, PreparePools
 from balancer.daemon.workers.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -20,7 +20,9 @@ log = get_logger()
 COMMIT_TIMEOUT = 5.0
 
 
-async def prepare(workers: Sequence[WorkerProcess], plan: Prepare, *, idle: float = IDLE_MAX) -> tuple[list[str], bool]:
+async def prepare(
+    workers: Sequence[WorkerProcess], plan: Prepare | PreparePools, *, idle: float = IDLE_MAX
+) -> tuple[list[str], bool]:
     """Let all workers build `plan`. As soon as one worker fails, all workers discard the plan. Returns:
 
     - the reasons why the plan cannot be used, or an empty list if all workers have built it,
@@ -48,13 +50,15 @@ async def prepare(workers: Sequence[WorkerProcess], plan: Prepare, *, idle: floa
     return problems, bool(problems) and not refused
 
 
-def abort(workers: Sequence[WorkerProcess], plan: Prepare) -> None:
+def abort(workers: Sequence[WorkerProcess], plan: Prepare | PreparePools) -> None:
     for worker in workers:
         if worker.alive:
             worker.send(Abort(plan.generation))
 
 
-async def commit(workers: Sequence[WorkerProcess], plan: Prepare, *, timeout: float = COMMIT_TIMEOUT) -> None:
+async def commit(
+    workers: Sequence[WorkerProcess], plan: Prepare | PreparePools, *, timeout: float = COMMIT_TIMEOUT
+) -> None:
     """Make all workers use the prepared plan. Kill a worker that fails, or it would keep the old configuration."""
 
     async def one(worker: WorkerProcess) -> None:

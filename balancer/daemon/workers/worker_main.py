@@ -46,11 +46,13 @@ from balancer.daemon.workers.messages import (
     Pong,
     Prepare,
     Prepared,
+    PreparePools,
     PullCounters,
     Ready,
     Refused,
     ReopenLogs,
     Results,
+    Retiring,
     SessionTickets,
     SharedLimitUse,
     Start,
@@ -107,10 +109,11 @@ class Worker:
         self._last_lines_seconds = LAST_LINES_SECONDS
         self._server: ProxyServer | None = None
         self._handover: ConnectionBalancing | None = None
-        self._prepared: tuple[Prepare, Snapshot] | None = None
+        self._prepared: tuple[Prepare | PreparePools, Snapshot] | None = None
         self._rows: tuple[int, ...] = ()
         self._generation = 0
         self._oldest = 0
+        self._retiring: Retiring | None = None  # as last reported
         # Held while a snapshot is built, and while old metrics are deleted. The configuration must not change
         # meanwhile.
         self._building = asyncio.Lock()
@@ -215,7 +218,7 @@ class Worker:
 
     async def _carry_out(self, received: Received[Message]) -> Message | None:
         match received.message:
-            case Prepare() as message:
+            case Prepare() | PreparePools() as message:
                 return await self._prepare(message)
             case Commit(generation):
                 return self._commit(generation)
@@ -238,9 +241,8 @@ class Worker:
                 raise ChannelError(f"a worker does not understand {type(other).__name__}")
         return None
 
-    async def _prepare(self, message: Prepare) -> Message:
+    async def _prepare(self, message: Prepare | PreparePools) -> Message:
         async with self._building:
-            self._settling.begin()
             try:
                 snapshot = await self._build(message)
             except ConfigError as error:
@@ -252,7 +254,10 @@ class Worker:
             self._prepared = (message, snapshot)
         return Prepared(message.generation)
 
-    async def _build(self, message: Prepare) -> Snapshot:
+    async def _build(self, message: Prepare | PreparePools) -> Snapshot:
+        if isinstance(message, PreparePools):
+            return await self._serving().prepare_pools(message.pools, message.backends, message.generation)
+        self._settling.begin()
         config, backends, files = message.config, message.backends, message.files
         generation, columns = message.generation, message.columns
         server = self._server
@@ -314,11 +319,14 @@ class Worker:
             return Refused((f"generation {generation} was not prepared",))
         (message, snapshot), self._prepared = self._prepared, None
         server = self._serving()
-        self._use_rows(server, message.rows)
-        server.commit(snapshot)
-        server.cache.resize(message.config.cache.size)
-        server.files.withhold([*self._start.private, *private_files(message.config)])
-        self._use_logs(server, message.config, generation)
+        if isinstance(message, PreparePools):
+            server.commit_pools(snapshot)
+        else:
+            self._use_rows(server, message.rows)
+            server.commit(snapshot)
+            server.cache.resize(message.config.cache.size)
+            server.files.withhold([*self._start.private, *private_files(message.config)])
+            self._use_logs(server, message.config, generation)
         self._generation = generation
         self._report_oldest(server.retired.oldest)
         return Done()
@@ -440,7 +448,12 @@ class Worker:
             if self._server is not None and self._generation:
                 self._server.each_second()
                 await self._tidy(self._server)
+            removed = () if self._server is None else self._server.retired.backends().values()
+            retiring = Retiring(self._generation, frozenset(backend.slot for backend in removed))
             await self._send_counters()
+            if retiring != self._retiring and not self._channel.closed:
+                self._retiring = retiring
+                self._channel.send(Counters([], retiring=retiring))
             if self._server is not None and self._generation and not self._series_due:
                 # `_oldest` was computed before the counters were sent. So the supervisor already has all counts of
                 # older generations.
@@ -453,6 +466,7 @@ class Worker:
         while server.retired.sweep(monotonic()):
             self._series_due = True
             await asyncio.sleep(0)
+        self._series_due |= server.retired.sweep_leaving()
         self._oldest = server.retired.oldest
         self._logs.sweep(self._oldest)
         if self._series_due and self._prepared is None and not self._building.locked():

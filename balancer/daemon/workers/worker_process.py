@@ -23,6 +23,7 @@ from balancer.daemon.workers.messages import (
     Ping,
     Pong,
     Prepare,
+    PreparePools,
     Refused,
     SharedLimitUse,
     Start,
@@ -123,7 +124,7 @@ class WorkerProcess:
             raise RefusedError(*reply.errors)
         return reply
 
-    async def build(self, plan: Prepare, *, idle: float = IDLE_MAX) -> Message:
+    async def build(self, plan: Prepare | PreparePools, *, idle: float = IDLE_MAX) -> Message:
         """Send the generation `plan`, and wait until the worker has built it. This can need minutes on a busy machine.
 
         Raises RefusedError, or WorkerError if the worker ends or hangs.

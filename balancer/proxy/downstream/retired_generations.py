@@ -4,18 +4,23 @@ An exchange keeps its route and its backend until it ends, even if they were rem
 ends after its current response. A removed backend keeps its cells in shared memory as long as any exchange from before
 the removal is running. A UDP query counts as an exchange. Idle connections continue with the new settings of their
 listener.
+
+If only backends change, all exchanges pick among the new ones at once. So a backend that leaves in this way waits only
+for its own requests, and an endless response elsewhere holds nothing back.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
+from balancer.health.standing import Standing
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.upstream.pool_plan import PoolPlan
+from balancer.telemetry.registry import FULL_SWEEP_AFTER
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
@@ -69,6 +74,9 @@ class RetiredGenerations:
         self._draining: dict[BackendKey, _Draining] = {}
         self._plans: dict[tuple[str, bool], tuple[ListenerPlan, float]] = {}
         self._held = False
+        self._leaving: dict[BackendKey, BackendState] = {}  # removed by `update_pools`
+        self._expected: Collection[BackendKey] = ()
+        self._released = 0
 
     # ---- questions
 
@@ -88,7 +96,7 @@ class RetiredGenerations:
 
     def backends(self) -> dict[BackendKey, BackendState]:
         """Return the removed backends that may still have requests under way. O(number of them)."""
-        return {key: draining.state for key, draining in self._draining.items()}
+        return {key: draining.state for key, draining in self._draining.items()} | self._leaving
 
     def plan(self, listener: str, *, tls: bool) -> ListenerPlan | None:
         """Return the plan of a listener that was removed, or that has since changed between TLS and plain text."""
@@ -98,6 +106,11 @@ class RetiredGenerations:
     def hold(self, held: bool) -> None:
         """While `held` is true, keep all removed backends, because the next generation may contain them again."""
         self._held = held
+        self._expected = ()
+
+    def expect(self, backends: Collection[BackendKey]) -> None:
+        """Keep these backends and the metrics of their names until the next call of `hold`."""
+        self._expected = backends
 
     # ---- a new generation
 
@@ -107,8 +120,7 @@ class RetiredGenerations:
         The next turns of the event loop move connections to `new`. `sweep` later moves the connections that are busy
         now, and frees what is no longer used.
         """
-        for key in self._draining.keys() & new.backends.keys():
-            del self._draining[key]
+        self._returned(new.backends)
         removed = [(key, old.backends[key]) for key in old.backends.keys() - new.backends.keys()]
         slots = {backend.slot for backend in new.backends.values()}
         for key, state in removed:
@@ -126,6 +138,28 @@ class RetiredGenerations:
             record = _Replaced(old.generation, pools)
             self._replaced.append(record)
             self._step(self._look_through(record, [state for _, state in removed]))
+
+    def update_pools(self, part: Snapshot, removed: Mapping[BackendKey, BackendState]) -> None:
+        """Like `replaced`, if only the backends of the pools in `part` have changed."""
+        self._returned(part.backends)
+        self._leaving.update(removed)
+        for state in removed.values():
+            state.connections.retire()
+            state.connections.close_idle()
+        if reserved := frozenset(state for state in removed.values() if state.connections.private):
+            self._step(self._end_logins(reserved))
+
+    def _returned(self, backends: Mapping[BackendKey, BackendState]) -> None:
+        for removed in (self._draining, self._leaving):
+            for key in removed.keys() & backends.keys():
+                del removed[key]
+
+    def _end_logins(self, gone: frozenset[BackendState]) -> Iterator[None]:
+        for place, downstream in enumerate(list(self._server.downstreams), start=1):
+            if downstream.logins is not None:
+                downstream.logins.leave(gone)
+            if place % STEPS == 0:
+                yield
 
     def _step(self, work: Iterator[None]) -> None:
         for _ in work:
@@ -184,7 +218,7 @@ class RetiredGenerations:
         gone = (
             []
             if self._held
-            else list(islice((key for key, each in self._draining.items() if self._is_done(each)), STEPS))
+            else list(islice((key for key, each in self._draining.items() if self._is_done(key, each)), STEPS))
         )
         for key in gone:
             state = self._draining.pop(key).state
@@ -194,6 +228,34 @@ class RetiredGenerations:
             if (name, tls) not in listening and now - since > STILL_COMING:
                 del self._plans[name, tls]
         return bool(gone) or len(self._replaced) < count
+
+    def sweep_leaving(self) -> bool:
+        """Release up to STEPS idle backends that `update_pools` has removed, with their metrics.
+
+        Return whether it is time to check all metrics.
+        """
+        if self._held or not self._leaving:
+            return False
+        server = self._server
+        pickable = {state for record in self._replaced for plan in record.pools for state in plan.state.backends}
+        gone = [
+            key
+            for key, state in self._leaving.items()
+            if not (server.loads.own[state.slot] or state.connections.active or state in pickable)
+            and key not in self._expected
+        ][:STEPS]
+        for key in gone:
+            state = self._leaving.pop(key)
+            # The session cookie of a request that still waits may name this backend.
+            state.apply(Standing(state.slot, eligible=False, weight=0, releases_sessions=True))
+            state.connections = None  # this reference cycle would keep both in memory
+        names = {key[:2] for key in gone} - {key[:2] for key in (*self.backends(), *self._expected)}
+        for pool in {key[0] for key in gone} & server.snapshot.pools.keys():
+            names -= {(pool, state.name) for state in server.snapshot.pools[pool].state.backends}
+        for pool, name in names:
+            server.registry.forget_backend(pool, name)
+        sweeps, self._released = divmod(self._released + len(gone), FULL_SWEEP_AFTER)
+        return sweeps > 0
 
     def _is_unused(self, record: _Replaced) -> bool:
         return record.looked_through and not record.busy and not self._udp_uses(record.generation)
@@ -207,10 +269,11 @@ class RetiredGenerations:
                 self.renew(downstream)
         return True
 
-    def _is_done(self, draining: _Draining) -> bool:
+    def _is_done(self, key: BackendKey, draining: _Draining) -> bool:
         state = draining.state
         return (
             self._oldest_exchange > draining.generation
+            and key not in self._expected
             and (draining.renamed or self._server.loads.own[state.slot] == 0)
             and state.connections.active == 0
         )

@@ -51,7 +51,7 @@ class LiveStates:
         self._budgets: dict[str, tuple[int, RetryBudget]] = {}  # by pool, with the column in the table of tokens
         self._queues: dict[str, WaitQueue] = {}
         self._plans: dict[str, PoolPlan] = {}
-        self._settings: dict[str, model.Pool] = {}
+        self.settings: dict[str, model.Pool] = {}
         self._backends: dict[int, BackendState] = {}
 
     def rebind(self, snapshot: Snapshot) -> None:
@@ -63,22 +63,43 @@ class LiveStates:
         self._plans = dict(snapshot.pools)
         self._backends = {backend.slot: backend for backend in snapshot.backends.values()}
         self._standings = {slot: each for slot, each in self._standings.items() if slot in self._backends}
-        self._settings = {pool.name: pool for pool in snapshot.config.pools}
+        self.settings = {pool.name: pool for pool in snapshot.config.pools}
         for pool in snapshot.config.pools:
-            plan = snapshot.pools[pool.name]
-            plan.state.limiter.configure(self._tables if pool.finds_limit else None, plan.state.backends, monotonic())
-            if plan.state.is_limited:
-                plan.state.apply_limits()
-            plan.attach(self._budget(pool, plan, snapshot.config.workers), self._queue(pool, plan), self._backoffs)
+            self._attach(pool, snapshot.config.workers)
         self._budgets = {name: each for name, each in self._budgets.items() if name in self._plans}
         self._queues = {name: each for name, each in self._queues.items() if name in self._plans or len(each)}
-        self._apply(self._standings.values(), all_pools=True)
+        for name, plan in self._plans.items():
+            plan.state.down = name in self._down
+        self._apply(self._standings.values(), again=True)
         self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
 
+    def update_pools(self, part: Snapshot, removed: Iterable[BackendState]) -> None:
+        """Like `rebind`, for pools that keep their plans and have other backends. O(their backends)."""
+        for backend in removed:
+            del self._backends[backend.slot]
+            self._standings.pop(backend.slot, None)
+        backends = {backend.slot: backend for backend in part.backends.values()}
+        self._backends |= backends
+        for pool in part.config.pools:
+            self.settings[pool.name] = pool
+            self._attach(pool, part.config.workers)
+        self._apply([self._standings[slot] for slot in backends if slot in self._standings], again=True)
+        for name, plan in part.pools.items():
+            self._backoffs.update_pool(plan)
+            if (queue := self._queues.get(name)) is not None and len(queue):
+                queue.wake(monotonic())
+
+    def _attach(self, pool: model.Pool, workers: int) -> None:
+        plan = self._plans[pool.name]
+        plan.state.limiter.configure(self._tables if pool.finds_limit else None, plan.state.backends, monotonic())
+        if plan.state.is_limited:
+            plan.state.apply_limits()
+        plan.attach(self._budget(pool, plan, workers), self._queue(pool, plan), self._backoffs)
+
     def limit_changed(self, plan: PoolPlan) -> None:
         """Give an overloaded pool its queue, or take it away. A queue costs each request time, even if it is empty."""
-        plan.attach(plan.policy.budget, self._queue(self._settings[plan.name], plan), self._backoffs)
+        plan.attach(plan.policy.budget, self._queue(self.settings[plan.name], plan), self._backoffs)
 
     def look_again(self) -> None:
         """Apply new Retry-After pauses, and start the queued requests that are next. Called when another worker wakes
@@ -97,6 +118,7 @@ class LiveStates:
 
     def _budget(self, pool: model.Pool, plan: PoolPlan, workers: int) -> RetryBudget | None:
         if pool.retry is None or not plan.state.backends:
+            self._budgets.pop(pool.name, None)  # its column may go to another pool
             return None
         column = plan.state.backends[0].slot  # no other pool uses this column
         share, reserve = pool.retry.budget, pool.retry.budget_min / workers
@@ -154,10 +176,8 @@ class LiveStates:
             if backend is not None:
                 self._plans[backend.pool].state.recent_failures.add_foreign(backend, now, url)
 
-    def _apply(self, changes: Iterable[Standing], *, all_pools: bool = False) -> None:
-        """Apply standings to the backends. `all_pools` means that earlier decisions are applied to a new generation."""
-        for name, plan in self._plans.items() if all_pools else ():
-            plan.state.down = name in self._down
+    def _apply(self, changes: Iterable[Standing], *, again: bool = False) -> None:
+        """Apply standings to the backends. `again` means that earlier decisions are applied to a new generation."""
         touched: dict[str, None] = {}
         for standing in list(changes):
             backend = self._backends.get(standing.slot)
@@ -170,7 +190,7 @@ class LiveStates:
                 state.offer_trial(backend, monotonic(), standing.trial_patience)
                 # A reload applies standings again, but the trial request must not be offered twice.
                 self._standings[standing.slot] = msgspec.structs.replace(standing, trial=False)
-            elif not all_pools:
+            elif not again:
                 state.withdraw_trial(backend)
         now = monotonic()
         for name in touched:

@@ -1,8 +1,8 @@
-"""The configuration in the form that the data path uses. A snapshot never changes. A reload replaces it in one step.
+"""The configuration in the form that the data path uses. A reload replaces the snapshot in one step.
 
 A client connection keeps the plan of its listener until the plan is replaced and the connection is idle. An exchange
 keeps its route until it ends. Two generations share the parts that are equal in both (`snapshot_builder`), so a small
-change needs little memory.
+change needs little memory. If only backends change, the next snapshot keeps all plans, and takes over `backends`.
 """
 
 import ssl
@@ -36,7 +36,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     config: model.Config
     listeners: Mapping[str, ListenerPlan]
     pools: Mapping[str, PoolPlan]
-    backends: Mapping[BackendKey, BackendState]
+    backends: dict[BackendKey, BackendState]
     generation: int
     routes: Mapping[tuple[str, str], RoutePlan]
     contexts: Mapping[Hashable, ssl.SSLContext]
@@ -44,3 +44,4 @@ class Snapshot(msgspec.Struct, frozen=True):
     templates: Templates = {}
     gate_files: Mapping[str, bytes] = {}
     logins: "LoginPlans | None" = None
+    files: Mapping[str, bytes] = {}

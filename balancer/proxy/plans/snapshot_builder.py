@@ -157,6 +157,7 @@ class SnapshotBuilder:
             templates=self._templates,
             gate_files=self._gate_files,
             logins=self._logins,
+            files=self._files,
         )
 
     # ---- TLS

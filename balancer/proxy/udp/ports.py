@@ -7,7 +7,7 @@ A released port is no longer read, but stays open until its last query has sent 
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -118,10 +118,14 @@ class UdpPorts:
         listeners = snapshot.config.listeners
         return {each.name: UdpPlan(each, each.udp, snapshot, registry) for each in listeners if each.udp is not None}
 
-    def reloaded(self) -> None:
-        """Use the new snapshot. The port of a removed listener keeps its plan until it is released."""
-        plans = self._plans() if self._held else {}
-        for held in self._held.values():
+    def reloaded(self, pools: Collection[str] | None = None) -> None:
+        """Use the new snapshot, in which all pools or only `pools` have changed.
+
+        The port of a removed listener keeps its plan until it is released.
+        """
+        affected = [held for held in self._held.values() if pools is None or held.port.plan.pool.name in pools]
+        plans = self._plans() if affected else {}
+        for held in affected:
             plan = plans.get(held.port.plan.listener.name)
             if plan is not None:
                 held.port.use(plan)

@@ -70,6 +70,14 @@ class Backoffs:
                 _apply(plan, [0.0] * len(plan.state.backends))
         self._read()
 
+    def update_pool(self, plan: "PoolPlan") -> None:
+        """Apply the backoffs of backends that have returned to a pool."""
+        now, backends = monotonic(), plan.state.backends
+        if not plan.backoff_max:
+            _apply(plan, [0.0] * len(backends))
+        elif any(each.backoff_until or self._tables.backoff_end(each) > now for each in backends):
+            self._read()
+
     def look(self) -> None:
         """Apply the backoffs that other workers have written to shared memory. O(workers) if there are none."""
         if self._plans and self._tables.backoff_count() != self._count:

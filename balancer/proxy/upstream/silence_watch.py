@@ -35,6 +35,11 @@ class _Pool:
     held: set[BackendState] = field(default_factory=set)
     logged_at: dict[tuple[str, BackendState], float] = field(default_factory=dict)  # by event and backend
 
+    def configure(self, settings: "model.Pool") -> None:
+        recent = monotonic() - LOG_EVERY
+        self.logged_at = {key: time for key, time in self.logged_at.items() if time > recent}
+        self.watch.configure(settings)
+
 
 class SilenceWatch:
     """`limit_changed` is called when the limit of an overloaded pool has begun or ended."""
@@ -45,7 +50,8 @@ class SilenceWatch:
         self._limit_changed = limit_changed
         self._pools: list[_Pool] = []
         self._next = 0
-        self._longest = EVERY  # the longest time between two looks at the same pool
+        self._by_name: dict[str, _Pool] = {}
+        self._backends = 0
 
     def rebind(self, pools: "Iterable[model.Pool]", plans: "Mapping[str, PoolPlan]") -> None:
         """Watch the pools of a new generation."""
@@ -54,13 +60,18 @@ class SilenceWatch:
         for settings in pools:
             plan = plans[settings.name]
             pool = before.get(plan.state) or _Pool(plan, PoolWatch(plan.state, settings))
-            pool.plan, recent = plan, monotonic() - LOG_EVERY
-            pool.logged_at = {key: time for key, time in pool.logged_at.items() if time > recent}
-            pool.watch.configure(settings)
+            pool.plan = plan
+            pool.configure(settings)
             self._pools.append(pool)
-        self._overloads.keep_only({pool.plan.name for pool in self._pools})
-        count = sum(len(pool.plan.state.backends) for pool in self._pools)
-        self._longest = EVERY * (1 + count // BACKENDS_PER_LOOK)
+        self._by_name = {pool.plan.name: pool for pool in self._pools}
+        self._overloads.keep_only(set(self._by_name))
+        self._backends = sum(len(pool.plan.state.backends) for pool in self._pools)
+
+    def update_pools(self, pools: "Iterable[model.Pool]", backends: int) -> None:
+        """These pools have other backends. `backends` is the number in all pools."""
+        for settings in pools:
+            self._by_name[settings.name].configure(settings)
+        self._backends = backends
 
     async def run(self) -> None:
         looked = 0
@@ -81,7 +92,8 @@ class SilenceWatch:
         return looked
 
     def _look_at(self, pool: _Pool, now: float) -> None:
-        elapsed = min(now - pool.looked_at, self._longest)
+        longest = EVERY * (1 + self._backends // BACKENDS_PER_LOOK)  # between two looks at the same pool
+        elapsed = min(now - pool.looked_at, longest)
         pool.looked_at = now
         queue, was_limited = pool.plan.queue, pool.plan.state.is_limited
         if queue is None:

@@ -115,6 +115,9 @@ class Balancer:
     async def reload(self, *, dry_run: bool = False, discard_live: bool = False, look_up: bool = True) -> ReloadResult:
         return ReloadResult(True, 1)
 
+    def pool(self, name: str) -> model.Pool | None:
+        return next((pool for pool in self.file.pools if pool.name == name), None)
+
     def put_to_use(self, file: model.Config, *, discard: bool = False, starting: bool = False) -> None:
         """Use `file` as a reload does when every worker is ready."""
         plan = self.live.plan(file, discard=discard)

@@ -86,10 +86,10 @@ def test_a_dns_answer_that_arrives_after_the_start_is_used() -> None:
     async def work(it: Scene) -> None:
         it.resolver.silent = {"app"}
         await it.use(config_of([app(1)]))
-        assert it.names.version == it.names.version_in_use
+        assert not it.names.outdated
         it.resolver.go.set()
         await asyncio.sleep(0.01)
-        assert it.names.version > it.names.version_in_use
+        assert it.names.outdated
         assert it.resolver.asked == ["app"]
         assert await it.hosts(config_of([app(1)]), again=False) == {"app:1": ["10.0.0.1", "10.0.0.2"]}
 
@@ -102,7 +102,7 @@ def test_a_dry_run_keeps_no_addresses() -> None:
         it.resolver.known["app"] = ["10.0.0.3"]
         assert await it.hosts(config_of([app(1)]), keep=False) == {"app:1": ["10.0.0.3"]}
         assert await it.hosts(config_of([app(1)]), again=False) == {"app:1": ["10.0.0.1", "10.0.0.2"]}
-        assert it.names.version == it.names.version_in_use
+        assert not it.names.outdated
 
     run(work)
 
@@ -141,7 +141,7 @@ def test_a_server_keeps_all_its_addresses_until_one_of_them_accepts_connections(
         assert sorted(it.tried) == [1, 2], "the change of something else does not try them again"
         it.accepting = {"10.0.0.1"}
         await it.names.try_again([("both", 1)])
-        assert it.names.version > it.names.version_in_use
+        assert it.names.outdated
         assert await it.hosts(config, again=False) == {"both:1": ["10.0.0.1"], "both:2": ["fd00::1", "10.0.0.1"]}
 
     run(work)
@@ -204,9 +204,9 @@ def test_the_records_of_a_service_come_from_the_configured_dns_server() -> None:
         asked.clear()
         await names.look_up(["srv:web", "a.test.", "app"])
         assert asked == {"srv:web": ("10.0.0.53",), "a.test.": ("10.0.0.53",), "app": ()}
-        assert names.version == names.version_in_use
+        assert not names.outdated
         names.answered("srv:web", Answer(("0 1 81 a.test.",)))
-        assert names.version > names.version_in_use
+        assert names.outdated
         assert [one.name for one in names.expanded(config).pools[0].backends] == ["a.test:81", "app:1"]
 
     run(work)

@@ -116,11 +116,11 @@ def test_a_name_that_resolves_normally_has_only_one_lookup_at_a_time() -> None:
 
 def test_forgotten_names_and_those_without_a_period_are_not_looked_up() -> None:
     clock = planned(3, 1.0)
-    clock.schedule.keep(["n1", "n2"])
+    clock.schedule.forget("n0")
     clock.schedule.plan("n2", 0.0, None, failing=False)
     clock.run(5.0)
     assert set(clock.began) == {"n1"}
-    clock.schedule.keep([])
+    clock.schedule.forget("n1")
     clock.run(10.0)
     assert clock.schedule.wait(10.0) is None
 

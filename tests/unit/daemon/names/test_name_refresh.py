@@ -33,7 +33,7 @@ class Scene:
         self.counted = Aggregate()
         self.names = BackendNames(self.resolver, self.first_accepting)
         self.dead = DeadNames(lambda slot: True)
-        self.refresh = NameRefresh(self.names, self.dead, self.counted, self.reapply)
+        self.refresh = NameRefresh(self.names, self.dead, self.counted, lambda _: self.reapply())
         self.config = Config(
             listeners=(),
             routes=(),

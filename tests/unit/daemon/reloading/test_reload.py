@@ -42,6 +42,7 @@ from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Commit, Done, Message, Prepare, Prepared
+from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_lock import SharedLock
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.shared_memory_slots import RESERVED, SharedMemorySlots
@@ -188,6 +189,9 @@ class FakeLive:
         config = msgspec.structs.replace(file, pools=pools)
         return LivePlan(file, config, LiveChanges(), LiveChanges(), ended, self.optional, discard, NO_RENAMES)
 
+    def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
+        return self.plan(part, edit=edit)
+
     def use(self, plan: LivePlan) -> None:
         self.used.append(plan)
 
@@ -199,7 +203,9 @@ class Scene:
         self.loader = FakeLoader()
         self.workers = FakeWorkers(self.diary)
         self.memory = SharedMemory.create(rows=2, backends=1)
-        self.columns = SharedMemorySlots(self.memory, Aggregate(), self.nothing)
+        self.columns = SharedMemorySlots(
+            self.memory, Aggregate(), self.nothing, RetiringSlots(Aggregate(), list, lambda *_: False)
+        )
         self.results: list[ReloadResult] = []
         self.live = FakeLive()
         self.resolver = Resolver(app=["10.0.0.1"])
@@ -217,6 +223,7 @@ class Scene:
             included=Included(),
             prepare=lambda _: asyncio.sleep(0),
             configure=self.configure,
+            configure_pools=lambda old, new: self.configure(new),
             on_result=self.results.append,
         )
 
@@ -385,7 +392,7 @@ def test_changes_of_the_operator_are_applied_without_reading_the_file() -> None:
         assert it.loader.loads == 0
         await it.reload(with_("b"))
         assert it.names() == ["b", "x"]
-        assert [backend.name for backend in it.reloader.file.pools[0].backends] == ["b"]
+        assert [backend.name for backend in it.live.used[-1].file.pools[0].backends] == ["b"]
 
     run(work)
 
@@ -511,7 +518,9 @@ def test_servers_of_srv_records_exist_as_long_as_their_records() -> None:
         it.resolver.known |= {"srv:web": ["0 1 80 a.test."], "a.test.": ["10.0.0.7"], "b.test.": ["10.0.0.8"]}
         assert (await it.reload(service)).ok
         assert (it.names(), it.addresses()) == (["a.test:80"], ["10.0.0.7"])
-        assert [one.name for one in it.reloader.file.pools[0].backends] == ["a.test:80"], "it can be drained as others"
+        assert [one.name for one in it.live.used[-1].file.pools[0].backends] == ["a.test:80"], (
+            "it can be drained as others"
+        )
         it.resolver.known["srv:web"] = ["0 1 80 b.test."]
         changes = ["pool p: +1 backend (b.test:80), a.test:80 drains"]
         assert (await it.reload(service, dry_run=True)).changes == changes
@@ -576,7 +585,7 @@ def test_a_change_by_an_operator_has_no_effect_if_its_plan_fails() -> None:
     async def work(it: Scene) -> None:
         it.diary.clear()
         with pytest.raises(RefusedChangeError, match="pool p is full"):
-            await it.reloader.reapply(edit=refuse)
+            await it.reloader.update_pools(["p"], edit=refuse)
         assert it.diary == []
         assert (await it.reload(with_("b"))).ok, "the next change is not hindered"
 

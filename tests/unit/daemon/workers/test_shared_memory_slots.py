@@ -9,6 +9,7 @@ from balancer.config.model import Backend, BackendsFrom, Config, Listener, Pool
 from balancer.daemon.cluster.registrations import BACKENDS_MAX
 from balancer.daemon.workers import shared_memory_slots
 from balancer.daemon.workers.backend_slots import Resolution
+from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS, Area, SharedMemory, SlotsExhaustedError
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
 from balancer.telemetry import metrics
@@ -40,7 +41,9 @@ class Scene:
         self.memory = SharedMemory.create(rows=2, backends=1)
         self.counted = Aggregate()
         self.pulled = 0
-        self.columns = SharedMemorySlots(self.memory, self.counted, self.pull)
+        self.columns = SharedMemorySlots(
+            self.memory, self.counted, self.pull, RetiringSlots(self.counted, list, lambda *_: False)
+        )
         self.config = config_of("ab")
         self.generation = 0
         self.oldest = 1

@@ -1,0 +1,305 @@
+"""A change of backends touches only their pool, and leaves the same state as a full reload."""
+
+import gc
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from balancer.admin.changes import ReloadResult
+from balancer.balancing.backend import BackendState
+from balancer.config import convert
+from balancer.config.model import Backend, BackendsFrom, Pool
+from balancer.daemon.loading.loader_messages import GoodConfig
+from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state.applied_live_changes import Edit
+from balancer.daemon.workers import shared_memory, shared_memory_slots
+from balancer.daemon.workers.worker_main import Worker
+from balancer.proxy.server import ProxyServer
+from balancer.telemetry.registry import BACKEND_FAMILIES
+from tests.support.virtual.backends import Reply
+from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
+
+TIDY = 4.0  # seconds in which workers and supervisor let go of an idle backend
+
+
+@pytest.fixture(autouse=True)
+def _every_pool_has_a_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(convert, "_backends_from", lambda *_: BackendsFrom(prefix="/"))
+
+
+def pod(number: int, **settings: Any) -> Backend:
+    return Backend(name=f"pod{number}", host=f"10.1.0.{number}", port=80, **settings)
+
+
+def find(virtual: VirtualDaemon, **pools: Sequence[Backend]) -> None:
+    for pool, backends in pools.items():
+        virtual.components._found.replace(pool, backends)
+    virtual.advance(0.05)
+
+
+def servers(virtual: VirtualDaemon) -> list[ProxyServer]:
+    return [virtual.processes.workers[slot].server for slot in virtual.components.workers.slots]
+
+
+def served_by(virtual: VirtualDaemon, *fields: str) -> set[str]:
+    assert {virtual.ask("/", *fields).status for _ in range(4)} == {200}
+    return {line["backend"] for line in virtual.log()[-4:]}
+
+
+def with_metrics(virtual: VirtualDaemon) -> set[tuple[str, ...]]:
+    counted = virtual.components.view.counted
+    return {one.labels[:2] for family in BACKEND_FAMILIES for series in counted.series(family) for one in series}
+
+
+# ---- the same state as after a full reload
+
+POOLS = """
+workers: %d
+dns: {refresh: 1s, grace: 1s}
+pools:
+  app: {backends: [one.test:80], sticky: cookie, respect_retry_after: 10s}
+  checked: {backends: [one.test:81, two.test:81], health_check: {path: /, interval: 500ms, timeout: 400ms}}
+  adaptive: {backends: [10.0.0.1:80], strategy: adaptive}
+"""
+NAMES = ("app", "checked", "adaptive")
+
+
+async def _by_full_reload(self: Reloader, pools: Sequence[Pool], edit: Edit | None = None) -> ReloadResult:
+    if edit is not None:
+        self._live.changes = edit(self._live.changes, self._as_read)
+    return await self._change(GoodConfig(self._as_read, (), self.generation.files), reread=False)
+
+
+def _change_at_random(virtual: VirtualDaemon, rng: Random, added: set[tuple[str, str]]) -> None:
+    kind = rng.choice(["found"] * 4 + ["name", "added", "added", "live", "live", "workers"])
+    pool = rng.choice(NAMES)
+    path = f"/api/v1/pools/{pool}/backends"
+    if kind == "found":
+        kinds: list[dict[str, Any]] = [{}, {}, {"terminating": True}, {"backup": True}, {"max_connections": 5}]
+        pods = [pod(number, **rng.choice(kinds)) for number in rng.sample(range(1, 5), rng.randrange(5))]
+        find(virtual, **dict.fromkeys((pool, rng.choice(NAMES)), pods))
+    elif kind == "name":
+        addresses = [f"10.2.0.{number}" for number in rng.sample(range(1, 4), rng.randint(1, 2))]
+        virtual.names[rng.choice(["one.test", "two.test", "three.test"])] = addresses
+        virtual.advance(TIDY)
+    elif kind == "added":
+        name = rng.choice(["two", "three"])
+        if (pool, name) in added:
+            virtual.admin(f"{path}/{name}", "DELETE")
+        else:
+            virtual.admin(path, "POST", {"name": name, "address": f"{name}.test:82"})
+        added ^= {(pool, name)}
+    elif kind == "live":
+        name = rng.choice(list(virtual.components._live.backends()[pool]))
+        virtual.admin(f"{path}/{name}", "PATCH", rng.choice([{"weight": 3}, {"state": "drain"}]))
+    else:
+        virtual.reload(POOLS % min(virtual.components.config.workers + 1, 2))
+
+
+def _state_of_worker(server: ProxyServer) -> Iterator[object]:
+    yield server.snapshot.config.pools, sorted(server.snapshot.backends), sorted(server.retired.backends())
+    yield sorted(server.registry._of_backend), len(server.live._standings), sorted(server.live._budgets)
+    for plan in server.snapshot.pools.values():
+        state = plan.state
+        yield state.down, plan.queue is None, sorted((one.name, one.address) for one in state.eligible)
+        for one in state.backends:
+            yield one.name, one.address, one.max_connections, one._standing(), one.connections.retired
+
+
+def _state(virtual: VirtualDaemon) -> dict[str, object]:
+    """Slots and generations may differ between two runs, so the result has none."""
+    parts = virtual.components
+    generation = parts.reloader.generation
+    slots = {(one.pool, one.name, one.address): one.slot for one in generation.backends}
+    assert len(set(slots.values())) == len(slots)
+    for server in servers(virtual):
+        assert {tuple(key): one.slot for key, one in server.snapshot.backends.items()} == slots
+    places = {slot: place for place, slot in slots.items()}
+    shown = ("name", "addresses", "state", "source", "weight", "drained", "terminating")
+    statuses = virtual.run(parts.view.pools())
+    return {
+        "pools": generation.config.pools,
+        "slots": sorted(parts._slots._backends.names()),
+        "checks": sorted(places[slot] for slot in parts.health._schedule._entries),
+        "names": (sorted(parts._name_refresh._schedule._names), sorted(parts._dead_names._of_name)),
+        "saved": sorted(parts._live._read().words()),
+        "successor": [(one.pool, one.name, one.address, one.healthy) for one in parts.standings.known_backends()],
+        "status": [[getattr(one, key) for key in shown] for pool in statuses for one in pool.backends],
+        "view": (parts.view.remark(), dict(parts.view._addresses), sorted(parts.view._first_slots.values())),
+        "metrics": with_metrics(virtual),
+        "workers": [list(_state_of_worker(server)) for server in servers(virtual)],
+    }
+
+
+def _states(folder: Path, seed: int) -> Iterator[dict[str, object]]:
+    folder.mkdir()
+    rng = Random(seed)
+    added: set[tuple[str, str]] = set()
+    with virtual_daemon(folder, seed) as virtual:
+        virtual.names["one.test"] = ["10.2.0.1"]
+        virtual.backend("10.1.0.4:80").connects = "refuse"
+        virtual.start(POOLS % 1)
+        for _ in range(10):
+            for _ in range(rng.randint(1, 5)):
+                _change_at_random(virtual, rng, added)
+            virtual.advance(TIDY)
+            yield _state(virtual)
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 20))])
+def test_random_changes_leave_the_state_of_full_reloads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    by_pools = list(_states(tmp_path / "pools", seed))
+    monkeypatch.setattr(Reloader, "_change_pools", _by_full_reload)
+    for found, expected in zip(by_pools, list(_states(tmp_path / "full", seed)), strict=True):
+        for key, value in expected.items():
+            assert found[key] == value, key
+
+
+# ---- costs
+
+
+def _steps_of_a_change(folder: Path, pools: int) -> int:
+    steps = 0
+
+    def count(*_: object) -> Any:
+        nonlocal steps
+        steps += 1
+        return count
+
+    folder.mkdir()
+    with virtual_daemon(folder) as virtual:
+        names = ["app", *(f"p{number}" for number in range(pools))]
+        virtual.names.update({f"{name}.test": ["10.0.0.1"] for name in names})
+        virtual.start("pools:\n" + "".join(f"  {name}: {{backends: [{name}.test:80]}}\n" for name in names))
+        find(virtual, app=[pod(1)])
+        virtual.components._found.replace("app", [pod(2)])
+        tracer = sys.gettrace()
+        gc.collect(1)  # otherwise, finalizers of other tests could run here
+        sys.settrace(count)
+        try:
+            virtual.loop.settle()
+        finally:
+            sys.settrace(tracer)
+        assert "pod2" in served_by(virtual)
+    return steps
+
+
+def test_a_change_runs_no_code_for_other_pools(tmp_path: Path) -> None:
+    assert _steps_of_a_change(tmp_path / "few", 2) + 200 > _steps_of_a_change(tmp_path / "many", 200)
+
+
+TWO_POOLS = """
+workers: 2
+routes: [{name: slow, match: {path: /slow}, pool: other}, {name: all, pool: app}]
+pools:
+  app: {strategy: weighted, sticky: cookie, queue_timeout: 30s, backends: [{address: "10.0.0.1:80", weight: 0}]}
+  other: {backends: [10.0.0.2:80], timeouts: {first_byte: 1h}}
+"""
+
+
+def test_endless_changes_reuse_slots_and_memory_beside_an_endless_request(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shared_memory, "BACKEND_COLUMNS_MIN", 24)
+    monkeypatch.setattr(shared_memory_slots, "REGISTERED_MAX", 0)
+    virtual.backend("10.0.0.2:80").reply = Reply(after=3000.0)
+    virtual.start(TWO_POOLS)
+    endless = virtual.begin("/slow")
+    virtual.reload(TWO_POOLS.replace("name: slow", "name: renamed"))
+    for number in range(100, 160):
+        find(virtual, app=[pod(number)])
+        assert served_by(virtual) == {f"pod{number}"}
+        virtual.advance(0.2)
+    virtual.advance(TIDY)
+    assert not endless.done
+    assert {name for _, name in with_metrics(virtual) if name.startswith("pod")} == {"pod159"}
+    assert len(virtual.components._slots._backends.names()) == 3
+    gone = {f"pod{number}" for number in range(100, 150)}
+    assert not [one.name for one in gc.get_objects() if type(one) is BackendState and one.name in gone]
+
+
+# ---- all or nothing
+
+
+def test_lists_that_arrive_together_are_one_generation(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1)], other=[pod(2)])
+    assert [len(line["changes"]) for line in virtual.events("config.reloaded")] == [2]
+
+
+def test_no_worker_changes_while_one_refuses(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    build = Worker._build
+
+    async def refuse(self: Worker, message: Any) -> object:
+        if self._start.worker == 1:
+            raise ValueError("no")
+        return await build(self, message)
+
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1)])
+    with monkeypatch.context() as patch:
+        patch.setattr(Worker, "_build", refuse)
+        find(virtual, app=[pod(2)])
+        assert served_by(virtual) == {"pod1"}
+    virtual.advance(1.0)
+    assert served_by(virtual) == {"pod2"}
+
+
+# ---- backends that leave
+
+
+def session(virtual: VirtualDaemon) -> str:
+    return "Cookie: " + virtual.ask().field("set-cookie").partition(";")[0]
+
+
+def test_a_removed_backend_keeps_its_slot_and_metrics_until_its_request_ends(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS)
+    virtual.backend("10.1.0.1:80").reply = Reply(after=2 * TIDY)
+    find(virtual, app=[pod(1)])
+    call = virtual.begin()
+    find(virtual, app=[pod(2)])
+    virtual.advance(TIDY)
+    assert virtual.components.operator.removed.slots("app", "pod1")
+    assert ("app", "pod1") in with_metrics(virtual)
+    assert call.wait().status == 200
+    virtual.advance(TIDY)
+    assert ("app", "pod1") not in with_metrics(virtual)
+
+
+def test_a_queued_request_does_not_return_to_the_removed_backend_of_its_session(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1, max_connections=1)])
+    cookie = session(virtual)
+    find(virtual, app=[pod(1, max_connections=1), pod(2, max_connections=1)])
+    virtual.backend("10.1.0.1:80").reply = virtual.backend("10.1.0.2:80").reply = Reply(after=TIDY)
+    running = [virtual.begin(worker=0), virtual.begin(worker=0)]
+    queued = virtual.begin("/", cookie, worker=1)
+    find(virtual, app=[pod(2, max_connections=1)])
+    assert [call.wait().status for call in (*running, queued)] == [200] * 3
+    assert virtual.log()[-1]["backend"] == "pod2"
+
+
+def test_a_terminating_backend_keeps_its_sessions_and_serves_others_only_alone(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1)])
+    cookie, before = session(virtual), set(servers(virtual)[0].snapshot.backends.values())
+    find(virtual, app=[pod(1, terminating=True), pod(2)])
+    assert before < set(servers(virtual)[0].snapshot.backends.values())
+    assert (served_by(virtual), served_by(virtual, cookie)) == ({"pod2"}, {"pod1"})
+    assert [one.terminating for one in virtual.run(virtual.components.view.pools())[0].backends] == [False, True, False]
+    find(virtual, app=[pod(1, terminating=True)])
+    assert served_by(virtual) == {"pod1"}
+
+
+def test_a_drain_holds_when_its_backend_begins_to_terminate(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1)])
+    virtual.admin("/api/v1/pools/app/backends/pod1", "PATCH", {"state": "drain"})
+    find(virtual, app=[pod(1, terminating=True)])
+    assert virtual.ask().status == 503
