@@ -102,7 +102,7 @@ class FoundBackends:
         self.update_pools(config.pools, backends)
         self._found = {pool: found for pool, found in self._found.items() if pool in self._in_use}
         self._clashes = {pool: names for pool, names in self._clashes.items() if pool in self._in_use}
-        for pools in (self._full, self._lacking):
+        for pools in (self._changed, self._full, self._lacking):
             pools.intersection_update(self._in_use)
 
     def update_pools(self, pools: Sequence[Pool], backends: Sequence[ResolvedBackend]) -> None:
@@ -124,7 +124,8 @@ class FoundBackends:
             await self._wake.wait()
             self._wake.clear()
             began, pause = now(), 0.0
-            pools, self._changed = {pool for pool in self._changed if pool in self._in_use}, set()
+            pools = {pool for pool in self._changed if pool in self._in_use}  # the others wait for their reload
+            self._changed -= pools
             if pools and (await update(pools)).ok:
                 again = AGAIN_FIRST
                 self._unreported |= pools
