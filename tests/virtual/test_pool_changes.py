@@ -297,6 +297,17 @@ def test_a_terminating_backend_keeps_its_sessions_and_serves_others_only_alone(v
     assert served_by(virtual) == {"pod1"}
 
 
+def test_terminating_backends_that_fail_their_checks_cause_no_panic(virtual: VirtualDaemon) -> None:
+    virtual.start("pools: {app: {backends: [10.0.0.1:80], health_check: {path: /, interval: 1s, timeout: 1s}}}")
+    find(virtual, app=[pod(1), pod(2)])
+    virtual.advance(TIDY)
+    find(virtual, app=[pod(1, terminating=True), pod(2, terminating=True)])
+    for backend in virtual.backends()[1:]:
+        backend.check_reply = Reply(503)
+    virtual.advance(2 * TIDY)
+    assert served_by(virtual) == {"10.0.0.1:80"}
+
+
 def test_a_drain_holds_when_its_backend_begins_to_terminate(virtual: VirtualDaemon) -> None:
     virtual.start(TWO_POOLS)
     find(virtual, app=[pod(1)])
