@@ -215,6 +215,13 @@ with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
                 for name in ("_session", "_client")
             ),
             Extension(
+                "balancer.transport.quic._quic",
+                ["balancer/transport/quic/_quic.c"],
+                depends=sorted(map(str, Path("balancer/transport/quic").glob("*.h"))),
+                libraries=["dl"],
+                optional=True,
+            ),
+            Extension(
                 "balancer.routing.rate_limits._shared_counts",
                 ["balancer/routing/rate_limits/_shared_counts.c"],
                 optional=True,

@@ -1,8 +1,8 @@
 """Disables compiled extensions whose source files have changed since the build. This affects only git clones.
 
 After a `git pull`, such an extension may not fit the Python code that uses it. If an extension is disabled, a Python
-fallback does its work. Only HTTP/2 has no fallback. An installed package contains no sources, so nothing is disabled
-there.
+fallback does its work. Only HTTP/2 and HTTP/3 have none. An installed package contains no sources, so nothing is
+disabled there.
 
 Invariant: this module imports only modules that Python loads at its own start. Other imports would be unsafe, because
 the current folder can still be on the search path, and may contain any module.
@@ -18,6 +18,7 @@ FOLDERS = (
     "proxy/files/disk",
     "routing/rate_limits",
     "telemetry",
+    "transport/quic",
     "transport/sockets",
     "transport/sockets/layer",
 )

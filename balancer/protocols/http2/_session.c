@@ -332,14 +332,6 @@ static int send_response(Session *self, Stream *stream, const Fields *fields) {
     return nghttp2.submit_response(engine(self), stream->id, fields->all, fields->count, empty ? NULL : &content);
 }
 
-/* Returns where the first CR LF CR LF begins, or NULL. `memmem` would need longer to prepare than this to search. */
-static const char *find_empty_line(const char *at, const char *end) {
-    for (; end - at >= 4 && (at = memchr(at, '\r', (size_t)(end - at - 3))) != NULL; at++)
-        if (memcmp(at, "\r\n\r\n", 4) == 0)
-            return at;
-    return NULL;
-}
-
 static PyObject *Session_respond(Session *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 5 || count > 6 || !PyBytes_Check(args[1]) || !PyBytes_Check(args[2]) || !PyBytes_Check(args[4])
         || (count == 6 && !PyList_Check(args[5])))
@@ -350,22 +342,14 @@ static PyObject *Session_respond(Session *self, PyObject *const *args, Py_ssize_
         return NULL;
     if (stream == NULL || stream->answered || stream->ended)
         return PyLong_FromLong(-1);
-    const char *head = PyBytes_AS_STRING(args[1]);
-    size_t size = (size_t)PyBytes_GET_SIZE(args[1]);
-    const char *lines = memchr(head, '\n', size), *end = find_empty_line(head, head + size);
-    if (end == NULL || lines > end + 1 || lines < head + 13 || lines[-1] != '\r' || memcmp(head, "HTTP/1.", 7) != 0
-        || head[8] != ' ')
-        return PyErr_Format(PyExc_ValueError, "the head of a response needs a status line and an empty line");
-    lines++;
-    end += 4;
     Fields fields;
-    if (read_fields(&fields, head, (size_t)(lines - head), (size_t)(end - lines), 1, count == 6 ? args[5] : NULL))
+    Py_ssize_t head_size = read_response_head(&fields, args[1], count == 6 ? args[5] : NULL);
+    if (head_size < 0)
         return NULL;
-    fields.all[0] = (nghttp2_nv){.name = (uint8_t *)":status", .value = (uint8_t *)head + 9, .namelen = 7, .valuelen = 3};
     int result = ERR_CALLBACK_FAILURE;
-    if (head[9] == '1')
+    if (is_interim(&fields))
         result = send_interim(self, stream, &fields);
-    else if (!queue(self, stream, args[1], (size_t)(end - head)) && !queue(self, stream, args[2], 0)
+    else if (!queue(self, stream, args[1], (size_t)head_size) && !queue(self, stream, args[2], 0)
              && !(last && finish(self, stream, args[4])))
         result = send_response(self, stream, &fields);
     free_fields(&fields);
