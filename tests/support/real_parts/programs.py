@@ -17,6 +17,7 @@ PACKAGES = {
     "eapol_test": "eapoltest",
     "etcd": "etcd-server",
     "fail2ban-regex": "fail2ban",
+    "gtlsclient": "-t bookworm-backports ngtcp2-client",
     "h2load": "nghttp2-client",
     "haproxy": "haproxy",
     "htpasswd": "apache2-utils",
