@@ -51,7 +51,7 @@ class Connection:
     def in_head(self) -> bool: ...
     @property
     def idle(self) -> int:
-        """Streams that were reset since the last call of `counts`. Ask `Misuse` when it reaches CHECK_EVERY."""
+        """Resets and control frames since the last call of `counts`. Ask `Misuse` when it reaches CHECK_EVERY."""
     @property
     def fault(self) -> int:
         """PROTOCOL_ERROR or ENHANCE_YOUR_CALM if an error of the client has ended the connection, or 0."""
@@ -83,7 +83,10 @@ class Connection:
     def announce_end(self) -> None:
         """Ask the client to open no more streams (first GOAWAY)."""
     def end(self) -> None:
-        """Refuse further streams (second GOAWAY), and close when the client has acknowledged all responses."""
+        """Refuse further streams (second GOAWAY), and close a second after the client has acknowledged all responses.
+
+        A client can delay this for ever, so the caller needs a deadline.
+        """
     def close(self, code: int, /) -> None:
         """Close now. Responses that are under way are lost."""
 

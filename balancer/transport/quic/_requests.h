@@ -31,7 +31,10 @@ static int on_field(nghttp3_conn *http, int64_t id, int32_t token, nghttp3_rcbuf
     head->counted += size;
     if ((self->head_bytes += size) > OVERSIZE * limit)
         overloaded(self);
-    if (head->too_large)
+    /* nghttp3 drops invalid fields, but version 1.8 overlooks some, such as a Priority field after a bad one. In a
+     * head of HTTP/1.1, a line break would begin another field. */
+    if (head->too_large || !nghttp3_check_header_name(name.base, name.len)
+        || !nghttp3_check_header_value(value.base, value.len))
         return http_result(self);
     head->too_large = head->counted > limit;
     int failed = 0;

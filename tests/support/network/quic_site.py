@@ -27,6 +27,8 @@ def pattern(size: int) -> bytes:
 
 def bound_socket(host: str = "127.0.0.1") -> socket.socket:
     made = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
+    if host in ("0.0.0.0", "::"):
+        made.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
     made.bind((host, 0))
     return made
 

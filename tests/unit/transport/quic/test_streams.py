@@ -152,6 +152,11 @@ def test_a_malformed_request_is_not_passed_on(site: QuicSite, client: Http3Clien
 
 def test_a_line_break_in_a_field_never_reaches_the_head(site: QuicSite, client: Http3Client) -> None:
     client.request("/1", fields=[(b"x", b"y\r\nsmuggled: 1"), (b"x\r\nsmuggled", b"1")])
+    priorities = [(b"priority", b"u=9"), (b"priority", b"i\r\nsmuggled: 1")]
+    client.request("/1", fields=priorities)
+    client.send(client.begin(last=False), b"", trailers=priorities)
+    client.wait(lambda: site.connection.has_body(3) or site.seen(MALFORMED))
+    assert b"smuggled" not in site.connection.trailers(3)
     assert "smuggled" not in str(site.events)
 
 
