@@ -46,8 +46,6 @@ typedef struct {
     F(const nghttp3_info *, nghttp3_version, (int)) \
     F(const char *, nghttp3_strerror, (int)) \
     F(uint64_t, nghttp3_err_infer_quic_app_error_code, (int)) \
-    F(int, nghttp3_check_header_name, (const uint8_t *, size_t)) \
-    F(int, nghttp3_check_header_value, (const uint8_t *, size_t)) \
     F(nghttp3_vec, nghttp3_rcbuf_get_buf, (const nghttp3_rcbuf *)) \
     F(int, nghttp3_conn_server_new_versioned, \
       (nghttp3_conn **, int, const nghttp3_callbacks *, int, const nghttp3_settings *, const nghttp3_mem *, void *)) \

@@ -22,6 +22,9 @@ static int on_begin_fields(nghttp3_conn *http, int64_t id, void *data, void *own
     return http_result(self);
 }
 
+/* nghttp3 drops fields with control characters, but version 1.8 does not check values of one byte. */
+static int breaks_line(nghttp3_vec value) { return value.len == 1 && (value.base[0] < ' ' || value.base[0] == 127); }
+
 static int on_field(nghttp3_conn *http, int64_t id, int32_t token, nghttp3_rcbuf *name_buffer,
                     nghttp3_rcbuf *value_buffer, uint8_t flags, void *data, void *own) {
     Connection *self = data;
@@ -31,10 +34,7 @@ static int on_field(nghttp3_conn *http, int64_t id, int32_t token, nghttp3_rcbuf
     head->counted += size;
     if ((self->head_bytes += size) > OVERSIZE * limit)
         overloaded(self);
-    /* nghttp3 drops invalid fields, but version 1.8 overlooks some, such as a Priority field after a bad one. In a
-     * head of HTTP/1.1, a line break would begin another field. */
-    if (head->too_large || !nghttp3_check_header_name(name.base, name.len)
-        || !nghttp3_check_header_value(value.base, value.len))
+    if (head->too_large || breaks_line(value))
         return http_result(self);
     head->too_large = head->counted > limit;
     int failed = 0;

@@ -151,13 +151,12 @@ def test_a_malformed_request_is_not_passed_on(site: QuicSite, client: Http3Clien
 
 
 def test_a_line_break_in_a_field_never_reaches_the_head(site: QuicSite, client: Http3Client) -> None:
-    client.request("/1", fields=[(b"x", b"y\r\nsmuggled: 1"), (b"x\r\nsmuggled", b"1")])
-    priorities = [(b"priority", b"u=9"), (b"priority", b"i\r\nsmuggled: 1")]
-    client.request("/1", fields=priorities)
-    client.send(client.begin(last=False), b"", trailers=priorities)
-    client.wait(lambda: site.connection.has_body(3) or site.seen(MALFORMED))
-    assert b"smuggled" not in site.connection.trailers(3)
-    assert "smuggled" not in str(site.events)
+    values = [b"\n", b"\r", b"\0", b"y\r\nz: 1", b"y" * 40 + b"\n" + b"y" * 40]
+    fields = [(b"x\r\nz", b"1"), *((b"x", value) for value in values)]
+    client.send(client.begin(fields=fields, last=False), b"", trailers=fields)
+    assert site.expect(client, REQUEST)[1] == b"GET / HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
+    client.wait(lambda: site.connection.take(1)[1])
+    assert site.connection.trailers(1) == b""
 
 
 def test_a_priority_update_may_arrive_byte_by_byte(client: Http3Client) -> None:
