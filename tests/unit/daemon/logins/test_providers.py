@@ -320,7 +320,7 @@ async def test_a_pool_gets_the_public_host_and_scheme(tmp_path: Path, has_tls: b
         assert "no backend of the pool id" in (await scene.want(renew=True)).error
         part = replace(config, routes=(), pools=(pool,))
         scene.providers.update_pools(Prepare(2, part, (replace(backends[1], slot=2),), files))
-        assert not (await scene.want(renew=True)).error
+        await until(lambda: not scene.providers.problems())
 
 
 # ---- codes
