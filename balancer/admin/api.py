@@ -28,6 +28,7 @@ from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
+from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
@@ -82,6 +83,9 @@ class SupervisorView(Protocol):
 
     def cache_status(self) -> CacheStatus | None:
         """Return the statistics of the cache, or None if no route has `cache`."""
+
+    def http3_listeners(self) -> list[Http3Status]:
+        """Return the state of every listener with HTTP/3."""
 
     def udp_listeners(self) -> list[UdpStatus]:
         """Return the state of every UDP listener."""
@@ -218,6 +222,8 @@ class AdminApi:
             known["removed"] = removed
         if udp := self._view.udp_listeners():
             known["udp"] = udp
+        if http3 := self._view.http3_listeners():
+            known["http3"] = http3
         return msgspec.json.encode(known) + b"\n"
 
     async def _make_status_text(self) -> bytes:

@@ -89,7 +89,7 @@ _ROWS = (
         events.FLOOD_STOPPED,
         problem_kinds.RATE_LIMITED,
         REPEATED,
-        "client {client} floods it over HTTP/2, so its connections are closed: {detail}",
+        "client {client} floods it over HTTP/2 or HTTP/3, so its connections are closed: {detail}",
         by=("listener", "client"),
         remedy="Block the client with `deny` of the listener, or in the firewall.",
     ),

@@ -19,8 +19,11 @@ class FullConnections:
     def __init__(self, counted: Aggregate, now: float) -> None:
         self._refused = LastMinute(counted, now, LIMIT_REJECTIONS)
         self._closed = LastMinute(counted, now, IDLE_CLOSED)
-        self._streams = LastMinute(counted, now, metrics.STREAMS_FULL)
-        self.counts = (self._refused, self._closed, self._streams)
+        self._streams = {
+            "http2": LastMinute(counted, now, metrics.STREAMS_FULL),
+            "http3": LastMinute(counted, now, metrics.HTTP3_STREAMS_FULL),
+        }
+        self.counts = (self._refused, self._closed, *self._streams.values())
 
     def problems(self) -> list[Problem]:
         """Return one problem for each limit that was reached.
@@ -38,10 +41,11 @@ class FullConnections:
         return found
 
     def stream_problems(self) -> list[Problem]:
-        text = "connections were at `http2.max_streams` for {:,.0f} s in the last minute, so further requests wait"
+        text = "connections were at `{}.max_streams` for {:,.0f} s in the last minute, so further requests wait"
         return [
-            STREAMS_FULL.problem(text.format(cells[0]), listener=listener)
-            for (listener,), cells in self._streams.each()
+            STREAMS_FULL.problem(text.format(key, cells[0]), listener=listener)
+            for key, counts in self._streams.items()
+            for (listener,), cells in counts.each()
             if cells
         ]
 

@@ -13,6 +13,7 @@ import msgspec
 from balancer.admin import health_words
 from balancer.admin.cache import CacheStatus
 from balancer.admin.health_words import PROBLEM, Health, Tone
+from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.status import MIXED, PARTLY, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
@@ -42,7 +43,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
     `troubled` is True if a problem refers to this row. People are shown `health` in the colour of `tone`. `state` and
     `in_flight` exist only for pools and backends, `queued` only for pools, `entries` only for backends, `rule` and
-    `action` only for routes, and `udp` only for UDP listeners.
+    `action` only for routes, and `udp` and `http3` only for listeners with these protocols.
     """
 
     name: str
@@ -57,6 +58,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     last_minute: Lately = Lately()
     entries: tuple[Entry, ...] = ()
     udp: UdpStatus | None = None
+    http3: Http3Status | None = None
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -109,10 +111,12 @@ class Tables:
         self._selection = selection
         self._match = selection.match.casefold()
 
-    async def listeners(self, config: Config, udp: Iterable[UdpStatus] = ()) -> Rows:
+    async def listeners(self, config: Config, udp: Iterable[UdpStatus] = (), http3: Iterable[Http3Status] = ()) -> Rows:
         troubled, by_name = {part.listener for part in self._affected}, {each.listener: each for each in udp}
         rows = self._named([each.name for each in config.listeners], troubled)
-        return await self._rows("listener", (msgspec.structs.replace(row, udp=by_name.get(row.name)) for row in rows))
+        uses = {each.listener: each for each in http3}
+        filled = (msgspec.structs.replace(row, udp=by_name.get(row.name), http3=uses.get(row.name)) for row in rows)
+        return await self._rows("listener", filled)
 
     async def routes(self, config: Config, summary: Callable[[Route], tuple[str, str]]) -> Rows:
         """`summary` returns the rule and the action of a route in words."""

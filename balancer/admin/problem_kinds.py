@@ -249,10 +249,10 @@ CONNECTIONS_FULL = _kind(
 STREAMS_FULL = _kind(
     "streams_full",
     "connections",
-    "In the last minute, a connection of HTTP/2 was at `http2.max_streams` for a second in which none of its requests "
+    "In the last minute, a connection of a client was at its `max_streams` for a second in which none of its requests "
     "ended. Its client holds further requests back, so they are in no log.",
-    "Raise `http2.max_streams` of the listener, then run `balancer reload`; new connections get the new limit. Or let "
-    "the client open more connections.",
+    "Raise `http2.max_streams` or `http3.max_streams` of the listener, then run `balancer reload`; new connections get "
+    "the new limit. Or let the client open more connections.",
 )
 SESSIONS_FULL = _kind(
     "sessions_full",
@@ -437,7 +437,7 @@ DATAGRAMS_LOST = _kind(
 RATE_LIMITED = _kind(
     "rate_limited",
     "client",
-    "A rate limit refused at least 100 requests, or a client misuses HTTP/2.",
+    "A rate limit refused at least 100 requests, or a client misuses HTTP/2 or HTTP/3.",
     "Block unwanted clients with `deny`. For other clients, raise the rate limit. Add proxies to `trusted_proxies`.",
 )
 WORKER_FAILED = _kind(
@@ -604,4 +604,16 @@ HTTP2_MISSING = _kind(
     "http2",
     "The library for HTTP/2 is missing.",
     "Install what is missing, then run `balancer upgrade`.",
+)
+HTTP3_MISSING = _kind(
+    "http3_missing",
+    "http3",
+    "The libraries for HTTP/3 are missing, so clients use TCP.",
+    "Install what is missing, then run `balancer upgrade`.",
+)
+HTTP3_HANDSHAKES_FULL = _kind(
+    "http3_handshakes_full",
+    "http3",
+    "In the last minute, a worker was at its limit of open QUIC handshakes. Further clients try again, or use TCP.",
+    "If it lasts, look for a flood on the UDP port, or raise `workers`.",
 )

@@ -13,6 +13,7 @@ from rich.table import Table
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
 from balancer.admin.compiled_parts import in_words
+from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
 from balancer.admin.status import (
@@ -69,6 +70,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     certificates: list[CertificateStatus] = []
     cache: CacheStatus | None = None
     udp: list[UdpStatus] = []
+    http3: list[Http3Status] = []
     removed: dict[str, list[BackendStatus]] = {}
     last_minute: Lately | None = None
     pools: list[PoolStatus]
@@ -128,6 +130,7 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
             click.echo(line)
         click.echo("\n`balancer status POOL` shows the backends of a pool")
     _show_udp(console, [each for each in known.udp if not pools or each.pool in pools])
+    _show_http3(console, [] if pools else known.http3)
     if known.cache is not None and not pools:
         console.print(f"\n[bold]cache[/]  {summary(known.cache)}", highlight=False, soft_wrap=True)
     if known.certificates and not pools:
@@ -176,6 +179,13 @@ def _show_udp(console: Console, listeners: Sequence[UdpStatus]) -> None:
         drops = ", ".join(f"{count:,} {reason}" for reason, count in each.dropped.items())
         line = f"{each.listener}: {each.summary}" + (f"; datagrams dropped in the last minute: {drops}" * bool(drops))
         console.print(f"  {escape(printable(line))}", highlight=False, soft_wrap=True)
+
+
+def _show_http3(console: Console, listeners: Sequence[Http3Status]) -> None:
+    if listeners:
+        console.print("\n[bold]HTTP/3[/]", highlight=False)
+    for each in listeners:
+        console.print(f"  {escape(printable(each.listener))}: {each.summary}", highlight=False, soft_wrap=True)
 
 
 def _clients(lately: Lately) -> str:

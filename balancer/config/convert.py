@@ -55,6 +55,7 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         routes=tuple(name for name in routes if name in served),
         plain_routes=tuple(name for name in routes if name in plain),
         http2=same(listener.effective_http2(carries_calls=carries_calls), model.Http2),
+        http3=same(listener.http3 if listener.is_http else None, model.Http3),
         hosts={name: same(host.headers, model.RouteHeaders) for name, host in file.hosts.items()},
         maps={name: plain_table(table) for name, table in file.maps.items()},
         rate_limits=plain_limits(listener.rate_limits, file.rate_limits),

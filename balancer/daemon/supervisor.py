@@ -119,6 +119,7 @@ class Supervisor:
     async def _take_sole_resources(self) -> None:
         """Take over what two daemons cannot share: the listening sockets, the runtime folder, and the admin address."""
         self._bindings.own()
+        await self._workers.lending.http3.update()
         self._admin_bindings.own()
         self._runtime.own()
         self._keeper.own_sockets()
@@ -231,6 +232,7 @@ class Supervisor:
             await successor.hand_over(addresses, admin, self._runtime, states, tickets)
         except UpgradeFailedError as error:
             log.error(events.UPGRADE_FAILED, error=str(error))  # noqa: TRY400 - the text has the reason
+            self._workers.lending.http3.steer()  # the successor may have had the new connections already
             if self._reload_requested:
                 self._reload_requested = False
                 self._in_background(self._reloader.reload_persistently())

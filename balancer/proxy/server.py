@@ -22,6 +22,7 @@ from balancer.protocols.http1.host_fields import host_fields
 from balancer.protocols.http1.loop_mark import LoopMark
 from balancer.proxy.downstream.client_connection import ClientConnection
 from balancer.proxy.downstream.connection_server import ConnectionServer
+from balancer.proxy.downstream.http3_ports import Http3Ports
 from balancer.proxy.downstream.listeners import WorkerListeners
 from balancer.proxy.downstream.retired_generations import RetiredGenerations
 from balancer.proxy.exchange.base_exchange import BaseExchange
@@ -93,6 +94,7 @@ class ProxyServer(ConnectionServer):
         self.silence_watch = SilenceWatch(registry, self.live.limit_changed)
         self.challenges = Challenges()
         self.tickets = TicketSecret()
+        self.http3 = Http3Ports(self, self.tickets)
         self._windows = WindowBudget()
         self._flushing: dict[Upstream, None] = {}  # see `BackendConnections`
         # The times at which the worker ends all remaining exchanges, and all remaining tunnels.
@@ -192,6 +194,7 @@ class ProxyServer(ConnectionServer):
         self.silence_watch.rebind(snapshot.config.pools, snapshot.pools)
         self._snapshot = snapshot
         self.udp.reloaded()
+        self.http3.refresh()
         if old is not None:
             self.retired.replaced(old, snapshot, monotonic())
             self.free_spares()
@@ -287,6 +290,7 @@ class ProxyServer(ConnectionServer):
         if self._snapshot is None:
             return
         self.udp.count_kernel_drops()
+        self.http3.count()
         for pool, length in self.live.queue_lengths().items():
             self.registry.cells(metrics.QUEUE_LENGTH, pool)[0] = length
         backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
@@ -388,6 +392,7 @@ class ProxyServer(ConnectionServer):
         self.closing = True
         self.udp.release_all()
         await self.listeners.close()
+        await self.http3.release_all()
         for downstream in list(self.downstreams):
             downstream.close_for_shutdown(READ_AFTER_FIN_SECONDS)
 
@@ -397,6 +402,7 @@ class ProxyServer(ConnectionServer):
         """
         self.hasten(grace, tunnel_grace)
         await self.listeners.greeted(grace)
+        await self.http3.release_all()
         while self.downstreams:
             now = monotonic()
             exchanges_end, tunnels_end = self._finish_by
@@ -410,6 +416,7 @@ class ProxyServer(ConnectionServer):
             if not left:
                 break
             await self._wait_gone(min(left))
+        self.http3.close()
         await self.udp.finish(self._is_grace_over)
         await self.cache.finish(self._is_grace_over)
         await self._finish_flushing()

@@ -151,9 +151,9 @@ def format_line_twin(
     )
 
 
-def with_protocol(line: bytes) -> bytes:
-    """Add the field `protocol` to the usual line. Only requests over HTTP/2 have this field."""
-    return line[:-2] + b',"protocol":"HTTP/2.0"}\n'
+def with_protocol(line: bytes, version: int) -> bytes:
+    """Add the field `protocol` to the usual line. Only requests over HTTP/2 and HTTP/3 have this field."""
+    return line[:-2] + (b',"protocol":"HTTP/2.0"}\n' if version == 2 else b',"protocol":"HTTP/3.0"}\n')
 
 
 def _duration(seconds: float) -> bytes:

@@ -13,7 +13,7 @@ from balancer.protocols.grpc import AS_HTTP
 from balancer.routing.table import RoutingTable
 from balancer.telemetry.access_line import escape
 from balancer.telemetry.line_formats import compile_format
-from balancer.telemetry.logged_request import HTTP2, LoggedRequest
+from balancer.telemetry.logged_request import HTTP2, HTTP3, LoggedRequest
 
 
 class ChosenLog:
@@ -47,7 +47,7 @@ class ChosenLog:
         if cached and form in ("json", "logfmt") and ALL in names and "cache" not in names:
             fields = (*(fields or ((ALL, ""),)), ("cache", "{cache}"))
         self._format = self._http2_format = compile_format(form, fields, captures, tokens)
-        # Only requests over HTTP/2 have the field `protocol`, as in the usual line.
+        # Only requests over HTTP/2 and HTTP/3 have the field `protocol`, as in the usual line.
         if form in ("json", "logfmt") and ALL in names and "protocol" not in names:
             fields = (*(fields or ((ALL, ""),)), ("protocol", "{protocol}"))
             self._http2_format = compile_format(form, fields, captures, tokens)
@@ -77,7 +77,7 @@ class ChosenLog:
         for skip in self._skip:
             if skip.holds(logged):
                 return b""
-        line = (self._http2_format if logged.protocol == HTTP2 else self._format).line(logged)
+        line = (self._http2_format if logged.protocol in (HTTP2, HTTP3) else self._format).line(logged)
         if logged.grpc_status < 0 or not self._has_calls:
             return line
         if line.startswith(b"{"):

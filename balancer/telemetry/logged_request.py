@@ -144,7 +144,8 @@ def _local_time(second: int) -> bytes:
 
 
 HTTP2: Final = b"HTTP/2.0"  # the form that nginx uses in its log
-PROTOCOLS: Final = (b"HTTP/1.0", b"HTTP/1.1", HTTP2, b"TCP")
+HTTP3: Final = b"HTTP/3.0"
+PROTOCOLS: Final = (b"HTTP/1.0", b"HTTP/1.1", HTTP2, HTTP3, b"TCP")
 """The `protocol` for each `RequestHead.minor`. For a TCP connection, `minor` is -1, which selects the last item."""
 WORDS: Final = {
     reason: (outcome.source.value.encode("ascii"), outcome.phase.value.encode("ascii"), reason.encode("ascii"))

@@ -68,6 +68,23 @@ STREAMS_FULL = _family(
     "Whole seconds in which a client could begin no request, because its connection was at `http2.max_streams`.",
     "listener",
 )
+HTTP3_REQUESTS = _family(
+    "balancer_http3_requests_total", Kind.COUNTER, "Requests that clients sent over HTTP/3.", "listener"
+)
+HTTP3_STREAMS_FULL = _family(
+    "balancer_http3_streams_full_seconds_total",
+    Kind.COUNTER,
+    "Whole seconds in which a client could begin no request, because its connection was at `http3.max_streams`.",
+    "listener",
+)
+HTTP3_HANDSHAKES = _family(
+    "balancer_http3_handshakes_total",
+    Kind.COUNTER,
+    "QUIC handshakes: completed, failed or timed_out. While many are open: retry = the client must first prove its "
+    "address, dropped = its packet got no answer.",
+    "listener",
+    "result",
+)
 GRPC_CALLS = _family(
     "balancer_grpc_calls_total",
     Kind.COUNTER,

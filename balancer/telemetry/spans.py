@@ -18,7 +18,7 @@ SERVER, CLIENT = 2, 3  # SpanKind
 ERROR = 2  # StatusCode
 # The conventions allow only these methods, so that clients cannot create arbitrary span names.
 _METHODS = frozenset(("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE"))
-_VERSIONS = {"HTTP/1.0": "1.0", "HTTP/1.1": "1.1", "HTTP/2.0": "2"}
+_VERSIONS = {"HTTP/1.0": "1.0", "HTTP/1.1": "1.1", "HTTP/2.0": "2", "HTTP/3.0": "3"}
 
 _Values = dict[str, str | int | float | None]
 

@@ -37,7 +37,8 @@ export function showTables(overview, history, axis, changes, chosen) {
 function table(kind, { total, rows }, described) {
   const column = (style, title, isShown = true) =>
     element("th", { class: style, scope: "col", role: "columnheader" }, isShown ? title : spoken(title));
-  const first = rows.some((row) => row.udp) ? { gap: "Sessions" } : FIRST_COLUMNS[kind];
+  const gap = rows.some((row) => row.http3) ? "Protocol" : rows.some((row) => row.udp) && "Sessions";
+  const first = gap ? { gap } : FIRST_COLUMNS[kind];
   const columns = [
     column("name", "Name", false),
     Object.entries(first).map(([style, title]) => column(style, title || "Empty", Boolean(title))),
@@ -92,7 +93,7 @@ function tableRow(kind, row, plots, isChosen, now) {
     kind === "backend" && lastCheck(row, now),
     hasState && counter("in-flight", "In flight", row.in_flight),
     kind === "route" && cell("rule", row.rule, small(`→ ${row.action}`)),
-    kind === "listener" && cell("gap", row.udp && sessions(row.udp)),
+    kind === "listener" && cell("gap", row.udp && sessions(row.udp), row.http3 && http3Use(row.http3)),
     figures(row.last_minute).map((figure, at) => [
       cell(`measure ${MEASURES[at].name}`, figure, plots[at]),
       MEASURES[at].name === "errors" && counter("client-errors", "4xx", row.last_minute.client_errors),
@@ -118,6 +119,11 @@ function sessions({ mode, sessions: open, max_sessions, dropped }) {
   const lost = Object.entries(dropped).map(([reason, count]) => `${number(count)} (${reason.replaceAll("_", " ")})`);
   const text = `UDP: ${number(open)} of ${number(max_sessions)} ${mode === "query" ? "queries" : "sessions"} open`;
   return [element("p", {}, text), lost.length > 0 && small(`dropped: ${lost.join(", ")}`)];
+}
+
+function http3Use({ requests, failed_handshakes: failed }) {
+  const text = `HTTP/3: ${number(requests)} ${requests === 1 ? "request" : "requests"} in the last minute`;
+  return [element("p", {}, text), failed > 0 && small(`failed handshakes: ${number(failed)}`)];
 }
 
 function traffic({ bytes_in, bytes_out, seconds }) {

@@ -24,6 +24,7 @@ _INSTEAD: Final = {
     "request_id": "remove it",
     "http10_keepalive": "remove it",
     "http2": "remove it; to balance each request or gRPC call, replace tcp by a route to a pool with protocol: http2",
+    "http3": "remove it; a second listener with `udp` can forward QUIC to the backends",
     "forwarded": "write proxy_protocol in the pool, if its backends read it",
     "headers": "remove it",
     "cors": "remove it",

@@ -19,7 +19,7 @@ _USED: Final = ("bind", "udp", "allow", "deny", "rate_limits", "access_log")
 _NO_LOGIN: Final = "a datagram has no login that the balancer knows; remove it, and write `allow`"
 _REFUSED: Final = {
     "tcp": "a listener has one protocol; write a second listener for TCP, which may have the same `bind`",
-    "tls": "the balancer does not decrypt DTLS or QUIC; remove it, and the backends do that",
+    "tls": "the balancer does not decrypt DTLS or QUIC here; remove it, or replace `udp` by http3: on",
     "routes": "routes are for HTTP, and `udp` names the pool of this listener; remove one of the two",
     "proxy_protocol": "headers of the PROXY protocol are not read from datagrams; remove it",
     **dict.fromkeys(("basic_auth", "forward_auth", "jwt", "oidc"), _NO_LOGIN),

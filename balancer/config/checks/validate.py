@@ -21,6 +21,7 @@ from balancer.config.checks.cors import cors
 from balancer.config.checks.errors import check_error_pages
 from balancer.config.checks.forward_auth import check_forward_auth
 from balancer.config.checks.headers import edits, hosts
+from balancer.config.checks.http3 import check_http3
 from balancer.config.checks.match import check_conditions
 from balancer.config.checks.pools import check_grpc_health, check_pool, check_scripts
 from balancer.config.checks.proxy_protocol import check_proxy_protocol
@@ -72,6 +73,7 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
         *check_sticky(file, source),
         *check_tcp(file, source),
         *check_udp(file, source),
+        *check_http3(file, source),
         *_redirects(file, source),
         *_unused(file, source),
         *_switched_off(file, source),
@@ -152,6 +154,12 @@ def _binds(file: File, source: Source, base: str) -> Iterator[Problem]:
         (form, _Claim(f"listener {name}", ("listeners", name, "bind", index), _is_udp(name, source)))
         for name, listener in file.listeners.items()
         for index, form in enumerate(listener.bind)
+    ]
+    forms += [
+        (BindForm(address=form.address), _Claim(f"HTTP/3 of listener {name}", ("listeners", name, "http3"), udp=True))
+        for name, listener in file.listeners.items()
+        for form in listener.bind
+        if listener.http3 is not None and listener.is_http and form.address is not None
     ]
     forms.append((file.admin.bind, _Claim("the admin API", ("admin", "bind"))))
     for address, what, path in member_binds(file.coordination):

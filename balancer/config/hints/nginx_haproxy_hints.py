@@ -50,6 +50,8 @@ NGINX = {
     "keepalive_time": _AGE,
     "send_timeout": "timeouts.send of a listener",
     "http2_max_concurrent_streams": _STREAMS,
+    "quic": "http3 of a listener",
+    "http3_max_concurrent_streams": "http3.max_streams of a listener",
     "http2_max_requests": "limits.max_requests_per_connection of a listener",
     "http2_idle_timeout": "timeouts.keepalive_idle of a listener",
     "http2_recv_timeout": "timeouts.head of a listener",
@@ -279,7 +281,6 @@ CADDY = {
     **dict.fromkeys(("acme", "letsencrypt", "lets_encrypt", "certbot", "autocert"), _ACME),
 }
 ABSENT = {  # README.md lists these features as missing
-    **dict.fromkeys(("http3", "quic"), "HTTP/3"),
     **dict.fromkeys(("uwsgi_pass", "scgi_pass"), "uwsgi or SCGI"),
     "sub_filter": "changes to bodies",
 }

@@ -35,7 +35,7 @@ FIELDS: Final = {
 """The fields of a line by default, in their order."""
 FURTHER: Final = {
     "request": "first line of the request, such as `GET /a?b=1 HTTP/1.1`",
-    "protocol": "`HTTP/2.0`, `HTTP/1.1`, `HTTP/1.0` or `TCP`",
+    "protocol": "`HTTP/3.0`, `HTTP/2.0`, `HTTP/1.1`, `HTTP/1.0` or `TCP`",
     "cache": "what the cache of the route did: `hit`, `miss` and others, or `-`",
     "grpc_status": "status of a call of gRPC as a number, or `-`",
     "body_bytes_out": "bytes of the response after its head",

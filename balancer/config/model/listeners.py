@@ -86,6 +86,12 @@ class Http2(Struct, frozen=True, kw_only=True):
     max_age: float | None = 3600.0  # after this many seconds, a connection accepts no further requests
 
 
+class Http3(Http2, frozen=True, kw_only=True):
+    """The same limits for HTTP/3, and its public port."""
+
+    port: int | None = None
+
+
 class Listener(Struct, frozen=True, kw_only=True):
     """One or several addresses with their TLS settings, limits and routes."""
 
@@ -103,6 +109,7 @@ class Listener(Struct, frozen=True, kw_only=True):
     request_id: Literal["keep", "replace"] = "keep"
     http10_keepalive: bool = False
     http2: Http2 | None = None  # None means that clients cannot use HTTP/2
+    http3: Http3 | None = None
     forwarded: bool = False  # whether to send the field Forwarded (RFC 7239)
     tcp: Tcp | None = None
     udp: Udp | None = None

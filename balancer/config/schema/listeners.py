@@ -282,6 +282,24 @@ class Http2(Base):
         return value
 
 
+class Http3(Http2):
+    """How clients may use HTTP/3. A mapping also switches it on."""
+
+    port: Annotated[int, _PORT] | None = key(
+        None,
+        description="The UDP port that `Alt-Svc` announces, if a firewall or container maps it to that of `bind`. "
+        "Unset: the port of `bind`. With several ports or port 0, it is the port in the client's URL.",
+        example="443",
+    )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _expand_short_form(cls, value: Any) -> Any:
+        if isinstance(value, str):
+            raise ValueError(f"{shown(value)} is not possible; write on, off, or a mapping such as {{port: 443}}")  # noqa: TRY004
+        return value
+
+
 class Listener(Base):
     """One or several addresses, their TLS settings, and the routes that are served there."""
 
@@ -341,6 +359,12 @@ class Listener(Base):
         "Without TLS, they must know that the listener speaks it. HTTP/1.1 always stays possible. Unset: on with "
         "`tls`, or if a route leads to a pool with `protocol: http2`. Otherwise off, because browsers use HTTP/2 only "
         "with TLS.",
+    )
+    http3: Annotated[Http3 | None, OrOff()] = key(
+        None,
+        description="Let clients use HTTP/3: on, off or a mapping. It needs `tls`, and uses the addresses of `bind` "
+        "with UDP. Responses announce it in `Alt-Svc`. Unset: off, because firewalls and containers often let only "
+        "TCP through.",
     )
     forwarded: Boolean = key(
         False,

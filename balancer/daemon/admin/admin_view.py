@@ -18,6 +18,7 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.event_problems import event_problems
 from balancer.admin.failing_requests import FailingRequests
 from balancer.admin.full_connections import FullConnections
+from balancer.admin.http3_listeners import Http3Listeners, Http3Status
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.lost_logs import LostLogs
 from balancer.admin.overloads import overloads, wasted_attempts
@@ -127,7 +128,8 @@ class AdminView:
         self._refusals = RefusedClients(self.counted, now, self.traffic.requests)
         self._udp = UdpListeners(self.counted, now, self._refusals.ended)
         self._silent = SilentBackends(self.counted, now, self.traffic.attempts)
-        finders = (self._failing, self._full, self._refusals, self._lost_logs, self._udp, self._silent)
+        self._http3 = Http3Listeners(self.counted, now)
+        finders = (self._failing, self._full, self._refusals, self._lost_logs, self._udp, self._silent, self._http3)
         self._recent = (*self.traffic.counts, *(each for one in finders for each in one.counts))
         self.cache = CacheView(workers.cache, counted, parts.purges if parts else None)
         self._recent += (self.cache.recent,)
@@ -281,6 +283,7 @@ class AdminView:
         found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
         found += [problem_kinds.CONTAINERS.problem(text) for text in self._containers.remarks()]
         found += self._kubernetes.problems()
+        found += self._http3.problems(self.config)
         if http2.MISSING and any(listener.http2 is not None for listener in self.config.listeners):
             found.append(problem_kinds.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))
         found += [
@@ -302,6 +305,9 @@ class AdminView:
 
     def cache_status(self) -> CacheStatus | None:
         return self.cache.status()
+
+    def http3_listeners(self) -> list[Http3Status]:
+        return self._http3.statuses(self.config)
 
     def udp_listeners(self) -> list[UdpStatus]:
         return self._udp.statuses()

@@ -93,7 +93,7 @@ class TrafficView:
             problems=problems[:PROBLEMS_MAX],
             problems_total=len(problems),
             last_minute=total(tallies["listener"].values()).lately(seconds),
-            listeners=await tables.listeners(config, view.udp_listeners()),
+            listeners=await tables.listeners(config, view.udp_listeners(), view.http3_listeners()),
             routes=await tables.routes(config, self._summary),
             pools=await tables.pools(pools),
             backends=await tables.backends(pools),

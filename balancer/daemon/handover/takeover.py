@@ -24,6 +24,7 @@ from balancer.daemon.handover.takeover_messages import (
     Counted,
     Folder,
     Hello,
+    Http3Address,
     Left,
     Message,
     Offered,
@@ -109,6 +110,9 @@ class Predecessor:
                     known.append(InheritedAddress(bind, sockets, listener, tls, file))
                 case UdpAddress(listener, bind):
                     _add_udp(inheritance.addresses, listener, bind, descriptors)
+                case Http3Address(bind, secret, reserved):
+                    sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+                    inheritance.addresses.append(InheritedAddress(bind, sockets, secret=secret, reserved=reserved))
                 case Folder(path):
                     (lock,) = descriptors
                     inheritance.folder = path, lock
@@ -123,7 +127,7 @@ class Predecessor:
 
         channel = self._new_channel(self._sock.dup(), received, lost)
         try:
-            kinds = tuple(kind.__name__ for kind in (Past, CacheMemory, CacheIndex, UdpAddress))
+            kinds = tuple(kind.__name__ for kind in (Past, CacheMemory, CacheIndex, UdpAddress, Http3Address))
             channel.send(Hello(__version__, kinds, int(max(EntryKind)), get_args(EngineName)))
             async with asyncio.timeout(OFFER_TIMEOUT):
                 await done

@@ -67,6 +67,17 @@ class UdpAddress(Struct, frozen=True, tag=True):
     bind: Bind
 
 
+class Http3Address(Struct, frozen=True, tag=True):
+    """All UDP sockets for HTTP/3 at one address. The successor's workers must not use the indexes in `reserved`.
+
+    Sent only if `Hello.kinds` lists this message.
+    """
+
+    bind: Bind
+    secret: bytes
+    reserved: tuple[int, ...]
+
+
 class Folder(Struct, frozen=True, tag=True):
     """The runtime folder. The descriptor that holds its lock comes with the message."""
 
@@ -175,4 +186,4 @@ class Left(Struct, frozen=True, tag=True):
 
 Message = (
     Hello | Address | Folder | Offered | Prepared | Refused | TakeOver | Serving | Counted | Past | WorkerGone | Left
-) | (CacheMemory | CacheIndex | UdpAddress)
+) | (CacheMemory | CacheIndex | UdpAddress | Http3Address)

@@ -20,6 +20,7 @@ from balancer.daemon.handover.takeover_messages import (
     Counted,
     Folder,
     Hello,
+    Http3Address,
     KnownBackend,
     Left,
     Message,
@@ -132,6 +133,11 @@ class Successor:
     def _offer(self, addresses: Iterable[InheritedAddress], *, admin: bool) -> None:
         assert self._channel is not None
         for one in addresses:
+            if one.is_http3:
+                if Http3Address.__name__ in self._kinds:
+                    message = Http3Address(one.bind, one.secret, one.reserved)
+                    self._channel.send(message, [sock.fileno() for sock in one.sockets])
+                continue
             if one.bind.udp:
                 self._offer_udp(one)
                 continue

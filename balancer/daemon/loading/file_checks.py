@@ -22,6 +22,7 @@ from balancer.errors import Problem
 from balancer.protocols.http2 import session as http2
 from balancer.telemetry.log_probe import probe
 from balancer.text_encoding import EncodingError, as_utf8, decoded
+from balancer.transport.quic import libraries
 
 _PATH_MAX: Final = 4096  # bytes, the limit of Linux
 _FIRST_ERROR: Final = 400
@@ -40,6 +41,9 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     offers = next((listener.name for listener in config.listeners if listener.http2 is not None), None)
     if http2.MISSING and offers is not None:
         yield ("listeners", offers, "http2"), f"clients can only use HTTP/1.1, because {http2.MISSING}", True
+    for listener in config.listeners:
+        if listener.http3 is not None and (why := libraries.missing()):
+            yield ("listeners", listener.name, "http3"), f"clients cannot use HTTP/3: {why}", True
     yield from _http2_to_backends(config)
     yield from check_tls_files(config, wall())
     yield from check_pages(loaded)

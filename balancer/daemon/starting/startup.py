@@ -127,6 +127,7 @@ def _supervise(
             bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses)
             opened.callback(bindings.remove_files)
             opened.callback(bindings.close)
+            opened.callback(bindings.http3.close)
             admin = ListeningSockets.open(_only_admin(config), patience=patience, inherited=inheritance.admin)
             opened.callback(admin.remove_files)
             new = partial(

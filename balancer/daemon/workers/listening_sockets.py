@@ -6,6 +6,8 @@ never closed, even if it moves to another listener.
 
 A UDP address never gets further sockets, because the kernel would then send most clients to a worker that does not have
 their session. Each UDP socket has a pipe, on which its reader passes the sessions on (`balancer.proxy.udp.handover`).
+
+The UDP sockets for HTTP/3 follow the TCP addresses of their listeners, but have rules of their own (`http3_sockets`).
 """
 
 import os
@@ -19,8 +21,11 @@ import msgspec
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
 from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach
+from balancer.daemon.workers.http3_sockets import Http3Sockets
 from balancer.transport.ipc.message_channel import pair
+from balancer.transport.quic import libraries
 from balancer.transport.sockets.listening import BindError, bind_sockets, bound, file_identity, remove_unix, url
+from balancer.transport.sockets.socket_group import index_of
 
 _RETRY = 0.05
 
@@ -52,6 +57,12 @@ class InheritedAddress(msgspec.Struct):
     tls: bool = False
     file: tuple[int, int] | None = None  # device and inode of a Unix socket's file
     pipes: list[socket.socket] = []  # for UDP: one for each socket, unless systemd has passed them
+    secret: bytes = b""  # for HTTP/3, like `reserved`: see `Group`
+    reserved: tuple[int, ...] = ()
+
+    @property
+    def is_http3(self) -> bool:
+        return self.bind.udp and index_of(self.sockets[0]) >= 0
 
 
 class _Address(msgspec.Struct):
@@ -94,6 +105,7 @@ class SocketPlan(msgspec.Struct, frozen=True):
     addresses: tuple[_Wanted, ...]
     closing: tuple[_Address, ...]
     streams: frozenset[str] = frozenset()  # the listeners that do not speak HTTP
+    http3: frozenset[str] = frozenset()  # the listeners that offer HTTP/3
 
 
 class Rebinding(msgspec.Struct):
@@ -124,6 +136,7 @@ class ListeningSockets:
         self._streams: frozenset[str] = frozenset()
         self._files: dict[str, tuple[int, int]] = {}
         self._next_key = 1
+        self.http3 = Http3Sockets()  # `close` leaves them open, because connections need them to their end
         self._pipes: dict[socket.socket, socket.socket] = {}  # by UDP socket: the pipe from its latest reader
         self._inherited_files: dict[str, tuple[int, int]] = {}
         # The inherited sockets that the configuration does not need; `own` closes them.
@@ -158,6 +171,9 @@ class ListeningSockets:
     def _inherit(self, addresses: Iterable[InheritedAddress]) -> None:
         change = Rebinding()
         for one in addresses:
+            if one.is_http3:
+                self.http3.inherit(one.bind, one.sockets, one.secret, one.reserved)
+                continue
             address = _Address(one.listener, one.tls, one.bind)
             for slot, sock in enumerate(one.sockets):
                 self._add(change, address, slot, sock)
@@ -171,6 +187,7 @@ class ListeningSockets:
 
         It closes the unneeded inherited sockets.
         """
+        self.http3.own()
         self._files |= self._inherited_files
         self._inherited_files = {}
         if self._not_wanted is not None:
@@ -192,6 +209,8 @@ class ListeningSockets:
             pipes = [self._pipe_of(sock) for sock in sockets] if each.written.udp else []
             file = self._files.get(each.written.path)
             yield InheritedAddress(each.written, list(sockets), each.listener, each.tls, file, pipes)
+        for group in self.http3.groups.values():
+            yield InheritedAddress(group.bind, group.sockets, secret=group.secret, reserved=self.http3.in_use(group))
 
     def pipes_for_reader(self, sock: socket.socket) -> tuple[socket.socket, socket.socket]:
         """Return the pipes for the next reader of a UDP socket: from its predecessor, and to its successor. The caller
@@ -281,9 +300,10 @@ class ListeningSockets:
                     left.remove(moved)
             addresses.append(_Wanted(listener, tls, bind, same, moved))
         streams = frozenset(one.name for one in config.listeners if one.tcp is not None)
-        return SocketPlan(tuple(addresses), tuple(left), streams)
+        http3 = frozenset(one.name for one in config.listeners if one.http3 is not None and not libraries.missing())
+        return SocketPlan(tuple(addresses), tuple(left), streams, http3)
 
-    def rebind(self, plan: SocketPlan, slots: Iterable[int]) -> Rebinding:
+    def rebind(self, plan: SocketPlan, slots: Iterable[int], tries: int = 3) -> Rebinding:
         """Open the missing sockets of `plan` for the worker slots `slots`. Sockets in use do not change.
 
         An address that stays keeps all its sockets, even the sockets of slots that have no worker any more. The workers
@@ -302,8 +322,16 @@ class ListeningSockets:
                 else:
                     address = self._bound(change, wanted.listener, wanted.tls, wanted.bind, slots)
                 change._addresses.append(self._with_slots(change, address, slots))
-        except BindError:
+            offering = [each.first for each in change._addresses if each.listener in plan.http3]
+            self.http3.prepare([(each.listener, _for_udp(each.bind)) for each in offering if not each.shared], slots)
+        except BindError as error:
             self.undo(change)
+            if (
+                error.in_use
+                and tries > 1
+                and any(each.bind.port == 0 for each in plan.addresses if each.listener in plan.http3)
+            ):
+                return self.rebind(plan, slots, tries - 1)  # the system chose a port that is free only for TCP
             raise
         change.closing += [each for address in plan.closing for each in address.sockets.values()]
         change.removed += change.closing
@@ -313,6 +341,7 @@ class ListeningSockets:
         """Start to use the sockets of `change`. Unneeded sockets stay open until `close_removed` is called."""
         self._addresses = change._addresses
         self._streams = change._streams
+        self.http3.apply()
         self._files |= change._files
         for address in self._addresses:
             bind = address.written
@@ -334,6 +363,7 @@ class ListeningSockets:
 
     def undo(self, change: Rebinding) -> None:
         """Close the sockets that were opened for `change`, because the change is abandoned."""
+        self.http3.undo()
         for sock in change._opened:
             sock.close()
         for path, identity in change._files.items():
@@ -396,6 +426,10 @@ def _is_the_same(address: _Address, listener: str, tls: bool, bind: Bind) -> boo
     Only the mode of a Unix socket's file may differ.
     """
     return (address.listener, address.tls, _place(address.written)) == (listener, tls, _place(bind))
+
+
+def _for_udp(bind: Bind) -> Bind:
+    return Bind(host=bind.host, port=bind.port, udp=True)
 
 
 def _place(bind: Bind) -> tuple[str, int, str, bool]:

@@ -251,6 +251,20 @@ class Unlisten(Struct, frozen=True, tag=True):
     keys: tuple[int, ...]
 
 
+class ListenHttp3(Struct, frozen=True, tag=True):
+    """Serve HTTP/3 on the UDP socket that comes with the message. All sockets of an address share `secret`."""
+
+    key: int
+    listener: str
+    secret: bytes
+
+
+class UnlistenHttp3(Struct, frozen=True, tag=True):
+    """Begin no more handshakes on this socket, and close it after its last connection."""
+
+    key: int
+
+
 class ReopenLogs(Struct, frozen=True, tag=True):
     """Open the log files again, because they were rotated. `if_moved` leaves out the files that are still there."""
 
@@ -338,6 +352,8 @@ Message = (
     | PullCounters
     | Counters
     | Listen
+    | ListenHttp3
+    | UnlistenHttp3
     | Unlisten
     | ReopenLogs
     | LogLevel

@@ -14,6 +14,7 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 
+from balancer.daemon.workers.http3_assignment import Http3Assignment
 from balancer.daemon.workers.listening_sockets import ListeningSocket, ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Listen, ListenOn, Unlisten
 from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
@@ -52,6 +53,7 @@ class SocketAssignment:
         # For each slot without a worker, the worker that has adopted its sockets.
         self._adopters: dict[int, WorkerProcess] = {}
         self._empty: set[int] = set()  # slots that wait for a worker to adopt them
+        self.http3 = Http3Assignment(bindings.http3, self._owners, COMMAND_TIMEOUT)
 
     async def own(self, child: WorkerProcess) -> None:
         """Let `child` accept from the sockets of its own slot.
@@ -65,11 +67,13 @@ class SocketAssignment:
         if adopter is not None and adopter.alive:
             await self._unlisten(adopter, self._bindings.own_of_slot(slot))
         await self._listen(child, self._bindings.of_slot(slot))
+        await self.http3.update()
 
     def lost(self, child: WorkerProcess) -> list[int]:
         """Forget a worker that has ended. Returns the slots that it had adopted."""
         if self._owners.get(child.slot) is child:
             del self._owners[child.slot]
+            self.http3.steer()
         adopted = [slot for slot, adopter in self._adopters.items() if adopter is child]
         for slot in adopted:
             del self._adopters[slot]
@@ -134,6 +138,7 @@ class SocketAssignment:
         await asyncio.gather(
             *(self._switch(child, moved.get(child, []), added.get(child, [])) for child in {*moved, *added})
         )
+        await self.http3.update()
         if not change.closing:
             return
         refused = [refuse_new(each.sock) for each in change.closing]
@@ -149,6 +154,8 @@ class SocketAssignment:
         """
         holders = self._by_holder(self._bindings.all())
         await asyncio.gather(*(self._unlisten(child, sockets) for child, sockets in holders.items()))
+        self._bindings.http3.retire()
+        await self.http3.update()
 
     def _by_holder(self, sockets: Iterable[ListeningSocket]) -> dict[WorkerProcess, list[ListeningSocket]]:
         """Group the sockets by the worker that accepts from them."""

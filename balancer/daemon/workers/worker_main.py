@@ -39,6 +39,7 @@ from balancer.daemon.workers.messages import (
     Failure,
     Hello,
     Listen,
+    ListenHttp3,
     LogLevel,
     Message,
     Outcomes,
@@ -58,6 +59,7 @@ from balancer.daemon.workers.messages import (
     Start,
     Successes,
     Unlisten,
+    UnlistenHttp3,
     UseCache,
 )
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
@@ -181,6 +183,7 @@ class Worker:
                 # after Prepare.
                 if self._server is not None:
                     self._server.tickets.replace(secret)
+                    self._server.http3.refresh()
             case ProviderState() as state:
                 if self._server is not None:
                     self._server.providers.learn(state)
@@ -233,6 +236,12 @@ class Worker:
                         server.udp.release(key)
                     else:
                         await server.listeners.unlisten(self._keys.pop(key))
+                return Done()
+            case ListenHttp3(key, listener, secret):
+                self._serving().http3.listen(key, listener, socket.socket(fileno=received.descriptors.pop()), secret)
+                return Done()
+            case UnlistenHttp3(key):
+                self._serving().http3.release(key)
                 return Done()
             case Drain() as message:
                 await self._drain(message)

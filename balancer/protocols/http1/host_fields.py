@@ -28,7 +28,7 @@ class HostFields:
     def __init__(self, scheme: bytes, mark: LoopMark) -> None:
         self.scheme = scheme
         self.mark = mark
-        self.known: tuple[dict[bytes, bytes], ...] = ({}, {}, {})  # one for each HTTP version, which Via contains
+        self.known: tuple[dict[bytes, bytes], ...] = ({}, {}, {}, {})  # one for each HTTP version, which Via contains
 
     def write(self, head: RequestHead) -> bytes:
         """Return the lines for `head`, which must not have a Via or CDN-Loop of its own."""

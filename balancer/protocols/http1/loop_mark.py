@@ -28,7 +28,7 @@ class LoopMark:
         rare = head.rare
         via, cdn_loop = rare.via, rare.cdn_loop
         if self._name and self._via:
-            version = b"2.0" if head.minor == 2 else b"1.%d" % head.minor
+            version = b"%d.0" % head.minor if head.minor >= 2 else b"1.%d" % head.minor
             via = (via and via + b", ") + version + b" " + self._name
         elif self._name:
             cdn_loop = (cdn_loop and cdn_loop + b", ") + self._name

@@ -117,7 +117,7 @@ class RequestHead:
     - `raw` is the head as received, up to and including the empty line. `line_end` is the offset of the CRLF after the
       request line.
     - `target` is the target to send on: a path with its query, or b"*".
-    - `minor` is 0 for HTTP/1.0, 1 for HTTP/1.1, and 2 for HTTP/2, whose heads are translated to HTTP/1.1.
+    - `minor` is 0 for HTTP/1.0, 1 for HTTP/1.1, and 2 or 3 for HTTP/2 or HTTP/3, whose heads are translated.
     - `host` is in lower case, without port and final dot, or b"" in an HTTP/1.0 request without Host. `host_field` is
       the host as received, in the Host field or in an absolute target.
     - `length` is the length of the body: NO_BODY, CHUNKED or a number of bytes.

@@ -115,10 +115,10 @@ class RequestParser:
             head.rare = TE_TRAILERS
         return head
 
-    def parse_translated(self, raw: bytes) -> RequestHead:
-        """Parses the head of an HTTP/2 request that `balancer.protocols.http2` translated. Raises ProtocolError."""
+    def parse_translated(self, raw: bytes, minor: int = 2) -> RequestHead:
+        """Parses the head of a request that a session of HTTP/2 or HTTP/3 translated. Raises ProtocolError."""
         head = self._parse_without_length(raw) if raw.endswith(_WITHOUT_LENGTH) else self.parse(raw)
-        head.minor = 2
+        head.minor = minor
         return head
 
     def _parse_without_length(self, raw: bytes) -> RequestHead:

@@ -1,6 +1,6 @@
 """The connections of clients: how they begin and end, and how requests come in and responses go out.
 
-Only this folder knows the protocols of clients. All other folders work in the same way for HTTP/1.1, HTTP/2 and TCP.
+Only this folder knows the protocols of clients. All other folders work in the same way for all of them.
 
 - `listeners` accepts connections, and `connection_server` counts them for the limits.
 - `handshakes`, `client_handshake`, `proxy_headers` and `protocol_choice` are the steps before the first request.
@@ -8,6 +8,7 @@ Only this folder knows the protocols of clients. All other folders work in the s
 - `downstream` is a connection of HTTP/1.1.
 - `http2_connection` is a connection of HTTP/2, and `http2_stream` one request on it. The frames
   are in `balancer/protocols/http2/`.
+- `http3_connection` serves the same streams over QUIC (`http3_transport`), and `http3_ports` has the UDP sockets.
 - `tcp_connection` is a connection to a TCP listener, and `tcp_exchange` connects it to a backend.
 - `idle_connections` closes idle connections to make room for new clients.
 - `request_turns` shares the event loop among connections with many requests.

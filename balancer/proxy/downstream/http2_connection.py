@@ -26,6 +26,8 @@ earlier only if some responses take long.
 
 Clients of gRPC lose nothing at a GOAWAY in two steps, but their deadlines would expire while we hold back responses. So
 their connections go from LEAVING directly to ANNOUNCED, also when they are idle.
+
+`Http3Connection` inherits the handling of requests, and replaces the methods that use frames or the transport.
 """
 
 import asyncio
@@ -70,7 +72,7 @@ from balancer.proxy.downstream.http2_stream import ENOUGH, Http2Stream
 from balancer.proxy.downstream.misdirected import check_name
 from balancer.proxy.downstream.refused_requests import record_fault, record_malformed, refuse
 from balancer.proxy.downstream.request_turns import AT_ONCE, Event, put_off
-from balancer.proxy.downstream.unread_responses import Reader
+from balancer.proxy.downstream.unread_responses import Reader, UnreadResponses
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.connections.upstream import FULL_READ
@@ -138,6 +140,7 @@ class Http2Connection(ClientConnection):
         "_later",
         "_limit_timer",
         "_max_streams",
+        "_minor",
         "_misuse",
         "_next_step",
         "_piece",
@@ -159,6 +162,7 @@ class Http2Connection(ClientConnection):
     ) -> None:
         super().__init__(server, listener, reported)
         self.server = server
+        self._minor = 2  # see `RequestHead.minor`
         self._state = OPEN
         self._next_step = math.inf  # the time when the state changes, even if streams are still open
         self._last_open = 0  # the last stream that was opened before we decided to close the connection
@@ -365,7 +369,7 @@ class Http2Connection(ClientConnection):
         if not self.peer and not self.trusted:
             raw = without_socket_path(raw)
         try:
-            head = listener.parser.parse_translated(raw)
+            head = listener.parser.parse_translated(raw, self._minor)
             if listener.passthrough is not None:
                 check_name(listener, head, self.peer)
         except ProtocolError as error:
@@ -391,8 +395,11 @@ class Http2Connection(ClientConnection):
         self._limit_timer = None
         if len(self._streams) >= self._max_streams:
             if self.requests == requests:
-                add(self.server.registry.cells(metrics.STREAMS_FULL, self.listener.name), 0)
+                self._count_full()
             self._watch_limit()
+
+    def _count_full(self) -> None:
+        add(self.server.registry.cells(metrics.STREAMS_FULL, self.listener.name), 0)
 
     def _may_begin(self, number: int, raw: bytes) -> bool:
         """Whether to serve a request although the connection was refused or must end."""
@@ -478,8 +485,7 @@ class Http2Connection(ClientConnection):
             if not self.blocked:
                 self._piece = FAST_PIECE
         if self._slow:
-            slow, self._slow = self._slow, []
-            self._slow += [stream for stream in slow if not stream.catch_up()]
+            self._catch_up()
         if not session.pending:
             return
         if session.unsent:
@@ -488,6 +494,10 @@ class Http2Connection(ClientConnection):
             self._serve(session.take_late())
         if session.over:
             self._linger()
+
+    def _catch_up(self) -> None:
+        slow, self._slow = self._slow, []
+        self._slow += [stream for stream in slow if not stream.catch_up()]
 
     def may_pause(self, number: int) -> bool:
         """Whether the client may leave this response unread. Flow control is how a client of gRPC pauses a stream.
@@ -511,6 +521,10 @@ class Http2Connection(ClientConnection):
     def has_unread(self) -> bool:
         return self.session.behind or self._has_news()
 
+    @property
+    def may_have_unread(self) -> bool:
+        return self.has_unread or self._has_news()
+
     def slowed_down(self, stream: Http2Stream) -> None:
         """Record that the client reads this stream slowly."""
         if not self.closed:  # otherwise the connection and the stream would refer to each other, and stay in memory
@@ -532,12 +546,16 @@ class Http2Connection(ClientConnection):
 
     def _watch_reader(self) -> None:
         """Watch how fast the client reads, because it has not read everything at once."""
+        unread = self._unread_responses()
         if self._reader is None:
-            self._reader = Reader(self, self.server.unread_responses)
+            self._reader = Reader(self, unread)
         if self._reader.deadline == math.inf:
             self._reader.wait(monotonic())
-        if self.session.unread > self.server.unread_responses.limit:
-            self.server.unread_responses.relieve()
+        if self.session.unread > unread.limit:
+            unread.relieve()
+
+    def _unread_responses(self) -> UnreadResponses:
+        return self.server.unread_responses
 
     # Clients that break the rules.
 

@@ -1,4 +1,4 @@
-"""One stream of a client's HTTP/2 connection. It carries one exchange.
+"""One stream of a client's HTTP/2 or HTTP/3 connection. It carries one exchange.
 
 A `Http2Stream` is the `ClientSide` of its exchange. Several streams of a connection are under way at the same time.
 After the response, the stream object and its exchange object wait in `ConnectionServer.spare_streams` for a request of
@@ -127,7 +127,7 @@ class Http2Stream(ClientSide):
             self._upload = True
             self._watch_until(monotonic() + self.listener.timeouts.body_idle)
         else:
-            head = self.listener.parser.parse_translated(without_body(head.raw))
+            head = self.listener.parser.parse_translated(without_body(head.raw), head.minor)
             self.bytes_in = len(head.raw)
             self.deadline = math.inf
         exchange = self.exchange
@@ -210,7 +210,7 @@ class Http2Stream(ClientSide):
             self._watch_until(now + self.listener.timeouts.send)
         # Once the response has begun, the client does not have to finish its upload. A call may always be silent.
         elif self._upload and not self._paused and not self.exchange.status and not self.exchange.is_stream():
-            if self.deadline != self._late_at and self._connection.has_unread:
+            if self.deadline != self._late_at and self._connection.may_have_unread:
                 # The connection has unread data, which may belong to this stream. So restart the timeout, but only
                 # once.
                 self._late_at = now + self.listener.timeouts.body_idle

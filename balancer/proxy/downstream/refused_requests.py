@@ -54,7 +54,7 @@ def record_malformed(client: "ClientConnection", begun: bytes) -> None:
     `begun` is the data that the session delivered with its MALFORMED event.
     """
     name = begun.partition(b"\r\n\r\n")[2].decode("ascii", "backslashreplace")
-    field = f"the field {name!r} is invalid, repeated, late or not allowed in HTTP/2"
+    field = f"the field {name!r} is invalid, repeated, late or not allowed in HTTP/2 and HTTP/3"
     detail = field if name else "a pseudo-field is missing, or the length of the content is wrong"
     _record(client, BAD_REQUEST, detail, request_line(begun))
 

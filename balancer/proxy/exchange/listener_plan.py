@@ -59,6 +59,7 @@ class ListenerPlan:
         "head_bytes",
         "head_seconds",
         "http2",
+        "http3",
         "http10_keepalive",
         "idle_seconds",
         "limits",
@@ -106,6 +107,7 @@ class ListenerPlan:
         self.passthrough = passthrough
         self.carries_tcp = listener.tcp is not None  # whether it forwards TCP connections, and not HTTP requests
         self.http2 = None if MISSING else listener.http2  # None means that clients cannot use HTTP/2
+        self.http3 = listener.http3
         self._beginning = tls, listener.proxy_protocol, self.carries_tcp, self.http2 is None
         self.reads_names = listener.tcp is not None and bool(listener.tcp.server_names)
         self.tables = tables

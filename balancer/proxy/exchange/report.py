@@ -99,7 +99,7 @@ def report(exchange: "BaseExchange", seconds: float) -> None:
         line = line[:-2] + cached.field
     if call is not None and call.status >= 0:
         line = line[:-2] + _GRPC_FIELDS[call.status]
-    access_log.append(with_protocol(line) if head.minor == 2 else line)
+    access_log.append(with_protocol(line, head.minor) if head.minor >= 2 else line)
 
 
 def _count_call(exchange: "BaseExchange", status: int) -> None:

@@ -16,10 +16,12 @@ from balancer.routing.edits import RouteEdits
 from balancer.routing.host_edits import with_hosts
 from balancer.routing.late_edits import LateEdits, with_late_edits
 from balancer.routing.values import RequestValues
+from balancer.transport.quic import libraries
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.client_side import ClientSide
 
+_ANNOUNCED_FOR = 3600  # seconds; clients try the UDP port for so long after HTTP/3 was switched off
 # Rack builds the name of the file to send from these request fields. So a client could choose another user's file.
 _WITHOUT_FILE_MAPPING = model.RouteHeaders(request=model.HeaderEdits(remove=("X-Accel-Mapping", "X-Sendfile-Type")))
 
@@ -67,12 +69,21 @@ def cors_of(listener: model.Listener, route: model.Route | None = None) -> model
     return cors if cors is not None and cors.origins else None
 
 
+def announcement(listener: model.Listener) -> model.RouteHeaders | None:
+    """Return the change that announces HTTP/3 (RFC 7838). Responses over HTTP/3 need it too, or it would expire."""
+    if listener.http3 is None or libraries.missing():
+        return None
+    ports = {bind.port for bind in listener.bind if not bind.path}
+    port = listener.http3.port or (ports.pop() if len(ports) == 1 else 0) or "{port}"
+    return model.RouteHeaders(response=model.HeaderEdits(set={"Alt-Svc": f'h3=":{port}"; ma={_ANNOUNCED_FOR}'}))
+
+
 def _configured(listener: model.Listener, route: model.Route | None, captures: Sequence[str]) -> RouteEdits:
     """Combine the `headers` of the listener, the requested host and the route."""
 
     def combine(host: model.RouteHeaders | None) -> RouteEdits:
         guard = _WITHOUT_FILE_MAPPING if route is not None and route.internal_files else None
-        headers = (guard, listener.headers, host, None if route is None else route.headers)
+        headers = (guard, announcement(listener), listener.headers, host, None if route is None else route.headers)
         return RouteEdits.of(*(each for each in headers if each is not None), captures=captures)
 
     return with_hosts(listener.hosts, () if route is None else route.match.hosts, combine)

@@ -22,7 +22,7 @@ from balancer.proxy.files.internal_files import InternalFiles
 from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
-from balancer.proxy.plans.route_edits import cors_of, edits_of, preflight_edits, redirect_edits
+from balancer.proxy.plans.route_edits import announcement, cors_of, edits_of, preflight_edits, redirect_edits
 from balancer.proxy.upstream.hedge import HedgePlan
 from balancer.proxy.upstream.mirror import MirrorPlan
 from balancer.proxy.upstream.pool_plan import OF_CALLS, AttemptTimeouts, Destination, PoolPlan
@@ -46,6 +46,7 @@ def shared_settings(listener: model.Listener) -> object:
     access = listener.allow, listener.deny, listener.rate_limits, listener.basic_auth, listener.forward_auth
     return (
         listener.headers,
+        announcement(listener),
         listener.hosts,
         listener.ambiguous_path,
         shared,

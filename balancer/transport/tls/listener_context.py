@@ -41,12 +41,15 @@ class ShownCertificates:
         self._by_name = by_name
         self._default = default
 
+    def context_for(self, name: str) -> ssl.SSLContext:
+        return self._by_name.get(name) or self._by_name.get("*." + name.partition(".")[2]) or self._default
+
     def choose(self, connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
         """Choose the context for a client. OpenSSL also calls this if the client sends no name. Never raises."""
         found = None
         if name is not None:
             name = name.lower().removesuffix(".")
-            found = self._by_name.get(name) or self._by_name.get("*." + name.partition(".")[2])
+            found = self.context_for(name)
             if isinstance(connection, _Connection):
                 connection.server_name = name
                 found = connection.validations.get(name, found)

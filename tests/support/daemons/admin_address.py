@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from balancer.admin.changes import LiveWeight, NewBackend, ReloadResult
+from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolFacts, PoolStatus, pool_statuses
@@ -72,6 +73,9 @@ class Supervisor:
 
     def remark(self) -> str:
         return ""
+
+    def http3_listeners(self) -> list[Http3Status]:
+        return []
 
     def udp_listeners(self) -> list[UdpStatus]:
         return []

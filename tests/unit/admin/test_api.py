@@ -10,6 +10,7 @@ from balancer import __version__
 from balancer.admin.api import AdminApi
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
+from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import MEMBER_DOWN, Problem
 from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
@@ -58,6 +59,9 @@ class View:
 
     async def pools(self) -> list[PoolStatus]:
         return [PoolStatus(name="web", strategy="random", backends=(BackendStatus(name="a", address="x:1"),))]
+
+    def http3_listeners(self) -> list[Http3Status]:
+        return []
 
     def udp_listeners(self) -> list[UdpStatus]:
         return []

@@ -9,6 +9,7 @@ from click.testing import CliRunner, Result
 
 from balancer import __version__
 from balancer.admin.api import AdminApi
+from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.problems import current
 from balancer.admin.status import BackendStatus, CertificateStatus, Connections, Lately, Latency, PoolStatus
@@ -128,6 +129,9 @@ class View:
 
     def remark(self) -> str:
         return ""
+
+    def http3_listeners(self) -> list[Http3Status]:
+        return []
 
     def udp_listeners(self) -> list[UdpStatus]:
         return []

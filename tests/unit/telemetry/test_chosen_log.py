@@ -38,4 +38,4 @@ def test_the_request_line_has_the_protocol_as_in_nginx() -> None:
 
 
 def test_the_protocol_is_appended_to_the_default_line() -> None:
-    assert with_protocol(b'{"total_ms":1.00}\n') == b'{"total_ms":1.00,"protocol":"HTTP/2.0"}\n'
+    assert with_protocol(b'{"total_ms":1.00}\n', 2) == b'{"total_ms":1.00,"protocol":"HTTP/2.0"}\n'

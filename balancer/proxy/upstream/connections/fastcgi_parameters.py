@@ -19,9 +19,8 @@ from balancer.protocols.http1.target import normalise_path, split_query
 from balancer.proxy.upstream.connections.http1 import hop_fields
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.routing.values import Text, for_header
+from balancer.telemetry.logged_request import PROTOCOLS
 from balancer.version import RELEASE
-
-_PROTOCOLS: Final = (b"HTTP/1.0", b"HTTP/1.1", b"HTTP/2.0")  # as nginx writes them; `RequestHead.minor` is the index
 
 _CONSTANT: Final = {
     b"GATEWAY_INTERFACE": b"CGI/1.1",
@@ -64,7 +63,7 @@ class Parameters:
             b"REQUEST_URI": head.target,
             b"DOCUMENT_URI": name + rest,
             b"DOCUMENT_ROOT": root,
-            b"SERVER_PROTOCOL": _PROTOCOLS[head.minor],
+            b"SERVER_PROTOCOL": PROTOCOLS[head.minor],
             b"REQUEST_SCHEME": view.scheme,
             b"REMOTE_ADDR": view.address.encode("ascii") or b"unix:",
             b"REMOTE_PORT": b"" if view.path else client.peer_port.encode("ascii"),

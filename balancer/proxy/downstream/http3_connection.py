@@ -1,0 +1,199 @@
+"""One HTTP/3 connection of a client: an HTTP/2 connection whose session is a QUIC connection.
+
+Requests, streams, turns and the limits against floods are those of HTTP/2. Three things differ. The port sends and
+receives for all its connections. The client's address can change. And the end has fewer steps (RFC 9114 section 5.2):
+
+    OPEN -> ANNOUNCED  A first GOAWAY asked the client to open no more streams. Those on their way are still served.
+    -> ENDED           The final GOAWAY refuses further streams. QUIC closes when all responses are acknowledged.
+
+Invariant: `peer` is an address at which the client has proved to receive packets.
+"""
+
+import asyncio
+import math
+from typing import TYPE_CHECKING, cast
+
+from balancer.clock import monotonic
+from balancer.errors import CLIENT_CONNECTIONS, CLIENT_STALLED, FRAME_FLOOD, HEAD_TIMEOUT, NO_REQUEST, Outcome
+from balancer.protocols.http2.misuse import CHECK_EVERY
+from balancer.protocols.http2.session import ENHANCE_YOUR_CALM, INTERNAL_ERROR
+from balancer.proxy.downstream.http2_connection import (
+    ANNOUNCED,
+    ENDED,
+    LEAST_PATIENCE,
+    OPEN,
+    READ_ON,
+    Http2Connection,
+)
+from balancer.proxy.downstream.http3_transport import Http3Transport
+from balancer.proxy.downstream.refused_requests import record_fault
+from balancer.proxy.downstream.request_turns import Event
+from balancer.proxy.downstream.unread_responses import UnreadResponses
+from balancer.telemetry import metrics
+from balancer.transport.quic.endpoint import GONE, MOVED
+
+if TYPE_CHECKING:
+    from balancer.protocols.http2.session import Session
+    from balancer.proxy.downstream.connection_server import ConnectionServer
+    from balancer.proxy.exchange.listener_plan import ListenerPlan
+
+
+class Http3Connection(Http2Connection):
+    __slots__ = ("_quic", "_send_soon", "_unacknowledged")
+
+    def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
+        super().__init__(server, listener)
+        self._minor = 3
+        self._quic = transport.quic
+        self._send_soon = transport.send_soon
+        self._unacknowledged = 0  # bytes, at the last deadline after the final GOAWAY
+
+    def _open(self, transport: asyncio.BaseTransport) -> None:
+        self._attach(transport)
+        http3 = self.listener.http3
+        assert http3 is not None
+        self._max_streams = http3.max_streams
+        self._counter = self.server.registry.cells(metrics.HTTP3_REQUESTS, self.listener.name)
+        self._is_probed = True  # by the pings of QUIC
+        self.session = cast("Session", self._quic)  # it lacks only what the methods that are replaced here use
+
+    # Receiving and sending.
+
+    def events_received(self, events: list[Event]) -> None:
+        if events[-1][0] == GONE:
+            self._gone(events[-1][2])
+            return
+        if self._quic.over:
+            return
+        of_streams: list[Event] = []
+        for event in events:
+            if event[1]:
+                of_streams.append(event)
+            elif event[0] == MOVED:
+                self._moved()
+        if self._quic.idle >= CHECK_EVERY and self._is_flood(of_streams):
+            return
+        if of_streams:
+            self._serve(self._in_turn(of_streams))
+            self._send_soon()
+        elif self._quic.in_head and not self._streams:
+            self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
+        if len(of_streams) < len(events):
+            self._catch_up()
+            if self._quic.unsent:
+                self._watch_reader()
+
+    def _moved(self) -> None:
+        """Judge further requests by the client's new address. Those under way keep the old one."""
+        peer = self._quic.peer[0]
+        if peer == self.peer:
+            return
+        self.peer, self.peer_bytes = peer, peer.encode("ascii")
+        self.follow(self.listener)
+        if self.logins is not None:  # their PROXY headers have named the old address
+            self.logins.close()
+            self.logins = None
+        self.server.clients.leave(self)
+        if not self.refused and not self.trusted and not self.server.clients.admit(self, peer):
+            self._refusal = CLIENT_CONNECTIONS
+
+    def send_soon(self) -> None:
+        self._send_soon()
+
+    def _flush(self) -> None:
+        self._send_soon()
+
+    @property
+    def has_unread(self) -> bool:
+        """The shared socket cannot tell whose packets wait."""
+        return False
+
+    def _has_news(self) -> bool:
+        """Whether packets of any client wait."""
+        return cast(Http3Transport, self.transport).has_news()
+
+    def _unread_responses(self) -> UnreadResponses:
+        return self.server.unread_http3
+
+    def _count_full(self) -> None:
+        self.server.registry.cells(metrics.HTTP3_STREAMS_FULL, self.listener.name)[0] += 1
+
+    # The end.
+
+    def on_deadline(self, now: float) -> None:
+        quic, timeouts = self._quic, self.listener.timeouts
+        if self._state == ANNOUNCED:
+            if now < self._next_step and self._has_news():
+                self._watch_until(now + READ_ON)
+            else:
+                self._end(now)
+        elif self._streams or self._later or quic.unsent:  # the streams and `_reader` have their own deadlines
+            self._watch_until(now + self._idle_seconds())
+        elif self._state == ENDED:
+            before, self._unacknowledged = self._unacknowledged, quic.unacknowledged
+            if self._unacknowledged not in (0, before):
+                self._watch_until(now + timeouts.send)
+                return
+            if self._unacknowledged:
+                self._count_end(CLIENT_STALLED)
+            self.transport.abort()
+        elif self.requests and not quic.in_head:
+            self._announce(now)
+        elif not self._reads_first(now):
+            self._count_end(HEAD_TIMEOUT if quic.in_head else NO_REQUEST)
+            self._end(now)
+
+    @property
+    def _greatest_age(self) -> float:
+        http3 = self.listener.http3
+        return math.inf if http3 is None or http3.max_age is None else http3.max_age
+
+    def _leave(self, now: float, patience: float) -> None:
+        """A new client has `patience` seconds for its first request, which a GOAWAY would forbid."""
+        if self.requests:
+            self._announce(now)
+        elif self._state == OPEN:
+            self._next_step = now
+            self._watch_until(min(self.deadline, now + max(patience, LEAST_PATIENCE)))
+
+    def _end(self, now: float, last: int = -1) -> None:
+        while self.serve_next():
+            pass
+        self._state = ENDED
+        self._quic.end()
+        self._watch_until(now + self._idle_seconds())
+        self._send_soon()
+
+    def _give_up(self, code: int) -> None:
+        self._quic.close(code)
+        self._send_soon()
+
+    def _gone(self, reason: str) -> None:
+        fault = self._quic.fault
+        if fault == ENHANCE_YOUR_CALM:
+            self.server.floods.stopped(self.listener.name, self.peer, FRAME_FLOOD, reason)
+        record_fault(self, fault)
+        self.connection_lost(None)
+
+    # Called by the server.
+
+    def _awaits_request(self) -> bool:
+        return super()._awaits_request() and not self._quic.unacknowledged
+
+    def close_for_shutdown(self, seconds: float) -> None:
+        self._leave(monotonic(), seconds)
+
+    def use(self, plan: "ListenerPlan") -> None:
+        before = self.listener.http3
+        super().use(plan)
+        if plan.http3 is None:
+            self._leave(monotonic(), LEAST_PATIENCE)
+        elif self._state == OPEN and plan.http3 != before:
+            self._limit_age(monotonic())
+
+    def end_now(self, outcome: Outcome) -> None:
+        if self._awaits_request():
+            self._end(monotonic())
+        else:
+            self._lose_streams(outcome)
+            self._give_up(INTERNAL_ERROR)
