@@ -69,7 +69,7 @@ PROXY_HEADER_REFUSED = _event(
 )
 FLOOD_STOPPED = _event(
     "listener.flood_stopped",
-    "A client flooded the balancer over HTTP/2, so its connection was closed or a stream was reset. Each reason is "
+    "A client sent a flood over HTTP/2 or HTTP/3, so its connection was closed or a stream was reset. Each reason is "
     "logged at most once a minute for each client; `unlogged` counts the cases in between.",
     *("listener", "client", "reason", "detail", "unlogged"),
 )

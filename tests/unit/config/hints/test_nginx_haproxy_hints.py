@@ -45,7 +45,7 @@ def message(*, whole: str = "", listener: str = "", route: str = "", pool: str =
         ("route", "ipAllowList", "Traefik's ipAllowList is allow of a listener or a route here"),  # in capitals
         ("route", "reverse_proxy", "Caddy's reverse_proxy is pool of a route here"),
         ("listener", "server_tokens", "nginx's server_tokens is not needed here: answers carry no version"),
-        ("whole", "http3", "this balancer has no HTTP/3"),
+        ("whole", "sub_filter", "this balancer has no changes to bodies"),
         ("listener", "mode", "write tcp: POOL for TCP; without it, a listener serves HTTP"),  # only in this section
         ("route", "error_page", "did you mean error_pages?"),  # a key here that is nearly the same
     ],
