@@ -142,6 +142,8 @@ class Http3Connection(Http2Connection):
         elif not self._reads_first(now):
             self._count_end(HEAD_TIMEOUT if quic.in_head else NO_REQUEST)
             self._end(now)
+            if quic.in_head and not quic.unacknowledged:
+                self.transport.abort()  # QUIC would wait for this stream
 
     @property
     def _greatest_age(self) -> float:

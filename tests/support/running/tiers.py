@@ -22,6 +22,7 @@ WITH_PROCESSES = ("tests/integration/", "tests/conformance/")
 SMOKE = {
     "HTTP/1.1": "http/test_exchanges.py::test_each_answer_belongs_to_its_request",
     "HTTP/2": "http2/test_http2_settings.py::test_clients_can_use_http2_without_tls_if_the_listener_allows_it",
+    "HTTP/3": "http3/test_http3_listeners.py::test_a_client_finds_http3_and_the_operator_sees_it",
     "TLS": "tls/test_tls.py::test_both_versions_of_tls_are_supported",
     "WebSocket": "http/test_websockets.py::test_messages_arrive_unchanged_in_both_directions",
     "gRPC": "grpc/test_calls.py::test_the_operator_sees_the_status",
