@@ -34,6 +34,7 @@ nav:
       - how-to/tcp.md
       - how-to/udp.md
       - how-to/containers.md
+      - how-to/kubernetes.md
       - how-to/running-a-cluster.md
       - how-to/etcd-and-zookeeper-programs.md
       - how-to/patroni.md

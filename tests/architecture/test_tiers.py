@@ -21,6 +21,7 @@ EXCEPTIONS = {
     "needs a program that CI does not install": {
         "integration/balancing/test_sticky_clients.py": 1,
         "integration/coordination/test_patroni.py": 4,
+        "integration/discovery/test_real_kubernetes.py": 1,
         "integration/etcd/test_kubernetes.py": 1,
         "integration/grpc/test_grpc_web_browser.py": 1,
         "integration/grpc/test_real_clients.py": 1,

@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from balancer import __version__
-from balancer.client.http import Headers, Server
+from balancer.client.http import ExchangeError, Headers, Server
 from balancer.client.tls import Tls
 from balancer.daemon.kubernetes import credentials
 from balancer.daemon.kubernetes.credentials import CA, CERT, KEY, Credentials
@@ -122,6 +122,8 @@ class SliceApi:
                     await asyncio.sleep(0)  # a burst of events must not hold up health checks
         except TimeoutError:
             raise ApiError(f"the watch at {server.url} has become silent") from None
+        except ExchangeError as error:
+            raise ApiError(f"the watch has failed: {error}") from None
         return version
 
     def close(self) -> None:

@@ -1,9 +1,13 @@
-"""The keys of `backends_from.kubernetes`."""
+"""The keys of `backends_from.kubernetes`, and the files in the manifests."""
+
+from pathlib import Path
 
 import pytest
+import yaml
 
 from balancer.config.load import load
 from balancer.config.model import BackendsFrom, KubernetesService, Pool
+from balancer.daemon.workers.shutdown import longest
 from balancer.errors import ConfigError
 
 HEAD = "listeners: {web: {bind: 127.0.0.1:80}}\nroutes: [{name: all, pool: a}]\n"
@@ -51,3 +55,12 @@ def test_the_file_may_have_only_a_backup() -> None:
 def test_mistakes(source: str, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         pool(source)
+
+
+@pytest.mark.parametrize("name", ["deployment", "statefulset"])
+def test_the_file_of_a_manifest_fits_its_pod(project: Path, name: str) -> None:
+    files, workload, *_ = yaml.safe_load_all((project / f"config/kubernetes/{name}.yaml").read_text())
+    config = load(files["data"]["balancer.yaml"].encode(), name, {"POD_NAME": "balancers-2"}).config
+    spec = workload["spec"]["template"]["spec"]
+    assert spec["terminationGracePeriodSeconds"] > longest(config)
+    assert {"name": "admin", "containerPort": config.admin.bind.port} in spec["containers"][0]["ports"]

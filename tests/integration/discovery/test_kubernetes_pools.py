@@ -1,0 +1,40 @@
+"""A real daemon follows a scripted API server. It gets no requests and checks no health, so it contacts no pod."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+from tests.support.containers.kubernetes_api import ScriptedApi, pod, scripted_api, slice_of
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.queries import PATIENCE, configuration, get
+
+
+def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> None:
+    def admin(path: str) -> Any:
+        return json.loads(get(daemon.admin_address, f"/api/v1/{path}")[1])
+
+    def pods() -> list[str]:
+        return [backend["name"] for backend in admin("pools")["pools"][0]["backends"]]
+
+    api.slices, api.answers["list"] = [slice_of(pod("a", "192.0.2.1"))], (403, b"")
+    pool = {"backends_from": {"kubernetes": {"service": "shop", "kubeconfig": str(api.kubeconfig)}}}
+    file = configuration(workers=1) | {"routes": [{"name": "all", "pool": "shop"}], "pools": {"shop": pool}}
+    with Daemon(file, folder) as daemon:
+        assert wait_until(lambda: "kubernetes_api" in [one["kind"] for one in admin("status")["problems"]], PATIENCE)
+        assert get(daemon.admin_address, "/readyz")[0] == 503
+        api.answers = {}
+        assert wait_until(lambda: get(daemon.admin_address, "/readyz")[0] == 200 and api.watches, PATIENCE)
+        assert pods() == ["a"]
+        api.slices = [slice_of(pod("b", "192.0.2.2"))]
+        loop.call_soon_threadsafe(api.send, "MODIFIED", api.slices[0])
+        assert wait_until(lambda: pods() == ["b"], PATIENCE)
+        assert daemon.stop() == 0
+    api.answers["list"] = 500, b""
+    with Daemon(file, folder) as daemon:
+        assert (pods(), get(daemon.admin_address, "/readyz")[0]) == (["b"], 200)
+
+
+async def test_a_daemon_waits_for_its_pods_follows_them_and_keeps_them(tmp_path: Path) -> None:
+    async with scripted_api(tmp_path) as api:
+        await asyncio.to_thread(follow, api, asyncio.get_running_loop(), tmp_path)
