@@ -14,6 +14,9 @@ def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> N
     def admin(path: str) -> Any:
         return json.loads(get(daemon.admin_address, f"/api/v1/{path}")[1])
 
+    def problems() -> set[str]:
+        return {problem["kind"] for problem in admin("status")["problems"]}
+
     def pods() -> list[str]:
         return [backend["name"] for backend in admin("pools")["pools"][0]["backends"]]
 
@@ -21,7 +24,7 @@ def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> N
     pool = {"backends_from": {"kubernetes": {"service": "shop", "kubeconfig": str(api.kubeconfig)}}}
     file = configuration(workers=1) | {"routes": [{"name": "all", "pool": "shop"}], "pools": {"shop": pool}}
     with Daemon(file, folder) as daemon:
-        assert wait_until(lambda: "kubernetes_api" in [one["kind"] for one in admin("status")["problems"]], PATIENCE)
+        assert wait_until(lambda: problems() & {"kubernetes_api", "pool_empty"} == {"kubernetes_api"}, PATIENCE)
         assert get(daemon.admin_address, "/readyz")[0] == 503
         api.answers = {}
         assert wait_until(lambda: get(daemon.admin_address, "/readyz")[0] == 200 and api.watches, PATIENCE)
