@@ -91,6 +91,7 @@ class RequestValues:
 
     def log_in(self, user: bytes, claims: Mapping[str, bytes] | None) -> None:
         self.user, self.claims = user, claims
+        self.looked_up = {}  # tables can depend on the user
 
     def get(self, name: str) -> bytes:
         return getter(name)(self)

@@ -28,3 +28,7 @@ class Match(Struct, frozen=True, kw_only=True):
     values_regex: dict[str, str] = {}
     any: "tuple[tuple[Match, ...], ...]" = ()  # groups of alternatives; each group needs at least one match
     none: "tuple[Match, ...]" = ()  # none of these conditions may match
+
+    @property
+    def takes_whole_hosts(self) -> bool:
+        return self == Match(hosts=self.hosts)

@@ -77,6 +77,8 @@ def callback_or_logout(
     for route in routes:
         login = (token_logins(listener, route) or model.TokenLogins()).oidc
         if login is None or path not in (login.callback_path, login.logout_path):
+            if route.match.takes_whole_hosts and meets(route.match, request):
+                break
             continue
         if meets(model.Match(hosts=route.match.hosts), request):
             what = "completes a login at" if path == login.callback_path else "ends the session from"

@@ -35,7 +35,9 @@ def claim(claims: Claims, name: str) -> object:
         return claims[name]
     for outer, members in claims.items():  # names can be URLs, which have dots of their own
         if isinstance(members, dict) and name.startswith(f"{outer}."):
-            return claim(members, name[len(outer) + 1 :])
+            found = claim(members, name[len(outer) + 1 :])
+            if found is not None:
+                return found
     return None
 
 

@@ -16,7 +16,7 @@ import msgspec
 
 from balancer.config.model import Oidc
 from balancer.protocols.http1.client_view import ClientView
-from balancer.protocols.logins.claims import ANY, tested_claims
+from balancer.protocols.logins.claims import ANY, Claims, claim, reduced, tested_claims
 from balancer.protocols.logins.seals import Seal
 
 MARK: Final = b"balancer-login-"  # in the name of each cookie
@@ -29,6 +29,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     began: float
     selection: str
     claims: dict[str, object]
+    shortened: tuple[str, ...] = ()  # the lists in `claims` that lack items
 
 
 class State(msgspec.Struct, frozen=True, array_like=True):
@@ -42,7 +43,10 @@ class State(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Cookies:
-    """`logins` have the same client. `kept` has the claims that any of them needs, and `selection` identifies it."""
+    """`logins` have the same client. `kept` has the claims that any of them needs.
+
+    `selection` changes whenever a new login could bring other claims.
+    """
 
     def __init__(self, logins: Sequence[Oidc], secret: bytes, named: Collection[str]) -> None:
         first = logins[0]
@@ -59,7 +63,7 @@ class Cookies:
                 self.kept.setdefault(name, set()).update(values)
         if "email" in self.kept and not all(login.unverified_emails for login in logins):
             self.kept["email_verified"] = {ANY}
-        self.selection = _digest(self.kept)
+        self.selection = _digest((self.kept, set(self.scopes)))
 
     def name(self, scheme: bytes) -> bytes:
         """Browsers accept these prefixes only from https, and `__Host-` not from a neighbouring domain."""
@@ -75,6 +79,10 @@ class Cookies:
 
     def seal(self, content: str, view: ClientView) -> Seal:
         return Seal(self._secret, content, *self._client, self._site(view))
+
+    def new_session(self, claims: Claims, now: float) -> Session:
+        kept = reduced(claims, self.kept)
+        return Session(now, self.selection, kept, tuple(name for name in kept if kept[name] != claim(claims, name)))
 
     def session(self, sealed: bytes, view: ClientView) -> Session | None:
         return self.seal("session", view).open(sealed, Session)

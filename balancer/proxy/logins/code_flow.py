@@ -13,14 +13,14 @@ from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 from balancer.clock import wall
 from balancer.config.model import Oidc
 from balancer.errors import CALLBACK_INVALID, LOGIN_FAILED, PROVIDER_UNAVAILABLE, Outcome
-from balancer.protocols.logins.claims import Claims, EarlyError, ExpiredError, TokenError, reduced, shown, user_claims
+from balancer.protocols.logins.claims import Claims, EarlyError, ExpiredError, TokenError, shown, user_claims
 from balancer.protocols.logins.cookies import COOKIE_MAX, Cookies, Session, State
 from balancer.protocols.logins.messages import RedeemCode, Redeemed, Stage
 from balancer.protocols.logins.signatures import KeysError, SignatureError
@@ -39,6 +39,7 @@ LOGIN_SECONDS: Final = 3600  # for the way to the provider and back, which may i
 TARGET_MAX: Final = 2000  # bytes of the way back; with more, the URL would be too long for some providers
 _UNREACHABLE: Final = "the identity provider cannot be reached"
 _NO_COOKIE: Final = "the browser returned without the cookie of this login; allow cookies, and stay in one browser"
+_BEHIND_ITSELF: Final = "the identity provider is behind its own login; its route needs `oidc: off`"
 _browser: Final = re.compile(rb"([\w-]{22})=1").fullmatch
 
 
@@ -66,6 +67,9 @@ class CodeFlow:
         target = next(each for each in (whole, whole.partition("?")[0], "/") if len(each) <= TARGET_MAX)
         if not provider.keys or not provider.login_url:
             return pages.failure(exchange, PROVIDER_UNAVAILABLE, _UNREACHABLE, target)
+        page = urlsplit(provider.login_url)
+        if (page.netloc.lower().encode(), page.path) == (view.authority.lower(), whole.partition("?")[0]):
+            return pages.failure(exchange, LOGIN_FAILED, _BEHIND_ITSELF)
         browser = next(iter(self._browsers(request)), None) or secrets.token_urlsafe(16)
         state = State(wall(), browser, secrets.token_urlsafe(16), secrets.token_urlsafe(32), target)
         callback = pages.own_url(view, self.login.callback_path)
@@ -168,11 +172,11 @@ class CodeFlow:
 
     def _session_lines(self, request: RequestValues, claims: Claims, id_token: str) -> bytes:
         cookies, view = self._cookies, request.view
-        kept = reduced(claims, cookies.kept)
-        sealed = cookies.seal("session", view).close(Session(wall(), cookies.selection, kept))
+        new = cookies.new_session(claims, wall())
+        sealed = cookies.seal("session", view).close(new)
         session = cookies.line(cookies.name(view.scheme), sealed, view, cookies.lifetime)
         if len(session) > COOKIE_MAX:
-            largest = max(kept, key=lambda name: len(str(kept[name])))
+            largest = max(new.claims, key=lambda name: len(str(new.claims[name])))
             cause = f"the claim `{largest}` is too large for a cookie: {len(session)} bytes, at most {COOKIE_MAX}"
             raise LoginError(LOGIN_FAILED, cause, "too_large")
         sealed = cookies.seal("hint", view).close(id_token)

@@ -19,16 +19,24 @@ _STILL_THERE: Final = "You may still be logged in at the identity provider, beca
 
 
 class OwnPath:
+    """`whole_hosts` has the positions of the routes that take all requests of their hosts.
+
+    The logins of later routes leave these hosts alone, where the same path may belong to an application or a provider.
+    """
+
     checks_login = True
 
-    def __init__(self) -> None:
-        self._hosts: dict[CodeFlow, RoutingTable[bool]] = {}
+    def __init__(self, whole_hosts: RoutingTable[int]) -> None:
+        self._whole_hosts = whole_hosts
+        self._hosts: dict[CodeFlow, RoutingTable[int]] = {}
 
-    def add(self, flow: CodeFlow, hosts: Sequence[str]) -> None:
-        self._hosts.setdefault(flow, RoutingTable(strict=False)).add(Match(hosts=tuple(hosts)), True)
+    def add(self, flow: CodeFlow, hosts: Sequence[str], position: int) -> None:
+        self._hosts.setdefault(flow, RoutingTable(strict=False)).add(Match(hosts=tuple(hosts)), position)
 
     def flows_for(self, head: RequestHead) -> list[CodeFlow]:
-        return [flow for flow, hosts in self._hosts.items() if hosts.find(head, "")]
+        last = self._whole_hosts.find(head, "")
+        found = ((flow, hosts.find(head, "")) for flow, hosts in self._hosts.items())
+        return [flow for flow, position in found if position is not None and (last is None or position <= last)]
 
 
 class Callback(OwnPath):

@@ -41,7 +41,10 @@ class Sessions:
         self._cookies = cookies
         self._identities = identities
         self._named = named
-        self._needed = {login.user, *login.headers.values(), *named, *dict(tested_claims(login))}
+        self._whole = {login.user, *login.headers.values(), *named}
+        self._needed = {*self._whole, *dict(tested_claims(login))}
+        if "email" in self._needed and not login.unverified_emails:
+            self._needed.add("email_verified")
         self._starts = {scheme: cookies.name(scheme) + b"=" for scheme in (b"http", b"https")}
 
     def identity(self, head: RequestHead, view: ClientView) -> Identity:
@@ -62,7 +65,7 @@ class Sessions:
         if identity.until <= now:
             return Identity(0.0, TOKEN_REQUIRED, "the session is older than `lifetime`")
         may_lack_group = identity.refusal is not None and session.selection != self._cookies.selection
-        if may_lack_group or not self._needed.issubset(session.claims):
+        if may_lack_group or not self._needed.issubset(session.claims) or not self._whole.isdisjoint(session.shortened):
             identity.end_by(session.began + FRESH)
             if identity.until <= now:
                 return Identity(0.0, TOKEN_REQUIRED, "the session lacks claims that the configuration now needs")

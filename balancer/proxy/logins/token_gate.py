@@ -41,6 +41,9 @@ class TokenGate:
         """Return None if the request has a token that must be verified first."""
         if self._tokens is not None and (token := self._tokens.token_of(head)):
             return self._tokens.known(token)
+        return self.session(head, view)
+
+    def session(self, head: RequestHead, view: ClientView) -> Identity:
         return _NO_TOKEN if self._sessions is None else self._sessions.identity(head, view)
 
     async def verify(self, exchange: BaseExchange) -> Identity:

@@ -11,9 +11,11 @@ from balancer.config.model.value_names import needs_login
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
 from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.login_plans import LoginPlans
 from balancer.proxy.logins.own_paths import Callback, Logout
 from balancer.proxy.logins.token_gate import TokenGate
+from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
 
 if TYPE_CHECKING:
@@ -50,14 +52,24 @@ class ClaimTable:
     A request with a new token first gets the plan `pending`. This object is its gate, which verifies the token, and its
     handler, which routes the request again. Without a login and a route, `unrouted` asks for the login. If a token
     cannot be verified now, only the routes in `exempt`, which do not have this login, serve its request.
+
+    The routes in `by_session` ignore tokens. So a token must not hide the session from the conditions before them.
     """
 
     needs_values = checks_login = True
 
     def __init__(
-        self, table: AnyTable, gate: TokenGate, pending: RoutePlan, unrouted: RoutePlan, exempt: set[str]
+        self,
+        table: AnyTable,
+        gate: TokenGate,
+        pending: RoutePlan,
+        unrouted: RoutePlan,
+        *,
+        exempt: set[str],
+        by_session: set[str],
     ) -> None:
         self._exempt = exempt
+        self._by_session = by_session
         self._table = table
         self._gate = gate
         self._pending = pending.divert(self, self)
@@ -67,8 +79,14 @@ class ClaimTable:
     def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
         assert isinstance(request, RequestValues)
         identity = self._gate.identify(request.head, request.view)
-        if identity is None:
-            return self._pending if request.user is None else self._table.find(request, client)
+        if identity is None and request.user is None:
+            return self._pending
+        route = self._table.find(request, client) if identity is None else self._find_as(identity, request, client)
+        if route is not None and route.name in self._by_session:
+            return self._find_as(self._gate.session(request.head, request.view), request, client)
+        return route
+
+    def _find_as(self, identity: Identity, request: RequestValues, client: str) -> RoutePlan | None:
         request.log_in(identity.user, identity.claims)
         return self._table.find(request, client) or (None if identity.refusal is None else self._unrouted)
 
@@ -92,28 +110,38 @@ def with_logins(
     logins: LoginPlans,
     plan: Callable[[model.Route], RoutePlan],
 ) -> AnyTable:
-    """`table` has `routes`. `plan` makes the plan of a further route, with its gates."""
+    """`table` has `routes`, in this order. `plan` makes the plan of a further route, with its gates."""
     own = token_logins(listener, listener)
     conditions = msgspec.json.encode([route.match for route in routes]).decode()
     if own is not None and needs_login(conditions, listener.maps):
         exempt = {route.name for route in routes if _provider(token_logins(listener, route)) != _provider(own)}
-        table = ClaimTable(table, logins.token_gate(own), plan(_NO_ROUTE), plan(_NO_ROUTE), exempt)
+        by_session = {route.name for route in routes if own.jwt and own.oidc and _has_only_oidc(listener, route)}
+        token_gate = logins.token_gate(own)
+        table = ClaimTable(table, token_gate, plan(_NO_ROUTE), plan(_NO_ROUTE), exempt=exempt, by_session=by_session)
         routes = [*routes, _NO_ROUTE]
     plans: dict[bytes, tuple[Callback | Logout, RoutePlan]] = {}
-    for route in routes:
+    whole_hosts: RoutingTable[int] = RoutingTable(strict=False)
+    for position, route in enumerate(routes):
+        if route.match.takes_whole_hosts:
+            whole_hosts.add(route.match, position)
         settings = token_logins(listener, route)
         if settings is None or (flow := logins.token_gate(settings).flow) is None:
             continue
         gates: dict[str, Callback | Logout] = {
-            flow.login.callback_path: Callback(),
-            flow.login.logout_path: Logout(),
+            flow.login.callback_path: Callback(whole_hosts),
+            flow.login.logout_path: Logout(whole_hosts),
         }
         for path, gate in gates.items():
             if path.encode() not in plans:
                 # No other gate is needed: only a client that has passed those of the route has a valid `state`.
                 plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate)
-            plans[path.encode()][0].add(flow, route.match.hosts)
+            plans[path.encode()][0].add(flow, route.match.hosts, position)
     return OwnPathTable(table, plans) if plans else table
+
+
+def _has_only_oidc(listener: model.Listener, route: model.Route) -> bool:
+    logins = token_logins(listener, route)
+    return logins is not None and logins.jwt is None
 
 
 def _provider(logins: model.TokenLogins | None) -> model.Provider | None:

@@ -285,8 +285,8 @@ class SnapshotBuilder:
         from balancer.proxy.plans.login_tables import with_logins
 
         is_redirected = scheme == b"http" and listener.redirect_to_https is not None
-        names = set(listener.plain_routes if is_redirected else listener.routes)
-        routes = [route for route in self._config.routes if route.name in names]
+        by_name = {route.name: route for route in self._config.routes}
+        routes = [by_name[name] for name in (listener.plain_routes if is_redirected else listener.routes)]
         return with_logins(table, listener, routes, self._logins, functools.partial(self._route, listener))
 
     # ---- listeners

@@ -1,5 +1,6 @@
 """Logins while the provider is down, slow, hidden or wrong, and in a cluster."""
 
+import socket
 import ssl
 import time
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ import pytest
 from tests.support.cluster.three_balancers import Three
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.reloads import by_request
-from tests.support.daemons.scripted import Origin, eventually
+from tests.support.daemons.scripted import PATIENCE, Origin, Talk, eventually
 from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
 from tests.support.daemons.upgrades import upgrade
 from tests.support.logins.provider import Provider
@@ -133,6 +134,43 @@ def test_a_reload_applies_new_rules_to_known_tokens_and_sessions(
     daemon.write(sites(origin, shop={"jwt": provider.jwt(require=rule), "oidc": provider.oidc(require=rule)}))
     assert by_request(daemon).ok
     assert (visitor.open(shop).status, ask(shop, field).status) == (403, 403)
+
+
+def test_a_provider_behind_its_own_login_causes_no_loop(
+    shared: SharedDaemon, provider: Provider, origin: Origin
+) -> None:
+    provider.issuer = "http://id.test"
+    settings = sites(origin, id={"oidc": provider.oidc(pool="id"), "pool": "id"})
+    settings["pools"]["id"] = {"backends": [provider.address]}
+    with Talk(socket.create_connection(shared.begin(settings).address("web"), PATIENCE)) as talk:
+        page = talk.send(b"GET /authorization?a HTTP/1.1\r\nHost: id.test\r\nAccept: text/html\r\n\r\n").response("GET")
+    assert (page.status, b"oidc: off" in page.body) == (502, True)
+
+
+def test_a_host_without_the_login_keeps_its_paths(shared: SharedDaemon, provider: Provider, origin: Origin) -> None:
+    settings = sites(origin, id={"oidc": "off"}, rest={"match": {"hosts": ["*.test"]}})
+    settings["listeners"]["web"]["oidc"] = provider.oidc()
+    daemon = shared.begin(settings)
+    for target in "/oauth2/callback?code=a", "/oauth2/logout":
+        assert forwarded(ask(url(daemon, "id", target))).target == target
+    assert Visitor().open(url(daemon, "shop")).status == 200
+
+
+@pytest.mark.parametrize("value", ["{user}", "{map.person}"])
+def test_a_token_does_not_hide_the_session_from_conditions(
+    shared: SharedDaemon, provider: Provider, origin: Origin, value: str
+) -> None:
+    settings = sites(origin, shop={"jwt": "off"})
+    settings["maps"] = {"person": {"of": "{user}", "values": {"alice": "alice"}}}
+    settings["routes"].insert(0, {"name": "banned", "match": {"values": {value: "alice"}}, "respond": {"status": 403}})
+    settings["listeners"]["web"] |= {"jwt": provider.jwt(), "oidc": provider.oidc()}
+    shop, visitor = url(shared.begin(settings), "shop"), Visitor()
+    fields = "Authorization: Bearer wrong", provider.bearer(sub="bob")
+    assert visitor.open(shop).status == 403
+    assert [visitor.ask(shop, field).status for field in fields] == [401, 403]
+    provider.user["sub"], visitor = "bob", Visitor()
+    assert visitor.open(shop).status == 200
+    assert [visitor.ask(shop, field).status for field in fields] == [200, 200]
 
 
 def test_a_wrong_clock_is_one_problem(shared: SharedDaemon, provider: Provider, origin: Origin) -> None:

@@ -109,7 +109,8 @@ class Provider:
 
     def _redeem(self, request: Message) -> bytes:
         client, _, secret = base64.b64decode(request.field("Authorization")[6:]).decode().partition(":")
-        if unquote_plus(secret) != SECRET:
+        client, secret = unquote_plus(client), unquote_plus(secret)
+        if secret != SECRET:
             return _json({"error": "invalid_client"}, "401 Unauthorized")
         form = dict(parse_qsl(request.body.decode()))
         login = self._logins.pop(form["code"], {})

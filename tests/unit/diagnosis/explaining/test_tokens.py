@@ -64,3 +64,9 @@ def test_callback_and_logout_come_before_the_routes_of_their_hosts() -> None:
     assert "completes a login" in text_of(explained("wiki/oauth2/callback?code=1"))
     assert "ends the session" in text_of(explained("wiki/oauth2/logout"))
     assert "ends the session" not in text_of(explained("a/oauth2/logout"))
+
+
+def test_an_earlier_route_for_a_whole_host_keeps_the_callback() -> None:
+    file = FILE.replace(b"{path: /open}", b"{hosts: [id]}").replace(b"hosts: [wiki], ", b"")
+    question = checked(Question(url="http://id/oauth2/callback"))
+    assert explain(load(file, "test.yaml", {}).config, question, None).route == "open"

@@ -92,3 +92,8 @@ def test_a_session_keeps_only_what_the_configuration_names():
     claims = {"groups": ["a", "b"], "roles": ["c", "d"], "picture": "x"}
     kept = {"groups": {"b"}, "roles": {"*"}, "name": {"*"}}
     assert reduced(claims, kept) == {"groups": ["b"], "roles": ["c", "d"], "name": None}
+
+
+def test_a_shorter_name_does_not_hide_a_nested_claim():
+    claims = {"clients": {"shop": {"roles": ["a"]}, "shop.example": {"roles": ["b"]}}}
+    assert text_of(claims, "clients.shop.example.roles") == "b"
