@@ -1,4 +1,4 @@
-"""Logins with tokens (`jwt`) and with OpenID Connect (`oidc`) in a worker. `balancer/protocols/logins/` has their rules.
+"""Logins with tokens (`jwt`) and OpenID Connect (`oidc`) in a worker. `balancer/protocols/logins/` has their rules.
 
 - `token_gate` lets requests pass, and `identity_gate` writes the user's fields for the backend.
 - `bearer_tokens` and `sessions` turn a token or a cookie into an `Identity`, which `identities` remembers.
