@@ -39,6 +39,7 @@ from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import HttpServer
+from balancer.transport.sockets.listening import BindError
 
 log = get_logger()
 
@@ -229,6 +230,7 @@ class Supervisor:
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
         states, tickets = self._components.standings.known_backends, self._workers.tickets
         try:
+            self._make_room()
             await successor.hand_over(addresses, admin, self._runtime, states, tickets)
         except UpgradeFailedError as error:
             log.error(events.UPGRADE_FAILED, error=str(error))  # noqa: TRY400 - the text has the reason
@@ -247,6 +249,12 @@ class Supervisor:
                 log.error(events.UPGRADE_INCOMPLETE, error=failure)
                 raise RefusedChangeError(failure)
         return successor.version
+
+    def _make_room(self) -> None:
+        try:
+            self._bindings.http3.make_room()
+        except BindError as error:
+            raise UpgradeFailedError(str(error)) from error
 
     async def _failure_of_member(self, successor: Successor) -> str:
         found = await final_state(self._admin_url, self._token, by_metrics=not successor.reports_member)

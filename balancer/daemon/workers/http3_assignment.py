@@ -11,7 +11,7 @@ from typing import Final
 
 from balancer.daemon.workers.http3_sockets import Bank, Http3Sockets
 from balancer.daemon.workers.messages import ListenHttp3, Message, UnlistenHttp3
-from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
+from balancer.daemon.workers.worker_process import RefusedError, WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -42,10 +42,9 @@ class Http3Assignment:
             ]
             for bank, index, child in wanted:
                 if (bank, index, child) not in self._given and bank in self._sockets.banks:
-                    key = self._given[bank, index, child] = next(self._keys)
-                    message = ListenHttp3(key, bank.listener, bank.group.secret)
-                    if not await self._ask(child, message, [bank.group.sockets[index].fileno()]):
-                        child.kill()  # the next worker of this slot gets the socket
+                    message = ListenHttp3(next(self._keys), bank.listener, bank.group.secret)
+                    if await self._ask(child, message, [bank.group.sockets[index].fileno()]):
+                        self._given[bank, index, child] = message.key
             self.steer()
             for bank, index, child in self._given.keys() - wanted:
                 await self._ask(child, UnlistenHttp3(self._given.pop((bank, index, child))))
@@ -62,6 +61,8 @@ class Http3Assignment:
                 await child.request(message, timeout=self._timeout, descriptors=descriptors)
         except WorkerError as error:
             log.warning(events.WORKER_FAILED, worker=child.slot, error=str(error))
+            if not isinstance(error, RefusedError) and descriptors:
+                child.kill()  # nobody knows whether it reads the socket; the next worker of its slot will
             return False
         return True
 

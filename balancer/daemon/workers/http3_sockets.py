@@ -82,6 +82,14 @@ class Http3Sockets:
         self._prepared = []
         self.close_unused()
 
+    def make_room(self) -> None:
+        """Open the sockets that a successor needs. Raises BindError.
+
+        If it opened them itself and failed, they would close one by one, and move those of the next successor.
+        """
+        for bank in self.banks:
+            self._new_bank(bank.listener, bank.group.bind, bank.slots)
+
     def retire(self) -> None:
         """Leave new connections to another daemon."""
         self.banks = []

@@ -237,9 +237,8 @@ class Worker:
                     else:
                         await server.listeners.unlisten(self._keys.pop(key))
                 return Done()
-            case ListenHttp3(key, listener, secret):
-                self._serving().http3.listen(key, listener, socket.socket(fileno=received.descriptors.pop()), secret)
-                return Done()
+            case ListenHttp3() as message:
+                return self._listen_http3(message, socket.socket(fileno=received.descriptors.pop()))
             case UnlistenHttp3(key):
                 self._serving().http3.release(key)
                 return Done()
@@ -381,6 +380,14 @@ class Worker:
             if self._handover is not None:
                 self._handover.start()
         return Ready(self._generation)
+
+    def _listen_http3(self, message: ListenHttp3, sock: socket.socket) -> Message:
+        try:
+            self._serving().http3.listen(message.key, message.listener, sock, message.secret)
+        except OSError as error:  # for example, the libraries were removed; TCP must not suffer from that
+            sock.close()
+            return Refused((f"cannot serve HTTP/3: {error}",))
+        return Done()
 
     def _serving(self) -> ProxyServer:
         if self._server is None:

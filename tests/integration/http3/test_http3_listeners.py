@@ -13,6 +13,7 @@ from tests.support.clients.http3_client import CANCELLED, INTERNAL_ERROR, MESSAG
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
 from tests.support.daemons.queries import PATIENCE, get, in_flight, metric
+from tests.support.network.certificates import issued
 from tests.support.network.quic_site import needs_http3
 from tests.support.origins.echo_origin import pattern, running_origins
 
@@ -23,10 +24,13 @@ VERSION_FALLBACK = 0x110
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
     folder: Path = tmp_path_factory.mktemp("http3")
+    both = folder / "renewed.pem"
+    both.write_bytes(issued("localhost").cert + issued("localhost").key)
     with running_origins(1) as (origin,):
         file = configuration(
             origin,
             names=listener(tls={**tls_for("localhost", "*.b.example"), "passthrough": {"vpn.b.example": "echo"}}),
+            renewed=listener(tls={"certificates": [{"cert": str(both), "key": str(both)}]}),
             public=listener(http3={"port": 443}),
             allow=listener(allow="127.0.0.1/32"),
             one_each=listener(limits={"max_connections_per_client": 1}),
@@ -102,6 +106,16 @@ def test_the_name_chooses_the_certificate(daemon: Daemon) -> None:
     for name, shown in (("a.b.example", "*.b.example"), ("unknown.example", "localhost")):
         with connect(daemon, "names", name=name) as client:
             assert shown in str(client.certificate.extensions)
+
+
+def test_a_replaced_certificate_needs_no_reload(daemon: Daemon) -> None:
+    def shown() -> str:
+        with connect(daemon, "renewed") as client:
+            return str(client.certificate.extensions)
+
+    assert "localhost" in shown()
+    (daemon.folder / "renewed.pem").write_bytes(issued("*.b.example").cert + issued("*.b.example").key)
+    assert wait_until(lambda: "*.b.example" in shown(), PATIENCE)
 
 
 def test_a_name_with_passthrough_is_never_served(daemon: Daemon) -> None:

@@ -82,6 +82,13 @@ def test_the_bank_of_a_predecessor_is_reserved_until_it_has_left(site: Site) -> 
     assert site.take(2).indexes == range(2)
 
 
+def test_all_tries_of_an_upgrade_find_the_same_free_sockets(site: Site) -> None:
+    site.take(2)
+    for _ in range(2):
+        site.sockets.make_room()
+        assert len(site.group.sockets) == 4
+
+
 def test_a_group_closes_after_its_last_reader(site: Site) -> None:
     site.take(2)
     site.read = {1}

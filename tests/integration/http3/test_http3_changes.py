@@ -1,0 +1,125 @@
+"""HTTP/3 across reloads, deaths of workers, upgrades and restarts."""
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.clients.http3_client import Http3Client
+from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
+from tests.support.daemons.queries import PATIENCE
+from tests.support.daemons.reloads import by_request
+from tests.support.daemons.systemd import Systemd
+from tests.support.daemons.upgrades import upgrade
+from tests.support.network.quic_site import needs_http3
+from tests.support.origins.echo_origin import running_origins
+
+pytestmark = [needs_http3, pytest.mark.timeout(300)]
+PATIENT = {"body_idle": "5m", "keepalive_idle": "5m"}
+
+
+@pytest.fixture(scope="module")
+def origin() -> Iterator[int]:
+    with running_origins(1) as (port,):
+        yield port
+
+
+@pytest.fixture
+def file(origin: int, tmp_path: Path) -> Iterator[dict[str, Any]]:
+    yield {**configuration(origin, 2, web=listener(timeouts=PATIENT)), "shutdown_grace": "5m"}
+    assert "Traceback" not in (tmp_path / "stderr").read_text()
+
+
+@contextmanager
+def uploading(daemon: Daemon) -> Iterator[list[Http3Client]]:
+    """Clients whose requests begin before the block, and end after it from another port."""
+    with ExitStack() as stack:
+        clients = [stack.enter_context(connect(daemon, idle_timeout=300)) for _ in range(6)]
+        for client in clients:
+            client.begin("/?size=5", "POST", last=False)
+            assert client.request().status == 200
+        yield clients
+        for client in clients:
+            client.rebind()
+            client.send(0, b"end")
+            assert len(client.response(0).body) == 5
+
+
+def reload(daemon: Daemon, file: dict[str, Any]) -> None:
+    daemon.write(file)
+    assert by_request(daemon).ok
+
+
+def udp_sockets(daemon: Daemon) -> int:
+    own = f"0100007F:{daemon.address('web')[1]:04X}"
+    return sum(line.split()[1] == own for line in Path("/proc/net/udp").read_text().splitlines())
+
+
+def test_reloads_fail_no_request(file: dict[str, Any], tmp_path: Path) -> None:
+    web = file["listeners"]["web"]
+    off = {**file, "workers": 1, "listeners": {"web": {**web, "http3": "off"}}}
+    with Daemon({**off, "workers": 2}, tmp_path) as daemon:
+        for pid in (daemon.pid, *daemon.workers().values()):
+            assert "ngtcp2" not in Path(f"/proc/{pid}/maps").read_text()
+        reload(daemon, file)
+        with uploading(daemon) as clients:
+            web["tls"] = tls_for("new.example")
+            reload(daemon, {**file, "workers": 3})
+            assert [(client.request().status, client.goaways) for client in clients] == [(200, [])] * len(clients)
+        with uploading(daemon) as clients:
+            assert "new.example" in str(clients[0].certificate.extensions)
+            file["workers"] = 1
+            reload(daemon, file)
+        with uploading(daemon) as clients:
+            reload(daemon, off)
+            assert announced(daemon) is None
+            clients[0].wait(lambda: clients[0].goaways)
+            reload(daemon, file)
+            with uploading(daemon):
+                reload(daemon, off)
+        assert wait_until(lambda: not udp_sockets(daemon) and len(daemon.workers()) == 1, PATIENCE)
+
+
+def test_a_new_worker_gets_the_socket_and_a_stop_ends_in_order(file: dict[str, Any], tmp_path: Path) -> None:
+    with Daemon(file, tmp_path) as daemon:
+        for pid in daemon.workers().values():
+            os.kill(pid, signal.SIGKILL)
+        assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 4, PATIENCE)
+        with uploading(daemon) as clients:
+            daemon.process.terminate()
+            for client in clients:
+                client.wait(lambda client=client: client.goaways)  # type: ignore[misc]
+        assert daemon.process.wait(PATIENCE) == 0
+
+
+def test_upgrades_neither_wait_for_requests_nor_fail_them(file: dict[str, Any], tmp_path: Path) -> None:
+    with Daemon(file, tmp_path) as daemon:
+        with uploading(daemon) as clients:
+            clients[0].wait(lambda: clients[0].tickets)
+            # This successor fails after it has taken its bank, because the admin address is taken.
+            daemon.write({**file, "admin": {"bind": "{}:{}".format(*daemon.address("web"))}})
+            assert upgrade(daemon)[0] != 200
+            daemon.write(file)
+            with uploading(daemon):
+                assert upgrade(daemon)[0] == 200
+                with uploading(daemon):
+                    assert upgrade(daemon)[0] == 200
+        assert wait_until(lambda: len(daemon.supervisors()) == 1, PATIENCE)
+        with connect(daemon, session_ticket=clients[0].tickets[0]) as client:
+            assert client.request().status == 200
+            assert client.quic.tls.session_resumed
+
+
+def test_a_restart_by_systemd_fails_no_request(file: dict[str, Any], tmp_path: Path) -> None:
+    with Systemd(tmp_path) as systemd, systemd.start(file, tmp_path) as old, ExitStack() as stack:
+        file["listeners"]["web"]["bind"] = "{}:{}".format(*old.address("web"))
+        with uploading(old):
+            assert old.stop(signal.SIGPWR) == 0
+            new = stack.enter_context(systemd.start(file, tmp_path))
+            with uploading(new) as clients:
+                assert not any(client.goaways for client in clients)
