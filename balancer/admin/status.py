@@ -134,7 +134,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     health: str = ""
     since: str | None = None
     evidence: str = ""
-    source: str = "file"  # the origin of the backend: file, api, cluster, container or REMOVED
+    source: str = "file"  # the origin of the backend: file, api, cluster, container, kubernetes or REMOVED
     weight: int = 1
     weight_by: str | None = None  # where the live weight was set: "balancer" or "cluster"
     file_weight: int | None = 1
@@ -229,7 +229,7 @@ class OperatorValues(Protocol):
         """Return whether this balancer, the whole cluster, or both drain the backend."""
 
     def source(self, pool: str, name: str) -> Literal["file", "api", "cluster", "container"]:
-        """Return where the backend comes from. "cluster" means that the backend registered itself in the cluster."""
+        """Return where the backend comes from. "cluster" stands for each source in `backends_from`."""
 
 
 Conditions = Callable[[str, str], Mapping[int, Condition]]
@@ -311,7 +311,7 @@ async def pool_statuses(
         backends = []
         for backend in pool.backends:
             addresses = by_name.get((pool.name, backend.name), [])
-            backends.append(_backend_status(pool.name, backend, addresses, facts))
+            backends.append(_backend_status(pool, backend, addresses, facts))
             done += 1
             if done % _BACKENDS_PER_TURN == 0:
                 await asyncio.sleep(0)
@@ -334,12 +334,12 @@ async def pool_statuses(
 
 
 def _backend_status(
-    pool: str,
+    pool: model.Pool,
     backend: model.Backend,
     resolved: list[model.ResolvedBackend],
     facts: PoolFacts,
 ) -> BackendStatus:
-    labels = (pool, backend.name)
+    labels = (pool.name, backend.name)
     aggregate, operator = facts.aggregate, facts.operator
     codes = aggregate.values(metrics.BACKEND_REQUESTS, labels)
 
@@ -355,6 +355,7 @@ def _backend_status(
     else:
         together = Condition(state=UNRESOLVED, evidence=facts.why_unresolved(backend))
     live, drained, source = operator.weight(*labels), operator.drained(*labels), operator.source(*labels)
+    is_pod = source == "cluster" and pool.backends_from is not None and pool.backends_from.kubernetes is not None
     recent = facts.recent(*labels)
     faults = max((facts.faults(one.slot) for one in resolved), default=NO_FAULTS)
     state = DRAINING if drained and together.state in (UP, PARTLY, MIXED) else together.state
@@ -368,7 +369,7 @@ def _backend_status(
         health=health,
         since=None if together.since is None else time_text(together.since),
         evidence=evidence or together.evidence,
-        source=source,
+        source="kubernetes" if is_pod else source,
         weight=backend.weight if live is None else live,
         weight_by=operator.weight_by(*labels),
         file_weight=backend.weight if source == "file" else None,

@@ -18,7 +18,9 @@ def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> N
         return {problem["kind"] for problem in admin("status")["problems"]}
 
     def pods() -> list[str]:
-        return [backend["name"] for backend in admin("pools")["pools"][0]["backends"]]
+        return [
+            backend["name"] for backend in admin("pools")["pools"][0]["backends"] if backend["source"] == "kubernetes"
+        ]
 
     api.slices, api.answers["list"] = [slice_of(pod("a", "192.0.2.1"))], (403, b"")
     pool = {"backends_from": {"kubernetes": {"service": "shop", "kubeconfig": str(api.kubeconfig)}}}

@@ -61,6 +61,14 @@ def backends(pod: Pod) -> set[str]:
     return {backend["name"] for backend in admin(pod, "pools")["pools"][0]["backends"]}
 
 
+def terminating(pod: Pod) -> set[str]:
+    return {backend["name"] for backend in admin(pod, "pools")["pools"][0]["backends"] if backend["terminating"]}
+
+
+def answering(pod: Pod, requests: int) -> set[str]:
+    return {get((pod.address, 8080), "/")[1].decode() for _ in range(requests)}
+
+
 class Scene:
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.folder = folder
@@ -83,7 +91,7 @@ class Scene:
         self.kubectl("scale", "deployment/shop", f"--replicas={count}")
         names = {pod.name for pod in self.ready("shop", count)}
         self.until(lambda: backends(balancer) == names)
-        self.until(lambda: {get((balancer.address, 8080), "/")[1].decode() for _ in range(10 * count)} == names)
+        self.until(lambda: answering(balancer, 10 * count) == names)
 
 
 def install(scene: Scene) -> list[Pod]:
@@ -107,8 +115,13 @@ def change_pods(scene: Scene, balancer: Pod) -> None:
     old = backends(balancer)
     scene.kubectl("rollout", "restart", "deployment/shop")
     scene.until(lambda: not old & backends(balancer))
-    for count in (2, 20, 2):
-        scene.scale(count, balancer)
+    scene.scale(2, balancer)
+    scene.scale(20, balancer)
+    # Without the kubelet's work, the deleted pods keep running.
+    scene.kubectl("scale", "deployment/shop", "--replicas=2")
+    assert wait_until(lambda: len(terminating(balancer)) == 18, PATIENCE)
+    assert wait_until(lambda: answering(balancer, 40) == backends(balancer) - terminating(balancer), PATIENCE)
+    scene.scale(2, balancer)
 
 
 def change_the_file(scene: Scene, balancer: Pod) -> None:
@@ -185,6 +198,13 @@ def run_three_members(scene: Scene) -> None:
     assert "hello" in moved.run("balancer", "cluster", "kv", "get", "greeting").stdout
 
 
+def end_all_pods(scene: Scene, balancer: Pod) -> None:
+    names = backends(balancer)
+    scene.kubectl("scale", "deployment/shop", "--replicas=0")
+    assert wait_until(lambda: terminating(balancer) == names, PATIENCE)
+    assert answering(balancer, 30) == names
+
+
 def check(pod: Pod) -> None:
     result = pod.run("balancer", "check", pod.container["command"][-1])
     assert (result.returncode, "warning" in result.stdout + result.stderr) == (0, False), result
@@ -206,6 +226,7 @@ def play(folder: Path) -> None:
         log_in_from_outside(scene)
         stop(scene, balancer)
         run_three_members(scene)
+        end_all_pods(scene, scene.kubelet.pods("balancers")[0])
 
 
 @pytest.mark.full
