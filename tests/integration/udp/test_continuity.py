@@ -1,8 +1,11 @@
 """Sessions keep their backend and their source port through reloads and upgrades."""
 
+import http.client
+import json
 import os
 import signal
 import threading
+from contextlib import closing
 
 import pytest
 
@@ -89,6 +92,24 @@ def test_only_the_sessions_of_a_removed_backend_move(open_site):
     assert clients[0].way()[0] != ways[0][0]
     assert [client.way() for client in clients[1:]] == ways[1:]
     site.scene.logged(reason="session_outdated")
+
+
+def test_sessions_follow_a_backend_that_an_operator_adds_and_deletes(open_site):
+    def change(method, path, body=None):
+        with closing(http.client.HTTPConnection(*site.daemon.admin_address, timeout=30)) as connection:
+            connection.request(method, f"/api/v1/pools/app/backends{path}", body, {"Content-Type": "application/json"})
+            assert connection.getresponse().status < 300
+
+    site = open_site()
+    added = site.origins[0]
+    site.reload(lambda file: file["pools"]["app"]["backends"].remove(added.address))
+    change("POST", "", json.dumps({"name": "added", "address": added.address}))
+    clients = [site.client() for _ in range(3)]
+    ways = {client: client.way() for client in clients}
+    (moving,) = [client for client, way in ways.items() if site.origin(way[0]) is added]
+    change("DELETE", "/added")
+    assert moving.way()[0] != ways.pop(moving)[0]
+    assert {client: client.way() for client in ways} == ways
 
 
 def test_a_removed_listener_ends_its_sessions_and_frees_its_port(open_site):
