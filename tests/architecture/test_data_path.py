@@ -45,7 +45,6 @@ ALLOWED_CHANGES = {
     ("retired_generations", "record.looked_through"): RECORD,
     ("ports", "held.is_read"): RECORD,
     ("silence_watch", "pool.held"): RECORD,
-    ("silence_watch", "pool.logged_at"): RECORD,
     ("silence_watch", "pool.looked_at"): RECORD,
     ("silence_watch", "pool.suspension_logged_at"): RECORD,
     ("silence_watch", "pool.plan"): RECORD,
