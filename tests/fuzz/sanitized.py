@@ -3,7 +3,8 @@
 This compiles `balancer/protocols/http2/_session.c` with the sanitizers, and runs `tests.fuzz.http2_sessions` with it in
 another process, which also checks that no memory is lost. `--peer backend` does the same with `_client.c` and
 `tests.fuzz.http2_backends`, and `--peer socket` with the socket layer and `tests.fuzz.socket_layer`.
-`--peer disk` checks `_kernel_cache.c` with `tests.fuzz.kernel_cache`.
+`--peer disk` checks `_kernel_cache.c` with `tests.fuzz.kernel_cache`, and `--peer quic` checks `_quic.c` with
+`tests.fuzz.quic_connections`.
 
 The system's libnghttp2 has no sanitizers. To check it too, compile its sources as below, and name the result with
 `--library`:
@@ -35,6 +36,7 @@ PEERS = {
     "backend": ("balancer.protocols.http2._client", "tests.fuzz.http2_backends"),
     "socket": ("balancer.transport.sockets.layer._layer", "tests.fuzz.socket_layer"),
     "disk": ("balancer.proxy.files.disk._kernel_cache", "tests.fuzz.kernel_cache"),
+    "quic": ("balancer.transport.quic._quic", "tests.fuzz.quic_connections"),
 }
 GROWTH = 100_000  # bytes that Python may keep in its caches
 _FLAGS = ("-g", "-O1", "-fsanitize=address,undefined", "-fno-sanitize-recover=undefined", "-fPIC", "-shared")
