@@ -17,7 +17,7 @@ from aioquic.buffer import encode_uint_var
 from aioquic.h3.connection import encode_frame
 
 from balancer.protocols.http2.session import REQUEST
-from balancer.transport.quic.endpoint import GONE
+from balancer.transport.quic.server import GONE
 from tests.fuzz.numbered import Campaign
 from tests.support.clients.http3_client import CONTROL, Http3Client, fields_frame
 from tests.support.network.quic_site import OK, QuicSite, pattern
@@ -150,7 +150,7 @@ class Run:
         assert not any(b"\nsmuggled" in head or b"\0" in head for _, head in requests), requests
         assert site.events[-1][0] == GONE
         assert site.connection.unread == site.connection.unsent == 0
-        assert site.endpoint.counters()[:2] == (0, 0)
+        assert site.server.counters()[:2] == (0, 0)
 
 
 def judge(seed: int, number: int) -> str:

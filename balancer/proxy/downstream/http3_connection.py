@@ -30,7 +30,7 @@ from balancer.proxy.downstream.refused_requests import record_fault
 from balancer.proxy.downstream.request_turns import Event
 from balancer.proxy.downstream.unread_responses import UnreadResponses
 from balancer.telemetry import metrics
-from balancer.transport.quic.endpoint import GONE, MOVED
+from balancer.transport.quic.server import GONE, MOVED
 
 if TYPE_CHECKING:
     from balancer.protocols.http2.session import Session

@@ -19,7 +19,7 @@ from balancer.proxy.downstream.listeners import GREETING_SECONDS
 from balancer.proxy.downstream.tcp_exchange import head_for
 from balancer.proxy.exchange.listener_plan import ListenerPlan
 from balancer.telemetry import metrics
-from balancer.transport.quic.endpoint import Endpoint, Limits, Receiver, certificates
+from balancer.transport.quic.server import Limits, QuicServer, Receiver, certificates
 from balancer.transport.sockets.socket_group import claim, index_of
 from balancer.transport.sockets.socket_state import readable
 from balancer.transport.tls.contexts import CertificateContext
@@ -53,7 +53,7 @@ class Http3Port:
         self._failures = HandshakeFailures(server.registry)
         self._tickets = b""
         self._has_news = partial(readable, sock.fileno())
-        self._quic = Endpoint(
+        self._quic = QuicServer(
             server.loop,
             sock.fileno(),
             index=index_of(sock),

@@ -1,4 +1,4 @@
-"""QUIC and HTTP/3 on a UDP socket. Use `Server` through `endpoint.Endpoint`, which also describes the events."""
+"""QUIC and HTTP/3 on a UDP socket. Use `Server` through `server.QuicServer`, which also describes the events."""
 
 from collections.abc import Callable
 from typing import Any
@@ -17,7 +17,7 @@ class Connection:
 
     What has no description here means the same as in `protocols.http2.session`. Streams have the numbers 1, 2, 3 and
     so on, but their requests can arrive in any order. Error codes are those of HTTP/2, and are translated (RFC 9114
-    appendix A.4). No method sends anything: call `Endpoint.send_soon` afterwards. All methods accept closed streams,
+    appendix A.4). No method sends anything: call `QuicServer.send_soon` afterwards. All methods accept closed streams,
     and can still be called after GONE.
     """
 

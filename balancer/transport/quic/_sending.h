@@ -1,5 +1,7 @@
 /* The turn of a connection: its timers run, it writes one batch of packets, and it is released if it is over. */
 #define IN_FLIGHT (8 << 20) /* bytes of content that may wait for acknowledgement; enough for 670 Mbit/s at 100 ms */
+/* Python limits only unsent content. So while the process holds PRESSURE bytes of responses, less may be in flight. */
+enum { PRESSURE = 256 << 20, PRESSED_IN_FLIGHT = 256 << 10 };
 /* The time between the last acknowledgement and the close. Clients drop what their application has not read by then.
  * A lost GOAWAY is repeated meanwhile. */
 #define LINGER SECOND
@@ -15,7 +17,7 @@ typedef struct { /* what nghttp3 wants to send next; `id` is -1 if there is noth
 static int next_offer(Connection *self, Offer *offer) {
     offer->id = -1;
     offer->count = offer->last = 0;
-    if (!self->established || unacknowledged(self) > IN_FLIGHT)
+    if (!self->established || unacknowledged(self) > (unread > PRESSURE ? PRESSED_IN_FLIGHT : IN_FLIGHT))
         return 0;
     ptrdiff_t count = nghttp3_conn_writev_stream(self->http, &offer->id, &offer->last, offer->parts, PARTS);
     offer->count = (size_t)count;

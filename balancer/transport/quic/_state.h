@@ -3,7 +3,7 @@
  * Invariant: callbacks and the methods of `Connection` never free a connection. They only mark it as `over`, and the
  * server releases it when no library is running. The Python object can outlive that.
  */
-enum { REQUEST, TOO_LARGE, MALFORMED, DATA, CLOSED, SENT, MOVED, GONE }; /* as in session.py and endpoint.py */
+enum { REQUEST, TOO_LARGE, MALFORMED, DATA, CLOSED, SENT, MOVED, GONE }; /* as in session.py and server.py */
 enum { NO_ERROR = 0, PROTOCOL_ERROR = 1, REFUSED_STREAM = 7, CANCEL = 8, ENHANCE_YOUR_CALM = 11,
        HTTP_1_1_REQUIRED = 13 }; /* Python uses the codes of HTTP/2 */
 enum { ID_BYTES = 16, PREFIX_BYTES = 4, SECRET_BYTES = 32, TICKET_KEY_BYTES = 64, BUCKETS = 64 };
@@ -47,7 +47,7 @@ typedef struct Stream {
     Text partial; /* the beginning of its type, or of a control frame */
 } Stream;
 
-typedef struct { /* see endpoint.py */
+typedef struct { /* see server.py */
     int max_streams, head_bytes, header_count;
     double handshake_seconds, idle_seconds;
     int retry_above, max_handshakes, handshakes_per_address;

@@ -1,4 +1,4 @@
-"""An HTTP/3 endpoint in the test's own thread. It runs only in `pump`, so a test decides the order of all steps."""
+"""An HTTP/3 server in the test's own thread. It runs only in `pump`, so a test decides the order of all steps."""
 
 import asyncio
 import socket
@@ -9,7 +9,7 @@ import pytest
 
 from balancer.protocols.http2.session import REQUEST
 from balancer.transport.quic import libraries
-from balancer.transport.quic.endpoint import Endpoint, Event, Limits, certificates
+from balancer.transport.quic.server import Event, Limits, QuicServer, certificates
 from tests.support.clients.http3_client import Http3Client
 from tests.support.network.certificates import issued
 from tests.support.real_parts.programs import in_ci
@@ -48,7 +48,7 @@ class QuicSite:
         self.admits = True
         self.loop = asyncio.new_event_loop()
         self.loop.set_exception_handler(lambda _, context: self.errors.append(context["exception"]))
-        self.endpoint = Endpoint(
+        self.server = QuicServer(
             self.loop,
             self.socket.fileno(),
             index=index,
@@ -62,7 +62,7 @@ class QuicSite:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.endpoint.close()
+        self.server.close()
         self.loop.close()
         self.socket.close()
         assert not self.errors
@@ -79,10 +79,10 @@ class QuicSite:
         for kind, number, head in events:
             if kind == REQUEST and (size := head.split(b" ")[1][1:]).isdigit():
                 connection.respond(number, OK, pattern(int(size)), True, b"")
-                self.endpoint.send_soon()
+                self.server.send_soon()
 
     def pump(self) -> None:
-        self.endpoint.send_soon()
+        self.server.send_soon()
         for _ in range(2):  # one turn reads, and the next one sends
             self.loop.stop()
             self.loop.run_forever()

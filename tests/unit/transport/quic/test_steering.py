@@ -35,7 +35,7 @@ def test_connections_survive_another_bank_and_another_port(retry_above: int) -> 
             client.rebind()
             client.quic.change_connection_id()
             assert client.request("/1").complete
-        accepted = [site.endpoint.counters().accepted for site in sites]
+        accepted = [site.server.counters().accepted for site in sites]
         assert (sum(accepted[:2]), sum(accepted[2:])) == (5, 3)
 
 

@@ -8,7 +8,7 @@ from aioquic.h3.connection import encode_frame
 from balancer.protocols.http2 import session
 from balancer.protocols.http2.misuse import Counts
 from balancer.protocols.http2.session import CLOSED, DATA, MALFORMED, REQUEST, TOO_LARGE
-from balancer.transport.quic.endpoint import GONE, SENT
+from balancer.transport.quic.server import GONE, SENT
 from tests.support.clients import http3_client as h3
 from tests.support.clients.http3_client import Http3Client
 from tests.support.network.quic_site import OK, QuicSite, needs_http3, pattern
@@ -25,7 +25,7 @@ def site() -> Iterator[QuicSite]:
 @pytest.fixture
 def client(site: QuicSite) -> Iterator[Http3Client]:
     with site.client() as client:
-        client.wait(lambda: site.endpoint.counters().connections)
+        client.wait(lambda: site.server.counters().connections)
         yield client
 
 

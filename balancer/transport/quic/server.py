@@ -1,6 +1,6 @@
 """Serves HTTP/3 on one UDP socket: connects the extension to the event loop, and hands out the events of connections.
 
-Invariant: only one endpoint reads a socket at a time. It would reset the connections of another one.
+Invariant: only one server reads a socket at a time. It would reset the connections of another one.
 
 An event is a kind, the number of a stream, and a value. REQUEST, TOO_LARGE, MALFORMED, DATA and CLOSED are those of
 `protocols.http2.session`. These concern the whole connection, and have the stream 0:
@@ -18,6 +18,7 @@ so the timeouts for heads and for connections without requests are up to the rec
 import asyncio
 import hashlib
 import math
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -46,7 +47,7 @@ class Limits(NamedTuple):
     handshake_seconds: float = 10.0
     idle_seconds: float = 75.0  # without any packet from the client
     retry_above: int = 64  # with so many open handshakes, a client must first prove its address, in one round trip
-    max_handshakes: int = 512  # each holds about 100 KiB; further clients get no answer, and try again
+    max_handshakes: int = 512  # each holds about 60 KiB; further clients get no answer, and try again
     handshakes_per_address: int = 64  # of proved addresses, since others can be forged; a /64 counts as one
 
 
@@ -78,7 +79,7 @@ def certificates(pairs: Iterable[tuple[bytes, bytes]]) -> "Certificates":
     return Certificates(list(pairs))
 
 
-class Endpoint:
+class QuicServer:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
@@ -95,7 +96,7 @@ class Endpoint:
         - `index` is the socket's place in its group (see `steering`).
         - `secret` signs Retry tokens and stateless resets. The sockets of a group share it, and it should outlive
           workers. Each group needs its own, or one would tell strangers how to reset the connections of another.
-        - `choose` gets the server name in lower case, or "". None fails the handshake. It must not use the endpoint.
+        - `choose` gets the server name in lower case, or "". None fails the handshake. It must not use the server.
         - `admit` gets each connection after its handshake. It returns the receiver of its events, or None to refuse.
         """
         libraries.versions()
@@ -106,6 +107,7 @@ class Endpoint:
         self._descriptor = descriptor
         self._admit = admit
         self._receivers: dict[Connection, Receiver] = {}
+        self._undelivered: deque[tuple[Connection, list[Event]]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
         self._send_planned = self._awaits_room = self._closed = False
@@ -178,17 +180,20 @@ class Endpoint:
                 self._loop.remove_writer(self._descriptor)
 
     def _deliver(self) -> None:
-        for connection, events in self._server.events():
+        self._undelivered += self._server.events()
+        while self._undelivered:
+            connection, events = self._undelivered.popleft()
             try:
                 receiver = self._receivers.get(connection) or self._welcome(connection)
                 if receiver is not None and events:
                     if events[-1][0] == GONE:
                         del self._receivers[connection]
                     receiver(events)
-            except Exception as error:  # noqa: BLE001 - as with a transport, only this connection ends
+            except Exception:  # as with a transport, only this connection ends, and the event loop reports the error
                 connection.close(_INTERNAL_ERROR)
                 self.send_soon()
-                self._loop.call_exception_handler({"message": "an HTTP/3 connection failed", "exception": error})
+                self._loop.call_soon(self._deliver)
+                raise
 
     def _welcome(self, connection: "Connection") -> Receiver | None:
         receiver = None if connection.over else self._admit(connection)

@@ -9,7 +9,7 @@ import pytest
 from aioquic.tls import Epoch, SignatureAlgorithm
 
 from balancer.protocols.http2.session import REQUEST
-from balancer.transport.quic.endpoint import GONE, MOVED, TIMED_OUT, Limits, certificates
+from balancer.transport.quic.server import GONE, MOVED, TIMED_OUT, Limits, certificates
 from balancer.transport.quic.steering import id_prefix
 from tests.support.clients import http3_client as h3
 from tests.support.network.certificates import authority, issued
@@ -38,7 +38,7 @@ def test_certificates_are_chosen_by_name_and_can_be_replaced() -> None:
             assert (site.connection.server_name, site.connection.cipher) == ("a.example", "TLS_AES_256_GCM_SHA384")
         with site.client("a.example") as client:
             assert client.closed == TLS_ALERT + ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-        assert site.endpoint.counters().failed_handshakes
+        assert site.server.counters().failed_handshakes
 
 
 @pytest.mark.parametrize(("only_rsa", "bits"), [(False, 256), (True, 2048)])
@@ -61,7 +61,7 @@ def test_unusable_settings_are_refused() -> None:
     with pytest.raises(ValueError, match="do not match"):
         certificates([(issued("localhost").cert, issued("a.example").key)])
     with QuicSite() as site, pytest.raises(ValueError, match="must be positive"):
-        site.endpoint.configure(Limits(max_streams=0))
+        site.server.configure(Limits(max_streams=0))
 
 
 @pytest.mark.parametrize("protocols", [["other"], None])
@@ -82,8 +82,8 @@ def test_a_key_update_of_tls_is_refused_and_that_of_quic_works() -> None:
 @pytest.mark.parametrize("secret", [b"same", b"other"])
 def test_a_session_resumes_at_another_worker_without_early_data(secret: bytes) -> None:
     with QuicSite() as first, QuicSite() as second:
-        first.endpoint.set_ticket_secret(b"same")
-        second.endpoint.set_ticket_secret(secret)
+        first.server.set_ticket_secret(b"same")
+        second.server.set_ticket_secret(secret)
         with first.client() as client:
             client.wait(lambda: client.tickets)
         assert client.tickets[0].max_early_data_size is None
@@ -129,7 +129,7 @@ def test_packets_leave_one_by_one_where_the_kernel_cannot_segment() -> None:
     with QuicSite() as site, site.client() as client:
         site.socket.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, 1)
         assert client.request("/100000").body == pattern(100_000)
-        assert site.endpoint.counters().send_errors == 0
+        assert site.server.counters().send_errors == 0
 
 
 def test_a_new_address_counts_only_when_it_is_proved() -> None:
@@ -164,7 +164,7 @@ def test_an_abandoned_handshake_ends_and_does_not_amplify() -> None:
     with QuicSite(handshake_seconds=0.2) as site, closing(site.client()) as client:
         site.shown["localhost"] = certificates([(pair.cert, pair.key)])
         client.flush()
-        while not (counters := site.endpoint.counters()).timed_out_handshakes:
+        while not (counters := site.server.counters()).timed_out_handshakes:
             site.pump()
         assert counters.bytes_out <= 3 * counters.bytes_in < len(pair.cert)
 
@@ -174,11 +174,11 @@ def abandon_handshake(site: QuicSite, source: str) -> None:
     client = site.client(source=source)
     with client.socket:
         for _ in range(2):
-            before = site.endpoint.counters()
+            before = site.server.counters()
             packets = client.quic.datagrams_to_send(time.monotonic())
             for packet, _address in packets:
                 client.transmit(packet)
-            while (after := site.endpoint.counters()).packets_in < before.packets_in + len(packets):
+            while (after := site.server.counters()).packets_in < before.packets_in + len(packets):
                 site.pump()
             if after.retries == before.retries:
                 return
@@ -190,13 +190,13 @@ def test_ten_times_the_limit_of_handshakes_stays_at_the_limit() -> None:
     with QuicSite(retry_above=2, max_handshakes=10, handshakes_per_address=3) as site:
         for _ in range(10):
             abandon_handshake(site, "127.0.1.1")
-        assert site.endpoint.counters().handshakes == 2 + 3
+        assert site.server.counters().handshakes == 2 + 3
         with site.client() as client:
             assert client.request("/1").complete
             client.wait(lambda: not site.connection.unacknowledged)
             for number in range(100):
                 abandon_handshake(site, f"127.0.2.{number}")
-            assert site.endpoint.counters().handshakes == 10
+            assert site.server.counters().handshakes == 10
             assert client.request("/1").complete
 
 
@@ -210,7 +210,7 @@ def test_a_retry_token_is_bound_to_its_address() -> None:
 def test_an_unknown_version_gets_ours_but_only_for_a_full_packet() -> None:
     start = b"\xc0\x1a\x2a\x3a\x4a\x08receiver\x06sender"
     with QuicSite() as site, closing(site.client()) as client:
-        site.endpoint.accept(False)  # so the client's own hello gets no answer
+        site.server.accept(False)  # so the client's own hello gets no answer
         for packet in (b"", start, start.ljust(1200)):
             client.transmit(packet)
         assert [packet[1:] for packet in answer_to(site, client)] == [b"\0\0\0\0\x06sender\x08receiver\0\0\0\1"]
@@ -221,7 +221,7 @@ def test_a_successor_resets_only_the_connections_of_its_socket() -> None:
         client.request("/1")
         known = client.quic._peer_cid
     with QuicSite() as site, closing(site.client()) as client:
-        site.endpoint.accept(False)
+        site.server.accept(False)
         for identity in (id_prefix(1) + known.cid[4:], known.cid):
             client.transmit((b"\x40" + identity).ljust(40))
         (reset,) = answer_to(site, client)
