@@ -147,6 +147,9 @@ class AdminView:
         if self._drained is not None:
             self._drained.connect(self._work_at)
         self._aggregated = Coalesced(self._aggregate)
+        self._set_initial_metrics()
+
+    def _set_initial_metrics(self) -> None:
         for result in RELOAD_RESULTS:
             self.counted.set(metrics.CONFIG_RELOADS, (result,), 0)
         self.counted.set(metrics.CONFIG_LAST_RELOAD_SUCCESS, (), 1)
