@@ -12,6 +12,7 @@ import pytest
 from tests.support.clients.http3_client import Http3Client
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
+from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.systemd import Systemd
@@ -21,6 +22,7 @@ from tests.support.origins.echo_origin import running_origins
 
 pytestmark = [needs_http3, pytest.mark.timeout(300)]
 PATIENT = {"body_idle": "5m", "keepalive_idle": "5m"}
+WITHOUT_HTTP3 = "461462e"
 
 
 @pytest.fixture(scope="module")
@@ -123,3 +125,19 @@ def test_a_restart_by_systemd_fails_no_request(file: dict[str, Any], tmp_path: P
             new = stack.enter_context(systemd.start(file, tmp_path))
             with uploading(new) as clients:
                 assert not any(client.goaways for client in clients)
+
+
+@pytest.mark.full
+def test_an_upgrade_from_a_release_can_switch_http3_on_and_be_reverted(file: dict[str, Any], tmp_path: Path) -> None:
+    installation = Installation(tmp_path / "site")
+    installation.put_commit(WITHOUT_HTTP3)
+    before = {**file, "listeners": {"web": {"bind": "127.0.0.1:0", "tls": tls_for("localhost")}}}
+    with Daemon(before, tmp_path, environ=installation.environ, current_folder=tmp_path) as daemon:
+        installation.put("2.0")
+        daemon.write(file)
+        assert upgrade(daemon)[0] == 200
+        with uploading(daemon):
+            installation.put_commit(WITHOUT_HTTP3)
+            daemon.write(before)
+            assert upgrade(daemon)[0] == 200
+        assert wait_until(lambda: not udp_sockets(daemon), PATIENCE)
