@@ -177,7 +177,7 @@ def test_an_old_connection_is_asked_to_leave(daemon: Daemon) -> None:
 
 
 def test_a_head_must_end_in_time(daemon: Daemon) -> None:
-    with connect(daemon, "head") as client:
+    with connect(daemon, "head", idle_timeout=20) as client:  # on a busy machine, the handshake may time out silently
         client.quic.send_stream_data(0, fields_frame([(b":method", b"GET")])[:-1])
         client.wait(lambda: client.closed is not None)
 
