@@ -127,7 +127,6 @@ def test_a_restart_by_systemd_fails_no_request(file: dict[str, Any], tmp_path: P
                 assert not any(client.goaways for client in clients)
 
 
-@pytest.mark.full
 def test_an_upgrade_from_a_release_can_switch_http3_on_and_be_reverted(file: dict[str, Any], tmp_path: Path) -> None:
     installation = Installation(tmp_path / "site")
     installation.put_commit(WITHOUT_HTTP3)

@@ -63,6 +63,8 @@ MESSAGES: list[messages.Message] = [
     messages.Counters([Sample("f", ("a", "b"), [1.0, 2.5])]),
     messages.Listen((messages.ListenOn(1, "web", BIND),)),
     messages.Unlisten((1, 2)),
+    messages.ListenHttp3(1, "web", b"secret"),
+    messages.UnlistenHttp3(1),
     messages.ReopenLogs(),
     messages.LogLevel("debug"),
     messages.Drain("finish", 30.0, 60.0),
