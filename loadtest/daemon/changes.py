@@ -99,7 +99,7 @@ async def _cpu_during(daemon: Daemon, seconds: float) -> float:
 
 
 async def _rounds(daemon: Daemon, port: int, rounds: int, seconds: float) -> Result:
-    result = Result()
+    result, measured = Result(), []
     async with tasks(_client(daemon, result)):
         await asyncio.sleep(_WARM_UP)
         usual = await _cpu_during(daemon, seconds)
@@ -107,8 +107,10 @@ async def _rounds(daemon: Daemon, port: int, rounds: int, seconds: float) -> Res
             for _ in range(rounds):
                 before = result.changes
                 used = await _cpu_during(daemon, seconds)
-                result.costs.append(1000 * (used - usual) / max(result.changes - before, 1))
+                measured.append((used, max(result.changes - before, 1)))
                 result.memory.append(resident_bytes(daemon.pid) / 1e6)
+        usual = min(usual, await _cpu_during(daemon, seconds))  # the first time may include work of the start
+    result.costs = [1000 * (used - usual) / changes for used, changes in measured]
     return result
 
 
