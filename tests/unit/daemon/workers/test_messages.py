@@ -13,6 +13,7 @@ from balancer.config.model import (
     Match,
     Pool,
     PoolAction,
+    Provider,
     RedirectAction,
     ResolvedBackend,
     RespondAction,
@@ -21,6 +22,7 @@ from balancer.config.model import (
 )
 from balancer.daemon.workers import messages
 from balancer.health.standing import Standing
+from balancer.protocols.logins import messages as logins
 from balancer.telemetry.registry import Sample
 from tests.support.running.rows import failing
 
@@ -47,6 +49,7 @@ CONFIG = Config(
 )
 BACKENDS = (ResolvedBackend(pool="p", name="b", host="h", address=("10.0.0.1", 1, ""), slot=7),)
 
+PROVIDER = Provider(issuer="https://id.example")
 MESSAGES: list[messages.Message] = [
     messages.Hello(1, 2, 3),
     messages.Ready(1),
@@ -72,6 +75,12 @@ MESSAGES: list[messages.Message] = [
     messages.ChallengeAnswers({"token": "token.key"}, {"a.example": "PEM"}),
     messages.SessionTickets(b"\0" * 32),
     messages.UseCache(1),
+    messages.PreparePools(2, (Pool(name="app", backends=()),), ()),
+    logins.WantProvider(PROVIDER, renew=True),
+    logins.ProviderState(PROVIDER, b"{}", "https://id.example/login"),
+    logins.RedeemCode(PROVIDER, "shop", "code", "verifier", "https://shop.example/back", ("sub",)),
+    logins.Redeemed("token", b"{}"),
+    logins.LoginReport(PROVIDER, "shop", "began", "https://shop.example/back"),
     messages.Ping(),
     messages.Pong(0.5, 12.25, 3),
 ]
