@@ -22,6 +22,7 @@ PROXY_STATUS = {
     "connection_timeout",
     "destination_unavailable",
     "http_protocol_error",
+    "proxy_configuration_error",
     "proxy_internal_error",
     "http_response_header_section_size",
     "http_response_timeout",

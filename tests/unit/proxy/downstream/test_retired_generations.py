@@ -483,7 +483,7 @@ def test_building_pauses_at_least_once_for_every_backend_and_route() -> None:
             routes=tuple(model.Route(name=name, action=model.PoolAction(pool="p")) for name in names),
             listeners=(model.Listener(name="web", bind=(BIND,), routes=tuple(names)),),
         )
-        steps = it.server._building(config, [], {}, 1, {})
+        steps = it.server._building(config, [], {}, 1, {}, old=None)
         assert sum(1 for step in steps if step is None) >= 50
 
     run(work)
