@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from balancer.config import model, schema
+from balancer.config.model.pools import KubernetesService
 from balancer.config.model.private_files import private_files
 
 PUBLIC = {"authority_ca", "ca", "cert", "client_ca", "root"}
@@ -15,7 +16,7 @@ def test_every_file_setting_is_classified_as_private_or_public() -> None:
     keys = {name for text in texts for name in re.findall(r"^    (\w+): FilePath", text, re.MULTILINE)}
     source = Path(model.__path__[0], "private_files.py").read_text()
     used = {name for name in keys if re.search(rf"\.{name}\b", source)}
-    assert keys - used - {"file"} == PUBLIC
+    assert keys - used - {"file", "keys_file", "client_secret_file"} == PUBLIC  # these three have tests below
 
 
 def test_files_with_passwords_are_private() -> None:
@@ -37,3 +38,14 @@ def test_the_keys_of_a_pool_and_of_its_health_check_are_private() -> None:
     check = model.HealthCheck(tls=model.PoolTls(cert="/check.pem", key="/check.key"))
     pool = model.Pool(name="a", tls=model.PoolTls(cert="/pool.pem", key="/pool.key"), health_check=check)
     assert list(private_files(model.Config(listeners=(), routes=(), pools=(pool,)))) == ["/pool.key", "/check.key"]
+
+
+def test_the_files_of_token_logins_and_a_kubeconfig_are_private() -> None:
+    jwt = model.Jwt(provider=model.Provider(issuer="a", keys_file="/keys"))
+    oidc = model.Oidc(provider=model.Provider(issuer="a", ca="/ca"), client_secret_file="/client", secret_file="/seal")
+    route = model.Route(name="a", action=model.RespondAction(), jwt=jwt, oidc=oidc)
+    pool = model.Pool(
+        name="a", backends_from=model.BackendsFrom(kubernetes=KubernetesService(service="a", kubeconfig="/kube"))
+    )
+    config = model.Config(listeners=(), routes=(route,), pools=(pool,))
+    assert set(private_files(config)) == {"/keys", "/client", "/seal", "/kube"}
