@@ -38,15 +38,18 @@ GateSettings: TypeAlias = Networks | model.RateLimit | model.TokenLogins | model
 
 def gate_order(listener: model.Listener, route: model.Route) -> list[GateSettings]:
     """Return the settings of each gate of a route. Rate limits by user need the login, so they come last."""
-    possible = token_logins(listener, route), _basic_auth(listener, route), _forward_auth(listener, route)
+    tokens = token_logins(listener, route)
+    # A table of the name in a password is known before the check, and a limit by it slows down guessing.
+    maps = {} if tokens is None else listener.maps
+    possible = tokens, _basic_auth(listener, route), _forward_auth(listener, route)
     logins = [login for login in possible if login is not None]
     limits = () if route.unlimited else dict.fromkeys((*listener.rate_limits, *route.rate_limits))
     of_requests = [limit for limit in limits if not limit.of_connections]
     return [
         *_networks(listener, route, replace_login=bool(logins) and one_is_enough(listener, route)),
-        *(limit for limit in of_requests if not needs_login(limit.by, listener.maps)),
+        *(limit for limit in of_requests if not needs_login(limit.by, maps)),
         *logins,
-        *(limit for limit in of_requests if needs_login(limit.by, listener.maps)),
+        *(limit for limit in of_requests if needs_login(limit.by, maps)),
     ]
 
 
