@@ -54,6 +54,8 @@ def shared_settings(listener: model.Listener) -> object:
         listener.satisfy,
         listener.jwt,
         listener.oidc,
+        listener.token_values,
+        listener.maps if listener.token_values else None,  # see `gate_order`
     )
 
 
