@@ -5,10 +5,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from balancer.config.model.tokens import COOKIE_MARK
 from balancer.telemetry.logged_request import Further, LoggedRequest
 
 HIDDEN: Final = b"(hidden)"
-_OURS: Final = b"balancer-login-"
 _TOKEN: Final = re.compile(rb"(?:eyJ|gAAAAA)[\w.-]{20,}")  # how a JWT and a sealed cookie begin
 
 
@@ -22,10 +22,10 @@ def without_tokens(name: str, value: Further, carriers: tuple[str, ...]) -> Furt
     if name == "header.cookie":
         names = [each.removeprefix("cookie.").encode() for each in carriers if each.startswith("cookie.")]
         cookies = re.compile(
-            b"(%b)[^;]*" % b"|".join([_OURS + rb"[\w.-]*=?", *(re.escape(one) + b"=" for one in names)])
+            b"(%b)[^;]*" % b"|".join([COOKIE_MARK + rb"[\w.-]*=?", *(re.escape(one) + b"=" for one in names)])
         )
         return partial(_changed, value, partial(cookies.sub, rb"\1" + HIDDEN))
-    if name in carriers or (family == "cookie" and _OURS in member.encode()):
+    if name in carriers or (family == "cookie" and COOKIE_MARK in member.encode()):
         return partial(_changed, value, lambda _: HIDDEN)
     if family == "map" and carriers:
         return partial(_changed, value, partial(_TOKEN.sub, HIDDEN))

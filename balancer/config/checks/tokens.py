@@ -1,6 +1,5 @@
 """Checks of `jwt` and `oidc`: each login by itself, and then together with its routes and the other logins."""
 
-import ipaddress
 import re
 from collections.abc import Iterator
 from itertools import product
@@ -11,7 +10,7 @@ from balancer.config import model
 from balancer.config.checks.forward_auth import OF_REQUEST
 from balancer.config.checks.headers import own_field
 from balancer.config.checks.unknown_pool import no_such_pool
-from balancer.config.model.tokens import token_logins
+from balancer.config.model.tokens import is_loopback, token_logins
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
@@ -97,16 +96,9 @@ def _url_problem(url: str, *, has_pool: bool) -> str:
     host = _host_of(url)
     if not host:
         return "is no URL from which keys can be fetched; write one such as https://id.example.com, without a password"
-    if url.startswith("http:") and not has_pool and not _is_loopback(host):
+    if url.startswith("http:") and not has_pool and not is_loopback(host):
         return "with plain http, others on the network could forge logins; write https, or name a `pool` as the way"
     return ""
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def _pool(login: Jwt | Oidc, place: Path, file: File, source: Source) -> Iterator[Problem]:
@@ -231,7 +223,7 @@ def _cookie_domain(login: Oidc, route: Route, place: Path, source: Source) -> It
 
 def _provider_itself(login: Jwt | Oidc, route: Route, place: Path, source: Source) -> Iterator[Problem]:
     host = _host_of(login.issuer or "")
-    leads_there = host in route.match.hosts and not _is_loopback(host)
+    leads_there = host in route.match.hosts and not is_loopback(host)
     if isinstance(login, Oidc):
         leads_there = leads_there or (login.pool is not None and login.pool == route.pool)
     elif login.pool or login.keys_file or login.keys_url:

@@ -1,9 +1,12 @@
 """Logins with JSON Web Tokens and OpenID Connect, as plain structures."""
 
+import ipaddress
 from collections.abc import Iterable
 from typing import Protocol
 
 from balancer.config.model.base import Struct
+
+COOKIE_MARK = b"balancer-login-"  # in the name of each cookie of `oidc`
 
 
 class Provider(Struct, frozen=True, kw_only=True):
@@ -91,3 +94,10 @@ def token_logins(listener: WithTokens, route: WithTokens) -> TokenLogins | None:
 
 def all_logins(parts: Iterable[WithTokens]) -> list[Jwt | Oidc]:
     return [login for part in parts for login in (part.jwt, part.oidc) if login is not None and login.is_on]
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

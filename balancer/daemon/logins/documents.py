@@ -6,13 +6,13 @@ Invariant: no message quotes the answer to a request with a code, token or secre
 import base64
 import re
 from collections.abc import Iterable
-from ipaddress import ip_address
 from typing import Annotated, Final, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
 
 from balancer.config.model import Provider
+from balancer.config.model.tokens import is_loopback
 from balancer.errors import BalancerError
 from balancer.protocols.logins.claims import claim, shown
 
@@ -108,21 +108,13 @@ def read_metadata(body: bytes, provider: Provider, *, for_oidc: bool) -> Metadat
 def _check_url(name: str, url: str | None, provider: Provider) -> None:
     """A remote provider must not point at the plain services of this machine."""
     if url and is_safe_url(url):
-        is_local = _is_loopback(url) and _is_loopback(provider.issuer)
+        is_local = all(is_loopback(urlsplit(each).hostname or "") for each in (url, provider.issuer))
         if url.startswith("https:") or is_local or provider.pool is not None:
             return
     raise ProviderError(
         f"its `{name}` is {shown(url or None)}, expected a URL with https",
         "Correct the provider's public URL. Behind a proxy, let the provider trust X-Forwarded-Proto.",
     )
-
-
-def _is_loopback(url: str) -> bool:
-    host = urlsplit(url).hostname or ""
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def read_keys(body: bytes, url: str) -> bytes:

@@ -6,6 +6,7 @@ A step that refuses the request raises RefusalError, or ProtocolError if the ste
 from typing import Final, Literal
 
 from balancer.config import model
+from balancer.config.model.identity_fields import routing_logins
 from balancer.config.schema.path_pattern import Groups
 from balancer.config.schema.scalars import shown
 from balancer.diagnosis.explaining.cache import cache_notes
@@ -19,7 +20,7 @@ from balancer.diagnosis.explaining.notes import mirror_notes, route_notes
 from balancer.diagnosis.explaining.question import UNIX
 from balancer.diagnosis.explaining.reasons import meets
 from balancer.diagnosis.explaining.route_search import RouteSearch
-from balancer.diagnosis.explaining.tokens import callback_or_logout, routing_logins, token_gate
+from balancer.diagnosis.explaining.tokens import callback_or_logout, token_gate
 from balancer.errors import (
     BAD_REQUEST,
     BODY_TOO_LARGE,

@@ -3,12 +3,9 @@
 from collections.abc import Sequence
 from typing import Literal
 
-import msgspec
-
 from balancer.config import model
-from balancer.config.model.identity_fields import fields_by_pool, receiving_pools
-from balancer.config.model.tokens import token_logins
-from balancer.config.model.value_names import named, needs_login
+from balancer.config.model.identity_fields import fields_by_pool, named_claims, receiving_pools
+from balancer.config.model.tokens import COOKIE_MARK, token_logins
 from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import Action, Gate
 from balancer.diagnosis.explaining.reasons import meets
@@ -23,15 +20,13 @@ def token_gate(case: Case, logins: model.TokenLogins, request: RequestValues) ->
     if isinstance(login, model.Jwt):
         text = f"a valid token of {issuer} for {' or '.join(login.audiences)} in {login.from_header}"
     else:
-        has_token = b"balancer-login-" in request.get("header.cookie")
+        has_token = COOKIE_MARK in request.get("header.cookie")
         text = f"a session from {issuer}"
         choices = {"email": login.emails or login.domains, login.groups_claim: login.groups}
         rules += filter(None, [" or ".join(name for name, values in choices.items() if values)])
     text += f", with allowed claims: {', '.join(rules)}" if rules else ""
     if has_token or case.asked.user is not None:
-        texts = msgspec.json.encode(case.config).decode()
-        names = [name.removeprefix("claim.") for name in named(texts) if name.startswith("claim.")]
-        request.claims = {name: _placeholder(name) for name in names}
+        request.claims = {name: _placeholder(name) for name in named_claims(case.config)}
         request.user = (case.asked.user or "").encode() or _placeholder(login.user)
         return Gate(kind=kind_of(login), verdict="assumed", text=f"passes with {text}")
     if logins.oidc is not None:
@@ -60,13 +55,6 @@ def identity_edit(case: Case, route: model.Route) -> tuple[list[str], bytes]:
     fields = [field for login in logins.each if kind_of(login) in passed for field in login.headers.items()]
     lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in fields)
     return [name for pool in receiving_pools(case.listener, route) for name in by_pool.get(pool, ())], lines
-
-
-def routing_logins(listener: model.Listener, routes: Sequence[model.Route]) -> model.TokenLogins | None:
-    """Return the logins of the listener if the conditions of `routes` need its user."""
-    own = token_logins(listener, listener)
-    is_needed = own and needs_login(msgspec.json.encode([route.match for route in routes]).decode(), listener.maps)
-    return own if is_needed else None
 
 
 def callback_or_logout(

@@ -15,11 +15,11 @@ from typing import Final
 import msgspec
 
 from balancer.config.model import Oidc
+from balancer.config.model.tokens import COOKIE_MARK
 from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.logins.claims import ANY, Claims, claim, reduced, tested_claims
 from balancer.protocols.logins.seals import Seal
 
-MARK: Final = b"balancer-login-"  # in the name of each cookie
 COOKIE_MAX: Final = 4096  # bytes with name and attributes; browsers drop larger cookies (RFC 6265 section 6.1)
 
 
@@ -53,7 +53,7 @@ class Cookies:
         self._secret = secret
         self._client = first.provider.issuer, first.client_id
         self._domain = first.cookie_domain
-        self.plain_name = MARK + _digest((*self._client, self._domain)).encode()
+        self.plain_name = COOKIE_MARK + _digest((*self._client, self._domain)).encode()
         self.lifetime = max(login.lifetime for login in logins)
         self.scopes = list(dict.fromkeys(scope for login in logins for scope in login.scopes))
         self.kept: dict[str, set[str]] = {}

@@ -8,8 +8,8 @@ import re
 from collections.abc import Collection
 from typing import Final
 
+from balancer.config.model.tokens import COOKIE_MARK
 from balancer.protocols.http1.forwarding import RequestEdit
-from balancer.protocols.logins.cookies import MARK
 from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.logins.identities import Identity
 from balancer.routing.edits import RouteEdits
@@ -38,7 +38,7 @@ class IdentityGate:
         return lines if identity is None else lines + identity.lines, ours
 
     def _without_cookies(self, lines: bytes) -> bytes:
-        if not self._cookies or MARK not in lines:
+        if not self._cookies or COOKIE_MARK not in lines:
             return lines
         kept = []
         for line in lines.split(b"\r\n"):

@@ -5,10 +5,9 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from balancer.config import model
-from balancer.config.model.identity_fields import fields_by_pool, receiving_pools
+from balancer.config.model.identity_fields import fields_by_pool, named_claims, receiving_pools
 from balancer.config.model.sticky import SHARED_SECRET, secrets_in
 from balancer.config.model.tokens import all_logins
-from balancer.config.model.value_names import named
 from balancer.protocols.logins.cookies import Cookies
 from balancer.proxy.logins.bearer_tokens import BearerTokens
 from balancer.proxy.logins.code_flow import CodeFlow
@@ -31,10 +30,9 @@ def settings_of(config: model.Config, files: Mapping[str, bytes]) -> Settings:
     logins = {_key(login): login for login in all_logins((*config.listeners, *config.routes))}
     paths = [login.provider.keys_file for login in logins.values()]
     paths += [login.secret_file or SHARED_SECRET for login in logins.values() if isinstance(login, model.Oidc)]
-    claims = frozenset(
-        name.removeprefix("claim.") for name in named(_key(config).decode()) if name.startswith("claim.")
+    return Settings(
+        logins, {path: files[path] for path in paths if path is not None}, named_claims(config), fields_by_pool(config)
     )
-    return Settings(logins, {path: files[path] for path in paths if path is not None}, claims, fields_by_pool(config))
 
 
 def _key(settings: object) -> bytes:

@@ -3,11 +3,9 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from balancer.config import model
+from balancer.config.model.identity_fields import routing_logins
 from balancer.config.model.tokens import token_logins
-from balancer.config.model.value_names import needs_login
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
 from balancer.proxy.exchange.route_plan import RoutePlan
@@ -111,9 +109,7 @@ def with_logins(
     plan: Callable[[model.Route], RoutePlan],
 ) -> AnyTable:
     """`table` has `routes`, in this order. `plan` makes the plan of a further route, with its gates."""
-    own = token_logins(listener, listener)
-    conditions = msgspec.json.encode([route.match for route in routes]).decode()
-    if own is not None and needs_login(conditions, listener.maps):
+    if (own := routing_logins(listener, routes)) is not None:
         exempt = {route.name for route in routes if _provider(token_logins(listener, route)) != _provider(own)}
         by_session = {route.name for route in routes if own.jwt and own.oidc and _has_only_oidc(listener, route)}
         token_gate = logins.token_gate(own)
