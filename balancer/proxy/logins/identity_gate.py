@@ -14,7 +14,7 @@ from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.logins.identities import Identity
 from balancer.routing.edits import RouteEdits
 
-_COOKIE: Final = b"cookie:"
+_COOKIE: Final = b"\r\ncookie:"
 
 
 class IdentityGate:
@@ -38,15 +38,18 @@ class IdentityGate:
         return lines if identity is None else lines + identity.lines, ours
 
     def _without_cookies(self, lines: bytes) -> bytes:
-        if not self._cookies or COOKIE_MARK not in lines:
-            return lines
-        kept = []
-        for line in lines.split(b"\r\n"):
-            if line[6:7] != b":" or line[:7].lower() != _COOKIE:
-                kept.append(line)
-            elif others := [pair for pair in line[7:].split(b";") if not pair.lstrip().startswith(self._cookies)]:
-                kept.append(line[:7] + b";".join(others))
-        return b"\r\n".join(kept)
+        """Only the lines with the mark are split. Each line begins with CRLF."""
+        pieces, done = [], 0
+        at = lines.find(COOKIE_MARK) if self._cookies else -1
+        while at >= 0:
+            start, end = lines.rfind(b"\r", 0, at), lines.find(b"\r", at)
+            value, end = start + len(_COOKIE), len(lines) if end < 0 else end
+            if lines[start:value].lower() == _COOKIE:
+                others = [pair for pair in lines[value:end].split(b";") if not pair.lstrip().startswith(self._cookies)]
+                pieces.append(lines[done:value] + b";".join(others) if others else lines[done:start])
+                done = end
+            at = lines.find(COOKIE_MARK, end)
+        return b"".join(pieces) + lines[done:] if done else lines
 
 
 class _Change:
