@@ -45,15 +45,20 @@ class State(msgspec.Struct, frozen=True, array_like=True):
 class Cookies:
     """`logins` have the same client. `kept` has the claims that any of them needs.
 
-    `selection` changes whenever a new login could bring other claims.
+    `selection` changes whenever a new login could bring other claims. `taken` has the names of other cookies, because
+    one client can have a different secret on each route.
     """
 
-    def __init__(self, logins: Sequence[Oidc], secret: bytes, named: Collection[str]) -> None:
+    def __init__(
+        self, logins: Sequence[Oidc], secret: bytes, named: Collection[str], taken: Collection[bytes] = ()
+    ) -> None:
         first = logins[0]
         self._secret = secret
         self._client = first.provider.issuer, first.client_id
         self._domain = first.cookie_domain
         self.plain_name = COOKIE_MARK + _digest((*self._client, self._domain)).encode()
+        if self.plain_name in taken:
+            self.plain_name = COOKIE_MARK + _digest((*self._client, self._domain, first.secret_file)).encode()
         self.lifetime = max(login.lifetime for login in logins)
         self.scopes = list(dict.fromkeys(scope for login in logins for scope in login.scopes))
         self.kept: dict[str, set[str]] = {}

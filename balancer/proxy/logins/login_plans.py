@@ -61,7 +61,7 @@ class LoginPlans:
         files, claims, path = self.settings.files, self.settings.named, logins[0].secret_file or SHARED_SECRET
         if not secrets_in(files[path]):
             raise ValueError(f"{path} is empty; `openssl rand -hex 32` makes a secret")
-        cookies = Cookies(logins, files[path], claims)
+        cookies = Cookies(logins, files[path], claims, self._cookie_names)
         self._cookie_names.append(cookies.plain_name)
         for login in logins:
             self._sessions[_key(login)] = Sessions(login, cookies, providers.identities, claims)

@@ -30,6 +30,8 @@ def origin() -> Iterator[Origin]:
 
 @pytest.fixture(scope="module")
 def scene(provider: Provider, origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    secret = tmp_path_factory.mktemp("secret") / "secret"
+    secret.write_text(secrets.token_hex(32))
     settings = sites(
         origin,
         admin={"oidc": provider.oidc(groups=["admins"]), "match": {"hosts": ["shop.test"], "path_prefix": "/admin"}},
@@ -46,6 +48,8 @@ def scene(provider: Provider, origin: Origin, tmp_path_factory: pytest.TempPathF
         groups={"oidc": provider.oidc(client_id="groups", headers={"X-Groups": "groups"})},
         family={"oidc": provider.oidc(cookie_domain="family.test"), "match": {"hosts": ["*.family.test"]}},
         both={"oidc": provider.oidc(), "jwt": provider.jwt()},
+        safe={"oidc": provider.oidc(secret_file=str(secret)), "match": {"hosts": ["bank.test"], "path": "/safe"}},
+        bank={"oidc": provider.oidc()},
         brief={"oidc": provider.oidc(client_id="brief", lifetime="1s")},
     )
     settings["pools"]["copies"] = dict(settings["pools"]["app"])
@@ -108,6 +112,12 @@ def test_all_workers_accept_a_session_without_the_provider(shop: str, provider: 
     answers = [ask(f"{shop}/", f"Cookie: {cookie}") for _ in range(30)]
     assert {(answer.status, answer.field("Set-Cookie")) for answer in answers} == {(200, "")}
     assert len(provider.server.seen("/token")) == redeemed
+
+
+def test_sessions_with_different_secrets_do_not_replace_each_other(daemon: Daemon) -> None:
+    visitor, pages = Visitor(), [url(daemon, "bank", path) for path in ("/", "/safe")]
+    assert [visitor.open(page).status for page in pages] == [200, 200]
+    assert [forwarded(visitor.ask(page)).all("Cookie") for page in pages] == [[], []]
 
 
 def test_a_session_ends_although_it_is_used(daemon: Daemon) -> None:
