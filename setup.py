@@ -47,7 +47,7 @@ proxy/udp: choice plan port session session_report udp_attempt
 proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files stubs
 proxy/files: file_responses file_stream folder
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
-proxy/logins: bearer_tokens identities identity_gate sessions token_gate
+proxy/logins: bearer_tokens identities identity_gate own_path_table sessions token_gate
 proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel
 proxy/upstream: accounting attempt backend_counters context hedge journal judging local_stream long_responses
        mirror own_request pool_plan request requester stopwatch stream wait_queue

@@ -2,7 +2,8 @@
 
 - `token_gate` lets requests pass, and `identity_gate` writes the user's fields for the backend.
 - `bearer_tokens` and `sessions` turn a token or a cookie into an `Identity`, which `identities` remembers.
-- `code_flow` sends browsers to the provider. They return to `own_paths`, and `pages` explains what went wrong.
+- `code_flow` sends browsers to the provider, and `pages` explains what went wrong.
+- They return to `own_paths`, which `own_path_table` finds before any route.
 - `providers` asks the supervisor, and `verifier` uses the keys that come from it.
 - `login_plans` makes these objects for a configuration.
 

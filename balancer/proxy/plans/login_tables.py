@@ -1,6 +1,6 @@
 """What `jwt` and `oidc` put in front of the routes of a listener. Only configurations with such logins load this."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from balancer.config import model
@@ -11,6 +11,7 @@ from balancer.proxy.exchange.listener_plan import AnyTable
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.login_plans import LoginPlans
+from balancer.proxy.logins.own_path_table import OwnPathTable
 from balancer.proxy.logins.own_paths import Callback, Logout
 from balancer.proxy.logins.token_gate import TokenGate
 from balancer.routing.table import RoutingTable
@@ -22,26 +23,6 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.local_replies import LocalReply
 
 _NO_ROUTE = model.Route(name="-", action=model.RespondAction(status=404))
-
-
-class OwnPathTable:
-    """Finds callbacks and logouts first, because the route with the login may cover only a part of its host."""
-
-    def __init__(self, table: AnyTable, plans: Mapping[bytes, tuple[Callback | Logout, RoutePlan]]) -> None:
-        self._table = table
-        self._plans = plans
-        self._paths = tuple(plans)
-        self.needs_values = table.needs_values
-        self.allowed_methods = table.allowed_methods
-
-    def find(self, request: RequestHead | RequestValues, client: str) -> RoutePlan | None:
-        head = request if isinstance(request, RequestHead) else request.head
-        if head.target.startswith(self._paths):
-            found = self._plans.get(head.target.partition(b"?")[0])
-            if found is not None and found[0].flows_for(head):
-                head.hide_query()
-                return found[1]
-        return self._table.find(request, client)
 
 
 class ClaimTable:
