@@ -24,8 +24,8 @@ OTHER_DEFAULTS: Final = {
     "HAProxy": "Other defaults differ from HAProxy: clients can use HTTP/2 with TLS, and a request ends if its client "
     "leaves. Idle clients stay for 75 s, and quiet WebSockets for an hour. Conditions ignore the port and case of a "
     "host. Checks use HTTP/1.1 with Host. A failed connection is retried at another server. Logs are JSON on stdout.",
-    "Caddy": "Other defaults differ from Caddy: there is no HTTP/3, idle clients stay for 75 s, and backends get "
-    "requests in turn. A failed connection is retried.",
+    "Caddy": "Other defaults differ from Caddy: there is no HTTP/3 without `http3: on` at a listener, idle clients "
+    "stay for 75 s, and backends get requests in turn. A failed connection is retried.",
     "Traefik": "Other defaults differ from Traefik: backends get `//` in a path and `;` in a query unchanged, and no "
     "X-Forwarded-Server. Idle clients stay for 75 s. A failed connection is retried.",
 }

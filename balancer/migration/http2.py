@@ -32,9 +32,7 @@ def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", 
     texts from the original, or "".
     """
     is_on = listener.secure if wanted is None else wanted
-    limits: dict[str, Any] = {}
-    if streams.isdecimal() and int(streams):
-        limits["max_streams"] = at_most(int(streams), _STREAMS_MAX)
+    limits = stream_limit(streams)
     if time := seconds(age):
         limits["max_age"] = duration(time, least=1)
     if is_on and limits:
@@ -42,6 +40,10 @@ def choose_http2(listener: Listener, *, wanted: bool | None, streams: str = "", 
     elif is_on is not listener.secure:
         listener.settings["http2"] = "on" if is_on else "off"
     listener.http2_for_grpc = "off" if wanted is False else limits or "on"
+
+
+def stream_limit(streams: str) -> dict[str, Any]:
+    return {"max_streams": at_most(int(streams), _STREAMS_MAX)} if streams.isdecimal() and int(streams) else {}
 
 
 def speaks_http2(rule: Rule, plan: Plan) -> bool:

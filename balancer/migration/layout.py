@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from balancer.migration.defaults import write_defaults
 from balancer.migration.http2 import carry_grpc, choose_protocols
+from balancer.migration.http3 import choose_http3, has_offer
 from balancer.migration.logins import refusal
 from balancer.migration.matching import (
     NO_PATH,
@@ -47,6 +48,7 @@ def arrange(plan: Plan) -> list[Rule]:
         disable_hidden(listener.rules)
     _share_ports(plan)
     _close_without_certificates(plan)
+    choose_http3(plan)
     for listener in plan.listeners:
         _redirect_whole_listener(listener, plan)
     # A listener without routes may still get routes later, from the labels of containers.
@@ -140,7 +142,8 @@ def join_listeners(plan: Plan) -> None:
     _share_ports(plan)
     for listeners in (plan.listeners, plan.streams):
         for listener in list(listeners):
-            first = next(each for each in listeners if _without_addresses(each) == _without_addresses(listener))
+            alike = (each for each in listeners if has_offer(each, plan) is has_offer(listener, plan))
+            first = next(each for each in alike if _without_addresses(each) == _without_addresses(listener))
             if first is not listener:
                 first.bind += [each for each in listener.bind if each not in first.bind]
                 listeners.remove(listener)

@@ -157,6 +157,14 @@ class Listener(Struct):
     http2_for_grpc: dict[str, Any] | str = "on"
 
 
+class Http3Offer(Struct):
+    """HTTP/3 at one address of the original. `port` is the public port, and `streams` the original's limit, or ""."""
+
+    place: Place
+    port: int | None = None
+    streams: str = ""
+
+
 def accept_proxy_protocol(listener: Listener, proxies: list[str]) -> None:
     """Let `proxies` report the addresses of clients with the PROXY protocol. An empty list means all networks."""
     if not proxies:
@@ -184,6 +192,7 @@ class Plan(Struct):
     source: str = ""
     listeners: list[Listener] = field(default_factory=list)
     streams: list[Listener] = field(default_factory=list)
+    http3: dict[str, Http3Offer] = field(default_factory=dict)  # by UDP address, in the form of `bind`
     pools: dict[str, Pool] = field(default_factory=dict)
     maps: dict[str, dict[str, Any]] = field(default_factory=dict)
     settings: dict[str, Any] = field(default_factory=dict)

@@ -210,7 +210,7 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         },
         missing={
             "client_ip_headers": "clients are only read from X-Forwarded-For, Forwarded and X-Real-IP",
-            "protocol": "write it as `http2` of the listener; clients use HTTP/2 instead of HTTP/3",
+            "protocol": "write it as `http2` or `http3` of the listener",
             "strict_sni_host": "Host may differ from the name in the handshake; client certificates are always checked",
             "log_credentials": "name the fields in `fields` of `access_log`",
         },

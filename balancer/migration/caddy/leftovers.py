@@ -31,7 +31,6 @@ _LEFTOVERS: Final = Leftovers(
         **{f"output {name}": "rotate the file with logrotate" for name in _ROTATION.split()},
         **{f"{name} *": "each algorithm has a fixed level" for name in ("br", "gzip", "zstd")},
         "email *": "a listener has one account at its authority",
-        "protocols h3": "clients use HTTP/2 instead of HTTP/3",
         "versions *": "backends get HTTP/1.1, or HTTP/2 with `protocol: http2` of the pool",
         "proxy_protocol timeout": "`timeouts.head` of the listener applies",
         "tls force_automate": "write the name into `tls.acme.hosts`",

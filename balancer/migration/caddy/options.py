@@ -6,7 +6,7 @@ from typing import Final
 from balancer.migration.caddy.blocks import Directive, inside, size, use_all
 from balancer.migration.caddy.matchers import networks
 from balancer.migration.http2 import choose_http2
-from balancer.migration.plan import Listener, Loss, Plan, accept_proxy_protocol, note_proxy
+from balancer.migration.plan import Http3Offer, Listener, Loss, Plan, accept_proxy_protocol, note_proxy
 from balancer.migration.units import byte_size, duration, seconds
 from balancer.migration.variables import filled
 from balancer.migration.words import flag, use
@@ -73,6 +73,8 @@ def _apply(line: Directive, listener: Listener, plan: Plan) -> None:
     elif name == "protocols" and args:  # h2 needs TLS, and h2c is HTTP/2 without TLS
         flag(args, "h1", "h2", "h2c")
         choose_http2(listener, wanted=("h2" if listener.secure else "h2c") in args)
+        if flag(args, "h3") and listener.secure:
+            plan.http3 |= dict.fromkeys(listener.bind, Http3Offer(line.place))
         if "h1" not in args:
             plan.omit(line.place, "clients can always use HTTP/1.1")
     elif name == "max_header_size" and args and (most := size(args[0])):

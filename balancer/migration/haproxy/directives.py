@@ -11,6 +11,7 @@ from typing import Final
 
 from balancer.migration.directives import Difference, Directives, names, with_one_reason
 from balancer.migration.haproxy.sections import Line
+from balancer.migration.http3 import TUNED
 from balancer.migration.plan import Plan
 
 _ACCESS_LOG: Final = "write the fields into `access_log.format`, and the exceptions into `access_log.skip`"
@@ -23,7 +24,6 @@ _OLD_TLS: Final = "versions before TLS 1.2 are never used"
 _VERSIONS: Final = "TLS 1.2 and 1.3 are both in use"
 _TICKETS: Final = "clients always get session tickets, whose keys stay in memory and change daily"
 _ERROR_PAGES: Final = "write `error_pages` of the listener"
-_HTTP3: Final = "the balancer does not speak HTTP/3, and clients use the TCP port"
 _LIMITS: Final = "write `limits` of the listener, or a limit with `connections` into `rate_limits`"
 _LISTS: Final = "lists that change while HAProxy runs have no counterpart"
 _LOCAL_LOG: Final = dict.fromkeys(
@@ -61,7 +61,7 @@ GLOBAL: Final = Directives(
     translated=names(
         "ca-base crt-base maxconn maxconnrate maxsessrate ssl-default-bind-options ssl-server-verify tune.bufsize "
         "tune.h2.fe.max-concurrent-streams tune.h2.fe.max-total-streams tune.h2.max-concurrent-streams "
-        "tune.http.maxhdr user"
+        "no-quic tune.http.maxhdr user"
     ),
     needless={
         **_LOCAL_LOG,
@@ -77,7 +77,7 @@ GLOBAL: Final = Directives(
             "log-send-hostname log-tag server-state-base server-state-file stats stats-file",
             "the balancer writes its log to the standard output, and `balancer status` shows its state",
         ),
-        **with_one_reason("cluster-secret limited-quic tune.quic.*", _HTTP3),
+        **with_one_reason("cluster-secret limited-quic tune.quic.*", TUNED),
         **with_one_reason("description localpeer node", _NAMES),
         **with_one_reason("ssl-engine ssl-mode-async ssl-propquery ssl-provider ssl-provider-path", _CIPHERS),
         "debug": "`log.level` chooses how much is logged",
@@ -159,7 +159,7 @@ SECTION: Final = Directives(
         "http-check comment": "this is only a comment",
         "tcp-request inspect-delay": "requests are read before a rule applies",
         "tcp-response inspect-delay": "responses are read before a rule applies",
-        "quic-initial": _HTTP3,
+        "quic-initial": TUNED,
         **dict.fromkeys(("filter compression", "filter comp-req", "filter comp-res"), "`compress` needs no filter"),
         "filter fcgi-app": "`fastcgi` needs no filter",
         "filter trace": "this is only for developers",
@@ -272,17 +272,13 @@ ACTION: Final = Directives(
     ),
     needless={
         **with_one_reason("sc-* track-*", "rate limits count by themselves"),
-        **with_one_reason("dgram-drop send-retry", _HTTP3),
+        **with_one_reason("dgram-drop send-retry", TUNED),
         "strict-mode": "a rule cannot fail",
         "wait-for-handshake": "early data of TLS is not accepted",
     },
     missing={
         **with_one_reason("capture do-log", _ACCESS_LOG),
         **with_one_reason("do-resolve set-dst set-dst-port set-src-port", "addresses of connections are not changed"),
-        **dict.fromkeys(
-            ("add-header alt-svc", "set-header alt-svc"),
-            "the balancer does not speak HTTP/3, so it must not announce it",
-        ),
         "early-hint": "the application can send 103 itself",
         "normalize-uri": Difference("`normalize-uri` is left out: conditions see normalised paths, backends may not."),
         "normalize-uri query-sort-by-name": "queries stay as they are",
@@ -322,7 +318,7 @@ BIND: Final = Directives(
             _AUTOMATIC,
         ),
         **with_one_reason("guid-prefix id label name", _NAMES),
-        "quic-*": _HTTP3,
+        "quic-*": TUNED,
         "allow-0rtt": "early data of TLS is not accepted",
         **with_one_reason("no-sslv3 no-tlsv10 no-tlsv11", _OLD_TLS),
         **with_one_reason("no-ca-names no-strict-sni npn tls-tickets", _AUTOMATIC),

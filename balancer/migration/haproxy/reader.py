@@ -23,7 +23,17 @@ from balancer.migration.layout import join_listeners
 from balancer.migration.logins import close
 from balancer.migration.matching import both, given
 from balancer.migration.names import clean, unique
-from balancer.migration.plan import Listener, Loss, Match, MigrationError, Plan, Rule, accept_proxy_protocol, note_proxy
+from balancer.migration.plan import (
+    Http3Offer,
+    Listener,
+    Loss,
+    Match,
+    MigrationError,
+    Plan,
+    Rule,
+    accept_proxy_protocol,
+    note_proxy,
+)
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.units import byte_size, present, size
 from balancer.migration.variables import Environment
@@ -137,10 +147,13 @@ class _Reader:
         if section.defaults is None and not section.all("mode"):
             self.plan.remark("Without `defaults`, sections are read as `mode http`. HAProxy's own default is `tcp`.")
         groups: dict[tuple[bool, str, str], tuple[list[str], list[Line]]] = {}
+        quic: list[tuple[Line, list[tuple[str, str]], str]] = []
         for line in section.all("bind"):
             found = Options(line.args[1:])
             own = [each for each in found.pairs if each[0] in _SEPARATE or BIND.guard(entry(BIND, each))]
             bound = list(self._addresses(line, found))
+            if over_udp := list(self._addresses(line, found, quic=True)):
+                quic.append((line, over_udp, str(own)))
             if len(bound) > _PORTS_MAX:
                 self.plan.omit(line.place, f"write listeners for these {len(bound):,} ports", Loss.BROKEN)
             if not 0 < len(bound) <= _PORTS_MAX:
@@ -153,15 +166,30 @@ class _Reader:
         for (secure, port, _), (addresses, lines) in groups.items():
             listener = Listener(clean(section.name, "web"), addresses, secure=secure, place=section.place)
             self._add(listener, int(port) if port.isdigit() else 0, lines, section)
+        for line, bound, demands in quic:
+            twins = [address for address, port in bound if address in groups.get((True, port, demands), ([], []))[0]]
+            self._offer_http3(section, line, twins)
 
-    def _addresses(self, line: Line, options: Options) -> Iterator[tuple[str, str]]:
-        """Yield the addresses of a `bind` line in the form of our configuration, each with its port."""
+    def _offer_http3(self, section: Section, line: Line, addresses: list[str]) -> None:
+        """`addresses` are those of the QUIC `line` that `section` also binds for TCP, with the same restrictions."""
+        if self._globals.all("no-quic") or self._globals.value("tune.quic.listen") == "off":
+            return
+        if any(each.args[:1] not in (["accept"], ["send-retry"]) for each in section.all("quic-initial")):
+            self.plan.omit(line.place, "HTTP/3 is left out: `quic-initial` refuses clients, and has no counterpart")
+        elif addresses:
+            self.plan.http3 |= dict.fromkeys(addresses, Http3Offer(line.place))
+        else:
+            needs = "a `bind` for HTTPS in this section, with the same address and restrictions"
+            self.plan.omit(line.place, f"HTTP/3 is left out: it needs {needs}")
+
+    def _addresses(self, line: Line, options: Options, *, quic: bool = False) -> Iterator[tuple[str, str]]:
+        """Yield the addresses of a `bind` line for TCP or for `quic`, as we write them, each with its port."""
         options.take("v4v6", "v6only")
         for text in use(*line.args[:1]).split(","):
-            if text.startswith("quic"):
-                self.plan.omit(line.place, "the balancer does not speak HTTP/3, and clients use the TCP port")
+            if text.startswith(("quic4@", "quic6@")) is not quic:
                 continue
-            text = re.sub(r"^(?:ipv[46]|(?:mp)?tcp[46]?)@", "", text)
+            text = re.sub(r"^quic6@\*?(?=:[^:]*$)", "::", text)
+            text = re.sub(r"^(?:ipv[46]|quic[46]|(?:mp)?tcp[46]?)@", "", text)
             if text.startswith(("/", "unix@", "abns@")):
                 if text.startswith("abns@"):
                     self.plan.omit(line.place, "this abstract socket becomes a file", Loss.BROKEN)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from balancer.migration.directives import Difference, Directives, names, with_one_reason
+from balancer.migration.http3 import TUNED
 from balancer.migration.nginx.blocks import MISSING_LOGIN, UNUSED_WORDS, Directive, Scope
 from balancer.migration.plan import Place, Plan
 
@@ -36,7 +37,7 @@ _TRANSLATED: Final = f"""
     access_log add_header alias allow auth_basic auth_basic_user_file auth_request auth_request_set break
     autoindex autoindex_format client_max_body_size default_type deny disable_symlinks error_page expires fastcgi_param
     geo gzip http http2 http2_max_concurrent_streams if include index internal keepalive_time
-    limit_except limit_req limit_req_zone listen
+    http3 http3_max_concurrent_streams limit_except limit_req limit_req_zone listen
     location log_format map mirror mirror_request_body more_set_headers return rewrite root satisfy
     server server_name set set_real_ip_from ssl ssl_certificate ssl_certificate_key ssl_client_certificate
     ssl_protocols ssl_reject_handshake stream try_files upstream user valid_referers
@@ -98,9 +99,8 @@ _NEEDLESS: Final = {
         "newer versions of nginx ignore it, too",
     ),
     **with_one_reason(
-        """http3 http3_hq http3_max_concurrent_streams http3_stream_buffer_size quic_active_connection_id_limit quic_bpf
-        quic_gso quic_host_key quic_retry""",
-        "clients use HTTP/2 instead of HTTP/3",
+        "http3_hq http3_stream_buffer_size quic_active_connection_id_limit quic_bpf quic_gso quic_host_key quic_retry",
+        TUNED,
     ),
     **with_one_reason(
         """gzip_static gzip_vary keepalive_disable keepalive_min_timeout msie_padding msie_refresh proxy_pass_trailers

@@ -221,9 +221,6 @@ def _response_value(each: Directive, name: str, value: str, scope: Scope, contex
     """Return our text for the value of a field, or None if the field is left out."""
     if name.lower() in UNEDITABLE_FIELDS:
         return None
-    if name.lower() == "alt-svc":
-        context.plan.omit(each.place, "the balancer does not speak HTTP/3, so it must not announce it")
-        return None
     made, unknown = text_of(re.sub(r"\s*\n\s*", " ", value), scope, context)
     if unknown:
         context.plan.omit(each.place, f"{unknown[0]} has no counterpart, so the field is not set")

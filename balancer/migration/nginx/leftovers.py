@@ -46,7 +46,7 @@ _LEFTOVERS: Final = Leftovers(
             "accept_filter backlog bind deferred fastopen multipath rcvbuf reuseport setfib sndbuf so_keepalive",
             "the balancer chooses its buffers and sockets itself",
         ),
-        **_keys("listen", "quic spdy", "clients use HTTP/2 instead"),
+        "listen spdy": "clients use HTTP/2 instead",
         **_keys("access_log", "buffer flush", "the balancer chooses its buffers and sockets itself"),
         "server resolve": "all names are looked up regularly",
         "resolver valid": "all names are looked up regularly",

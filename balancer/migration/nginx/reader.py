@@ -36,7 +36,7 @@ from balancer.migration.nginx.rate_limits import bursts, drop_unused_limits
 from balancer.migration.nginx.streams import read_streams
 from balancer.migration.nginx.text import Context, filled
 from balancer.migration.patterns import UnsupportedPatternError, escaped, leftmost, path_match
-from balancer.migration.plan import Listener, Loss, Match, MigrationError, Place, Plan, Rule
+from balancer.migration.plan import Http3Offer, Listener, Loss, Match, MigrationError, Place, Plan, Rule
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.variables import Environment, readable
 from balancer.migration.words import flag, use
@@ -81,6 +81,7 @@ def _translated(directives: list[Directive], plan: Plan, files: SourceFiles) -> 
     maps = {each.args[-1].lstrip("$"): each for each in http.own("map", "geo") if each.args}
     context = Context(plan, maps, folder, bursts(http))
     sites = [_site(each, http, context) for each in http.own("server")]
+    _http3(sites, plan)
     upstreams = Upstreams(http)
     for address in dict.fromkeys(address for site in sites for address in site.listens):
         plan.listeners.append(_listener(address, sites, context, upstreams))
@@ -106,12 +107,11 @@ def _site(block: Directive, http: Scope, context: Context) -> _Site:
     for each in scope.own("return") if any(name.startswith("~") for name in names) else ():
         # The target of a redirect can refer to groups of a pattern in `server_name`.
         each.args[:] = [re.sub(r"\$(\d)", r"$host_\1", arg) for arg in each.args]
-    for each in [each for each in scope.own("listen") if "quic" in each.args]:
-        use(*(word for word in each.args if word != "quic"))
     found = [each for each in scope.own("listen") if each.args and "quic" not in each.args]
     for each in found:  # `_listener` and `_http2` read these words
         flag(each.args, each.args[0], "ssl", "http2", "default_server", "default", "proxy_protocol", "ipv6only=on")
-    listens = {host_and_port(each.args[0]): each for each in found or [Directive("listen", ["80"], block.place)]}
+    usual = [] if _quic_listens(scope) else [Directive("listen", ["80"], block.place)]
+    listens = {host_and_port(each.args[0]): each for each in found or usual}
     if scope.is_on("ssl"):  # in old versions, this directive switches TLS on
         for (_, port), each in listens.items():
             each.args += ["ssl"] * (port != "80")
@@ -314,6 +314,29 @@ def _certificates(listener: Listener, site: _Site, context: Context) -> None:
     listener.certificates += [each for each in found if each not in listener.certificates]
     listener.hosts += [name for name in site.names if "." in name and not name.startswith("~")]
     listener.tls |= min_version(site.scope)
+
+
+def _quic_listens(scope: Scope) -> list[Directive]:
+    return [each for each in scope.own("listen") if "quic" in each.args]
+
+
+def _http3(sites: list[_Site], plan: Plan) -> None:
+    """Record the addresses with HTTP/3. A server that has no others gets them for TCP too, if they are free."""
+    taken = {port for site in sites for _, port in site.listens}
+    for site in sites:
+        is_on, has_tcp = site.scope.choice("http3", "on", "off") != "off", bool(site.listens)
+        streams = site.scope.value("http3_max_concurrent_streams")
+        for each in _quic_listens(site.scope):
+            host, port = host_and_port(use(*each.args))
+            if is_on:
+                plan.http3.setdefault(f"{host}:{port}", Http3Offer(each.place, streams=streams))
+            if has_tcp:
+                continue
+            if is_on and port not in taken:
+                site.listens[host, port] = Directive("listen", [*each.args, "ssl"], each.place)
+                plan.omit(each.place, "a site cannot have only HTTP/3, so it also has HTTPS over TCP at this port")
+            else:
+                plan.omit(each.place, "a site cannot have only HTTP/3, so this server is left out", Loss.BROKEN)
 
 
 def _http2(listener: Listener, sites: list[_Site], first: _Site, plan: Plan) -> None:

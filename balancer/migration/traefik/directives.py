@@ -279,7 +279,7 @@ ENTRY_POINTS: Final = Table(
         "proxyprotocol.insecure proxyprotocol.trustedips transport.keepalivemaxrequests transport.keepalivemaxtime "
         "transport.respondingtimeouts.idletimeout transport.respondingtimeouts.readtimeout "
         "transport.respondingtimeouts.writetimeout transport.lifecycle.gracetimeout "
-        "transport.lifecycle.requestacceptgracetimeout udp.timeout"
+        "transport.lifecycle.requestacceptgracetimeout udp.timeout http3 http3.advertisedport"
     ),
     needless={
         "http.sanitizepath": "paths are compared in their normal form, and backends get them as clients send them",
@@ -302,7 +302,7 @@ ENTRY_POINTS: Final = Table(
             "http.aliasheadersstrategy http.underscoreheadersstrategy",
             "a field with `_` is removed only if the balancer sets the same field with `-`",
         ),
-        **with_one_reason("enablehttp3 http3 http3.advertisedport", "clients use HTTP/2 instead of HTTP/3"),
+        "enablehttp3": "write `http3: on` in the listener",
     },
     guards={},
 )

@@ -12,7 +12,7 @@ from balancer.migration.authorities import Authority, order_from
 from balancer.migration.defaults import LONGEST_PAUSE
 from balancer.migration.dns_providers import of_lego
 from balancer.migration.http2 import choose_http2
-from balancer.migration.plan import Listener, Loss, Match, Plan, Rule, accept_proxy_protocol
+from balancer.migration.plan import Http3Offer, Listener, Loss, Match, Plan, Rule, accept_proxy_protocol
 from balancer.migration.traefik.directives import ENCODED_CHARACTERS, LIMITS, OF_AUTHORITIES
 from balancer.migration.traefik.files import Entry, TraefikFiles
 from balancer.migration.units import seconds
@@ -102,6 +102,9 @@ def points_of(found: TraefikFiles, plan: Plan) -> dict[str, Point]:
         if "" in secure or "containers" in plan.settings:
             is_secure = is_secure or port.endswith("443") or _SECURE.search(name) is not None
         points[name] = Point(_listener(Listener(name, [bind], is_secure, place=entry.place), entry), port, entry)
+        if (http3 := section(entry.settings, "http3")) is not None:
+            public = use(http3.get("advertisedport", ""), http3.get("", ""))
+            plan.http3[bind] = Http3Offer(entry.place, (int(public) or None) if public.isdecimal() else None)
     usual = [name for name in points if switch(found["entrypoints"][name].settings, "asdefault")]
     for name, point in points.items():
         point.is_default = name in usual if usual else name != "traefik"

@@ -7,7 +7,7 @@ import re
 from ipaddress import ip_address
 from typing import Final
 
-from balancer.migration.plan import Listener, Loss, Plan
+from balancer.migration.plan import Http3Offer, Listener, Loss, Plan
 from balancer.migration.traefik.files import TraefikFiles
 
 _PORT: Final = re.compile(
@@ -25,12 +25,20 @@ def publish(found: TraefikFiles, plan: Plan) -> None:
         return
     taken: set[tuple[str, str]] = set()
     unpublished: list[tuple[Listener, str]] = []
+    offers, plan.http3 = plan.http3, {}
     for listener in (*plan.listeners, *plan.streams):
         protocol, inside = "udp" if "udp" in listener.settings else "tcp", listener.bind[0]
         host, _, port = inside.rpartition(":")
+        offer = offers.pop(inside, None)
         if host.startswith(("127.", "[::1]", "localhost")):  # a published port does not reach this address
+            plan.http3 |= {inside: offer} if offer else {}
             continue
         binds = [bind for text in service.ports if (bind := _published(text, int(port), protocol))]
+        if offer and binds and {_published(text, int(port), "udp") for text in service.ports}.issuperset(binds):
+            # The listener no longer binds the port inside the container.
+            plan.http3 |= dict.fromkeys(binds, Http3Offer(offer.place) if offer.port == int(port) else offer)
+        elif offer:
+            plan.omit(offer.place, "HTTP/3 is left out: Compose does not publish the same addresses for TCP and UDP")
         if not binds:
             unpublished.append((listener, protocol))
         elif binds != [inside]:

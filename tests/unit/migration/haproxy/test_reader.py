@@ -235,16 +235,6 @@ def test_error_files_become_error_pages(whole, tmp_path: Path) -> None:  # type:
     assert "there is no file /missing/502.http here" in made.omissions
 
 
-def test_http3_listeners_are_omitted(whole, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
-    made: Result = whole(
-        f"frontend web\n  bind :443 ssl crt {tmp_path}/a.pem\n  bind quic4@:443 ssl crt {tmp_path}/a.pem alpn h3\n"
-        "  http-response set-header Alt-Svc 'h3=\":443\"'\n  default_backend a\nbackend a\n  server s a:1\n"
-    )
-    assert made.listeners["https"]["bind"] == "0.0.0.0:443"
-    assert made.routes == [{"name": "a", "pool": "a"}]
-    assert "does not speak HTTP/3" in made.omissions
-
-
 def test_requests_without_a_backend_get_503(whole) -> None:  # type: ignore[no-untyped-def]
     made: Result = whole(
         "frontend web\n  bind :80\n  use_backend a if { hdr(host) a.example }\nbackend a\n  server s a:1\n"

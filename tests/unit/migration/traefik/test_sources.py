@@ -169,7 +169,7 @@ def test_files_in_toml_are_imported(tmp_path: Path) -> None:
     assert made.route("open")["pool"] == "shop"
     assert made.route("shop-closed")["respond"] == {"status": "403"}
     assert made.omissions.startswith("sites.toml:2 shop: plugins have no counterpart")
-    assert "http3: clients use HTTP/2 instead of HTTP/3" in made.omissions
+    assert "HTTP/3 is left out: it needs a listener for HTTPS" in made.omissions
 
 
 def test_certificates_by_a_dns_challenge_are_imported(tmp_path: Path) -> None:
