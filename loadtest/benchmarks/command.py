@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 
 import click
@@ -46,7 +47,7 @@ def _path_of(program: str) -> str:
 
 def _version_of(peer: str, path: str) -> str:
     line = report.first_line(path, _VERSION_OPTIONS.get(peer, "--version"))
-    found = re.search(r"\d+\.\d+\.\d+", line.lower().partition("version")[2])
+    found = re.search(r"\d+\.\d+\.\d+", line if peer == "caddy" else line.lower().partition("version")[2])
     if found is None:
         raise RunError(f"{path} does not print the version of {peer}, but {line!r}")
     return found[0]
@@ -56,10 +57,17 @@ def _programs(names: Sequence[str], newer: Mapping[str, str]) -> dict[str, dict[
     """Part -> peer -> its path. Finds what is missing before the first part has spent its minutes."""
     for tool in _TOOLS:
         _path_of(tool)
+    named = dict.fromkeys(_WITH_NEWER_PEERS, newer)
+    named["http3"] = {"caddy": newer["caddy"], "nginx": newer["nginx_http3"] or newer["nginx"]}
     programs = {
-        name: {peer: _path_of(newer[peer] if name in _WITH_NEWER_PEERS else peer) for peer in PARTS[name].peers}
-        for name in names
+        name: {peer: _path_of(named.get(name, {}).get(peer, peer)) for peer in PARTS[name].peers} for name in names
     }
+    if "http3" in programs:
+        nginx = programs["http3"]["nginx"]
+        if b"http_v3_module" not in subprocess.run([nginx, "-V"], capture_output=True, check=False).stderr:
+            raise RunError(f"{nginx} has no HTTP/3; name another build with --nginx-http3")
+        if find_spec("pycurl") is None:
+            raise RunError("the part http3 needs pycurl: pip install -e '.[dev]'")
     if "uneven" in programs:
         version = _version_of("nginx", programs["uneven"]["nginx"])
         if tuple(map(int, version.split("."))) < _FIRST_LEAST_TIME:
@@ -170,6 +178,10 @@ def _measure_parts(
     "--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="For cpu, uneven and overload."
 )
 @click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="For uneven and overload.")
+@click.option("--caddy", default="caddy", envvar="LOADTEST_CADDY", show_envvar=True, help="For http3.")
+@click.option(
+    "--nginx-http3", default="", envvar="LOADTEST_NGINX_HTTP3", show_envvar=True, help="For http3, if --nginx lacks it."
+)
 def main(
     *,
     names: Sequence[str],

@@ -83,12 +83,13 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
         worst = max(faults.values(), key=lambda one: one.median(one.ours) - one.median(one.best_peer))
         yield f"Failed requests, **worst row** ({worst.measure.title})", _of_medians(worst)
 
-    udp = of("udp", rows.UDP)
-    costs = of("cpu", rows.CPU) | udp
+    costs = of("cpu", rows.CPU)
+    for label, others in (("UDP", of("udp", rows.UDP)), ("HTTP/3", of("http3", rows.HTTP3))):
+        costs |= {f"{label}: {one.measure.title}": one for one in others.values()}
     titles = {"get64": "CPU time of a small request", "get1m": "CPU time of a response of 1 MiB, peers not tuned"}
     if costs:
         key = max(costs, key=lambda key: costs[key].ratio().value)
-        titles[key] = f"CPU time, **worst row** ({'UDP: ' if key in udp else ''}{costs[key].measure.title})"
+        titles[key] = f"CPU time, **worst row** ({costs[key].measure.title if key in rows.CPU else key})"
     titles["fail-over"] = "Pause of the cluster if its leader is killed"
     titles["grpc puts 64"] = "Writes per second of the cluster (more is better)"
     found = costs | of("cluster", rows.CLUSTER)

@@ -3,9 +3,12 @@
 from collections.abc import Iterator, Mapping
 
 from loadtest.benchmarks import rows
+from loadtest.benchmarks.comparisons import Measure
 from loadtest.benchmarks.page import doubts
 from loadtest.benchmarks.records import Record
+from loadtest.daemon.changes import GROWTH_GATE, RATIO_GATE
 from loadtest.harness.report import shown
+from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.udp_load import DATAGRAM, QUERY, SESSION
 from loadtest.proxy import files
 from loadtest.proxy.cpu.gates import TO_BETTER_PEER
@@ -19,13 +22,21 @@ _LIMITS = {
 
 def rulings(records: Mapping[str, Record]) -> Iterator[tuple[bool, str]]:
     """Whether each limit is met, and a line about it. A missing or unreliable row meets none."""
+
+    def ruling(part: str, measure: Measure, found: Estimate | None, limit: float) -> tuple[bool, str]:
+        if found is None or doubts(part, records[part]):
+            return False, f"{measure.title}: not measured reliably"
+        met = found.value >= limit if measure.more_is_better else found.value <= limit
+        return met, f"{measure.title}: {shown(found, 2)}, limit {limit:g}: {'met' if met else 'UNMET'}"
+
     for part, (measures, limits) in _LIMITS.items():
-        found = rows.compared(records[part], measures)
+        rated = rows.compared(records[part], measures)
         for key in (key for key in measures if key in limits):
-            measure, limit = measures[key], limits[key]
-            if key not in found or doubts(part, records[part]):
-                yield False, f"{measure.title}: not measured reliably"
-                continue
-            ratio = found[key].ratio()
-            met = ratio.value >= limit if measure.more_is_better else ratio.value <= limit
-            yield met, f"{measure.title}: {shown(ratio, 2)}, limit {limit:g}: {'met' if met else 'UNMET'}"
+            yield ruling(part, measures[key], rated[key].ratio() if key in rated else None, limits[key])
+    to_caddy = rows.beside_caddy(records["http3"])
+    for key, measure in rows.HTTP3.items():
+        yield ruling("http3", Measure(f"HTTP/3 beside Caddy: {measure.title}", ""), to_caddy.get(key), 1.0)
+    costs, facts = records["changes"].samples.rows["change"], records["changes"].samples.facts
+    yield ruling("changes", Measure("A change with many pools", ""), ratio(costs["many"], costs["few"]), RATIO_GATE)
+    met = not facts["failed"] and facts["growth"] <= GROWTH_GATE
+    yield met, f"Changes: {facts['failed']:g} failed requests, {facts['growth']:g} MB more: {'met' if met else 'UNMET'}"

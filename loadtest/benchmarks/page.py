@@ -64,12 +64,14 @@ def with_headlines(readme: str, records: Records) -> str:
 def page(records: Records) -> str:
     """The text of docs/benchmarks.md."""
     cpu, uneven, scrape = records["cpu"], records["uneven"], records["scrape"].samples.rows
+    http3, change = compared(records["http3"], rows.HTTP3), records["changes"].samples.rows["change"]
     values = {
         "in_short": _bullets(statements(records).values()) + _warning(records),
         "machines": _machines(records),
         "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
         "idle": _idle(cpu),
         "burst": _burst(cpu),
+        "http3": _table("µs per request", http3, (OURS, "caddy", "nginx"), ratios=True),
         "udp": _table("µs per datagram", compared(records["udp"], rows.UDP), (OURS, "nginx"), ratios=True),
         "latency": _table("µs", compared(records["latency"], rows.LATENCY), NAMES),
         "workers": _workers(records["workers"]),
@@ -81,6 +83,9 @@ def page(records: Records) -> str:
         "predictions": _predictions(uneven),
         "cluster": _cluster(records["cluster"]),
         "zookeeper": _zookeeper(records["cluster"]),
+        "change_few": number(median(change["few"])),
+        "change_many": number(median(change["many"])),
+        "change_ratio": shown(ratio(change["many"], change["few"]), 2),
         "scrape_total": number(median(scrape["total"][OURS])),
         "scrape_longest": number(max(scrape["longest turn"][OURS])),
     }
@@ -119,13 +124,16 @@ def _run(name: str, record: Record) -> str:
 
 
 def _machines(records: Records) -> str:
-    parts: dict[str, list[str]] = {}
+    """Names each machine once, with the versions that were measured on it."""
+    machines: dict[str, dict[str, list[str]]] = {}
     for name, one in records.items():
         python = re.sub(r" \(.*?\)", "", one.python)  # the date of its build
-        parts.setdefault(f"{one.time[:10]} on {one.machine}; balancer {one.balancer}; {python}.", []).append(name)
-    if len(parts) == 1:
-        return f"Measured on {next(iter(parts))}"
-    return _bullets(f"{', '.join(names)}: measured on {text}" for text, names in parts.items())
+        versions = machines.setdefault(f"{one.machine}; {python}", {})
+        versions.setdefault(f"{one.time[:10]}, balancer {one.balancer}", []).append(name)
+    return "\n\n".join(
+        f"Measured on {machine}:\n\n" + _bullets(f"{text}: {', '.join(names)}" for text, names in versions.items())
+        for machine, versions in machines.items()
+    )
 
 
 def _bullets(lines: Iterable[str]) -> str:

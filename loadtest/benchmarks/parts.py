@@ -29,12 +29,13 @@ from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
 from loadtest.cluster import coordination, engines, grpc_puts, zookeeper
 from loadtest.cluster.trio import GET, PUT, etcd, load
-from loadtest.harness.processes import come_first
+from loadtest.daemon import changes
+from loadtest.harness.processes import RunError, come_first
 from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
 from loadtest.harness.sites import running_site
 from loadtest.harness.statistics import in_turn
 from loadtest.micro import scrape
-from loadtest.proxy import cache, files, latency, udp, workers
+from loadtest.proxy import cache, files, http3, latency, udp, workers
 from loadtest.proxy.cpu.rounds import Plan, Row, measure_waits, valid_rows
 from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS, Workload
 from loadtest.resilience.capacity import side_by_side
@@ -105,6 +106,17 @@ def add_rows(samples: Samples, workload: Workload, rows: Sequence[Row]) -> None:
 def _valid_rows(workload: Workload, rounds: int, site: Site) -> list[Row]:
     click.echo(f"  {workload.name}")
     return valid_rows(workload, Plan(NAMES, rounds, _CPU_SECONDS), site, click.echo)
+
+
+def _http3(order: Order) -> Samples:
+    samples = Samples()
+    with running_site(order.balancer) as started:
+        site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
+        for name in order.some(list(http3.WORKLOADS)):
+            click.echo(f"  {name}")
+            for proxy, costs in http3.measure(http3.WORKLOADS[name], (OURS, *site.others), order.rounds, site).items():
+                samples.add(name, proxy, *costs)
+    return samples
 
 
 def _udp(order: Order) -> Samples:
@@ -296,6 +308,19 @@ def _cluster(order: Order) -> Samples:
     return samples
 
 
+def _changes(order: Order) -> Samples:
+    results = changes.measure(order.balancer, order.rounds)
+    few, many = results[changes.FEW], results[changes.MANY]
+    if min(*few.costs, *many.costs) <= 0:
+        raise RunError("the daemon needed no more CPU time with changes than without; other load disturbs it")
+    samples = Samples(facts={"few": changes.FEW, "many": changes.MANY, "rate": changes.RATE})
+    samples.facts |= {"requests": few.requests + many.requests, "failed": few.failed + many.failed}
+    samples.facts |= {"seconds": order.rounds * changes.SECONDS, "growth": round(max(0, few.growth, many.growth), 2)}
+    samples.add("change", "few", *few.costs)
+    samples.add("change", "many", *many.costs)
+    return samples
+
+
 _SCRAPED_BACKENDS = 2000
 
 
@@ -327,6 +352,7 @@ class Part:
 
 PARTS = {
     "cpu": Part(_cpu, PEERS, 6, 165, 68),
+    "http3": Part(_http3, ("caddy", "nginx"), 6, 30, 15),
     "udp": Part(_udp, ("nginx",), 10, 10, 9),
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),
@@ -335,5 +361,6 @@ PARTS = {
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
     "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 76, 55),
+    "changes": Part(_changes, (), 4, 45, 15),
     "scrape": Part(_scrape, (), 5, 6, 1),
 }

@@ -7,6 +7,7 @@ from loadtest.benchmarks.comparisons import Comparison, Measure
 from loadtest.benchmarks.records import Record
 from loadtest.harness.bursts import BUSY_CLIENTS, NEW_CLIENTS
 from loadtest.harness.proxies import OURS
+from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.udp_load import CLIENTS, DATAGRAM, QUERY, SESSION
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.verdicts import TOLERANCE
@@ -15,6 +16,7 @@ PRODUCTS = {
     OURS: "balancer",
     "nginx": "nginx",
     "haproxy": "HAProxy",
+    "caddy": "Caddy",
     "envoy": "Envoy",
     "etcd": "etcd",
     "zookeeper": "ZooKeeper",
@@ -52,6 +54,11 @@ IDLE = {
     "grpc_idle shared": Measure("Stream of gRPC, `share: true`", "B"),
 }
 BURST = {"burst": Measure(f"The last of {NEW_CLIENTS} new clients, beside {BUSY_CLIENTS} busy ones", "ms")}
+HTTP3 = {
+    "get64": Measure("GET, 64 B", "µs"),
+    "single": Measure("GET, 64 B, one stream", "µs"),
+    "get1m": Measure("GET, 1 MiB, nginx tuned", "µs"),
+}
 UDP = {
     SESSION: Measure(f"{CLIENTS} sessions, echo", "µs"),
     QUERY: Measure("Queries, each from a new port", "µs"),
@@ -147,6 +154,11 @@ def compared(record: Record, measures: Mapping[str, Measure]) -> dict[str, Compa
             ours = next(name for name in ("adaptive-hedge", "adaptive", "raft", OURS) if name in row)
             found[key] = Comparison(measure, row, ours, [name for name in row if product_of(name) != OURS])
     return found
+
+
+def beside_caddy(record: Record) -> dict[str, Estimate]:
+    """The ratios of the part `http3` to Caddy, which need not be the best peer."""
+    return {key: ratio(row[OURS], row["caddy"]) for key, row in record.samples.rows.items()}
 
 
 def compared_workloads(records: Mapping[str, Record]) -> dict[str, Comparison]:

@@ -196,7 +196,7 @@ def verify(proxy: RunningProxy) -> None:
             for target, size in FILES.items():
                 _expect(proxy, connection, "GET", target, None, b"d" * size)
             _expect(proxy, connection, "PUT", UPLOAD, b"u" * UPLOAD_BYTES, b"taken\n")
-            _expect_fields(proxy, _answer(proxy, connection, "GET", "/fields", None))
+            expect_fields(proxy.name, _answer(proxy, connection, "GET", "/fields", None))
         finally:
             connection.close()
     for port, scheme in ((proxy.http2_port, "http"), (proxy.tls_port, "https")):
@@ -208,7 +208,7 @@ def verify(proxy: RunningProxy) -> None:
                 if client.receive() != b"d" * size:
                     raise RunError(f"{proxy.name}: {target} over HTTP/2 gave another content than the origin")
             client.send("/fields")
-            _expect_fields(proxy, client.receive())
+            expect_fields(proxy.name, client.receive())
     with socket.create_connection(("127.0.0.1", proxy.grpc_port), timeout=10) as plain:
         client = Http2Client(plain, ((":scheme", "http"), (":authority", "127.0.0.1"), *CALL_FIELDS))
         client.call(CALL, MESSAGE)
@@ -216,10 +216,10 @@ def verify(proxy: RunningProxy) -> None:
             raise RunError(f"{proxy.name}: a call of gRPC gave another message or status than the origin")
 
 
-def _expect_fields(proxy: RunningProxy, content: bytes) -> None:
+def expect_fields(proxy: str, content: bytes) -> None:
     missing = [name for name, value in zip(FORWARDED, content.decode("latin-1").splitlines(), strict=True) if not value]
     if missing:
-        raise RunError(f"{proxy.name} does not add {', '.join(missing)}: the comparison would not be fair")
+        raise RunError(f"{proxy} does not add {', '.join(missing)}: the comparison would not be fair")
 
 
 def _expect(

@@ -20,7 +20,7 @@ EARLIER = "earlier"  # another version of it
 # and with all that watches backends, and with connections of HTTP/2 to backends that all clients share.
 VARIANTS = ("log", "buffers", "bursts", "bare", "guarded", "shared")
 _READY_SECONDS = 60.0  # starts are slow on a busy machine
-_NGINX_BUFFERS = (
+NGINX_BUFFERS = (
     "proxy_buffer_size 64k; proxy_buffers 4 256k; proxy_busy_buffers_size 512k; proxy_max_temp_file_size 0;"
     " client_body_buffer_size 256k;"
 )
@@ -77,7 +77,7 @@ class RunningProxy:
 def _nginx(site: Site, folder: Path, variant: str) -> Iterator[RunningProxy]:
     plain, tls, http2, grpc = free_port(), free_port(), free_port(), free_port()
     access = f"access_log {folder}/access.log combined buffer=64k flush=1s;" if variant == "log" else "access_log off;"
-    buffers = _NGINX_BUFFERS if variant == "buffers" else ""
+    buffers = NGINX_BUFFERS if variant == "buffers" else ""
     ports = {"PLAIN": plain, "TLS": tls, "HTTP2": http2, "GRPC": grpc}
     accept = "on" if variant == "bursts" else "off"
     values = site.values() | ports | {"ACCESS": access, "BUFFERS": buffers, "ACCEPT": accept}

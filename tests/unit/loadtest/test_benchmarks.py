@@ -141,6 +141,25 @@ def test_a_limit_is_a_most_for_costs_and_a_least_for_rates() -> None:
     }
 
 
+def test_http3_is_judged_beside_the_best_peer_but_limited_by_caddy() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["http3"].samples.rows["get64"] = {"balancer": [50] * 3, "caddy": [100] * 3, "nginx": [1] * 3}
+    assert "| GET, 64 B | 50 | 100 | 1 | 50.00 [50.00 - 50.00] | **worse** |" in page(records)
+    assert "(HTTP/3: GET, 64 B) | 50.00 |" in with_headlines("<!-- benchmarks -->\n<!-- /benchmarks -->", records)
+    assert (True, "HTTP/3 beside Caddy: GET, 64 B: 0.50 [0.50 - 0.50], limit 1: met") in rulings(records)
+
+
+def test_changes_are_limited_in_their_cost_and_may_fail_no_request() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    records["changes"].samples.rows["change"] = {"few": [2] * 3, "many": [8] * 3}
+    records["changes"].samples.facts.update(failed=1, growth=0)
+    assert "2 ms of CPU time with 10 pools, and 8 ms with 1,000 pools: 4.00 [" in page(records)
+    assert set(rulings(records)) >= {
+        (False, "A change with many pools: 4.00 [4.00 - 4.00], limit 3: UNMET"),
+        (False, "Changes: 1 failed requests, 0 MB more: UNMET"),
+    }
+
+
 def test_a_failed_part_loses_no_other_part_and_a_quick_run_publishes_nothing(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

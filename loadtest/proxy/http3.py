@@ -1,0 +1,118 @@
+"""The CPU time per request over HTTP/3, beside Caddy and nginx: the part `http3` of the benchmarks."""
+
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from loadtest.harness.load import CONNECTIONS, LOAD_CORE, expect_fields
+from loadtest.harness.origin import FILES, Origin
+from loadtest.harness.processes import RunError, cpu_seconds, environment, free_port, on_core, running, said
+from loadtest.harness.proxies import NGINX_BUFFERS, OURS, Site, announced_ports
+from loadtest.harness.statistics import in_turn
+from loadtest.harness.templates import fill
+
+if TYPE_CHECKING:
+    from loadtest.harness.http3_load import Http3Load
+
+_READY_SECONDS = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """Each connection has `streams` requests in flight, and a round sends `each` times as many."""
+
+    target: str
+    streams: int
+    each: int
+    connections: int = CONNECTIONS
+
+
+WORKLOADS = {"get64": Workload("/64", 10, 8), "single": Workload("/64", 1, 64), "get1m": Workload("/1m", 1, 3)}
+
+
+@dataclass(frozen=True, slots=True)
+class Proxy:
+    name: str
+    pid: int
+    port: int
+
+
+@contextmanager
+def running_proxy(name: str, site: Site, *, large: bool = False) -> Iterator[Proxy]:
+    """With `large`, nginx is tuned for large bodies."""
+    folder, port = site.folder / f"http3-{name}", free_port()
+    folder.mkdir(exist_ok=True)
+    buffers = f"{NGINX_BUFFERS} http3_stream_buffer_size 256k;" if large else ""
+    values = site.values() | {"TLS": port, "RUNTIME": folder / "runtime", "BUFFERS": buffers}
+    file, arguments = {
+        OURS: ("balancer.yaml", ["run"]),
+        "caddy": ("caddy.conf", ["run", "--adapter", "caddyfile", "--config"]),
+        "nginx": ("nginx.conf", ["-p", str(folder), "-e", "stderr", "-c"]),
+    }[name]
+    argv = [*site.command(name), *arguments, str(fill(f"peers/http3_{file}", folder / file, values))]
+    environ = environment() | dict.fromkeys(("XDG_DATA_HOME", "XDG_CONFIG_HOME"), str(folder))  # Caddy writes there
+    with running(argv, core=site.core, folder=folder, stdout=subprocess.PIPE, env=environ) as process:
+        if name == OURS:
+            port = announced_ports(process, folder, listeners=1)["secure"]
+        else:
+            _wait_bound(port, process, folder)
+        yield Proxy(name, process.pid, port)
+
+
+def _wait_bound(port: int, process: subprocess.Popen[bytes], folder: Path) -> None:
+    """Caddy accepts TCP connections before it has its UDP port."""
+    deadline = time.monotonic() + _READY_SECONDS
+    while f":{port:04X} 00000000:0000" not in Path("/proc/net/udp").read_text(encoding="ascii"):
+        if process.poll() is not None or time.monotonic() > deadline:
+            raise RunError(f"{process.args!r} does not listen on UDP port {port}: {said(folder)}")
+        time.sleep(0.02)
+
+
+@contextmanager
+def _load(proxy: Proxy, workload: Workload) -> Iterator["Http3Load"]:
+    from loadtest.harness.http3_load import Http3Load  # only this part needs pycurl
+
+    url = f"https://127.0.0.1:{proxy.port}{workload.target}"
+    try:
+        with closing(Http3Load(url, workload.connections, workload.streams)) as load:
+            yield load
+    except RunError as why:
+        raise RunError(f"{proxy.name}: {why}") from why
+
+
+def cost(proxy: Proxy, workload: Workload, origin: Origin) -> float:
+    """Microseconds per request, without the handshakes. Raises RunError."""
+    due, requests = b"d" * FILES[workload.target], workload.connections * workload.streams * workload.each
+    with _load(proxy, workload) as load:
+        served = origin.settled()
+        load.get(1, due)
+        before = cpu_seconds(proxy.pid)
+        load.get(workload.each, due)
+        used = cpu_seconds(proxy.pid) - before
+        if load.opened != workload.connections:
+            raise RunError(f"the client needed {load.opened} connections instead of {workload.connections}")
+    served = origin.settled() - served - workload.connections * workload.streams
+    if served != requests:
+        raise RunError(f"{proxy.name}: the client completed {requests} requests, and the origin got {served}")
+    return 1e6 * used / requests
+
+
+def measure(workload: Workload, names: Sequence[str], rounds: int, site: Site) -> dict[str, list[float]]:
+    """Proxy -> its microseconds per request, by round. Raises RunError."""
+    costs: dict[str, list[float]] = {name: [] for name in names}
+    with ExitStack() as stack:
+        proxies = [stack.enter_context(running_proxy(name, site, large=workload.target == "/1m")) for name in names]
+        stack.enter_context(on_core(None if site.core is None else LOAD_CORE))
+        for proxy in proxies:
+            with _load(proxy, Workload("/fields", 1, 1, connections=1)) as load:
+                fields = load.get(1, None)
+            expect_fields(proxy.name, fields)
+            cost(proxy, workload, site.origin)  # warm-up
+        for number in range(rounds):
+            for proxy in in_turn(proxies, number):
+                costs[proxy.name].append(cost(proxy, workload, site.origin))
+    return costs
