@@ -2,8 +2,8 @@
 
 `data_path` is true if the data path was compiled from its Python sources. The data path consists of the modules that
 every request runs through. In a clone of the repository, these modules are never compiled. Without `http2`, clients can
-only use HTTP/1.1. Without `http2_backends`, pools cannot use HTTP/2. If another module is missing, Python code does the
-same work more slowly.
+only use HTTP/1.1. Without `http2_backends`, pools cannot use HTTP/2. HTTP/3 needs `quic`, and also libraries that only
+a listener with `http3` loads. If another module is missing, Python code does the same work more slowly.
 """
 
 from importlib.util import find_spec
@@ -28,6 +28,7 @@ COMPILED_PARTS = {
     "http2_backends": not session.MISSING and find_spec("balancer.protocols.http2._client") is not None,
     "datagram_calls": find_spec("balancer.transport.sockets._datagram_calls") is not None,
     "kernel_cache": find_spec("balancer.proxy.files.disk._kernel_cache") is not None,
+    "quic": find_spec("balancer.transport.quic._quic") is not None,
 }
 
 

@@ -237,6 +237,7 @@ def test_the_answer_for_pools_contains_the_generation() -> None:
         "http2_backends",
         "datagram_calls",
         "kernel_cache",
+        "quic",
     }
     assert known["pools"][0]["backends"][0]["name"] == "a"
     assert {"state", "weight", "file_weight", "in_flight", "requests", "latency"} <= set(
