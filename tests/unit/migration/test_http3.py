@@ -74,7 +74,7 @@ def test_a_stream_keeps_its_port(stream: str, lines: str, tmp_path: Path) -> Non
     assert "http3" in made.omissions.lower().replace("/", "")
 
 
-def test_another_port_in_alt_svc_becomes_advice_and_other_protocols_stay(tmp_path: Path) -> None:
+def test_another_announced_port_becomes_advice_and_other_protocols_stay(tmp_path: Path) -> None:
     made = nginx(tmp_path, f"""{BOTH} add_header Alt-Svc 'h3=":8443", h3=":$server_port", h2="a.onion:443"';""")
     assert http3(made) == at_443("on")
     assert "`http3: {port: 8443}`" in made.remarks
