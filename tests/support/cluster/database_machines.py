@@ -35,15 +35,17 @@ _PATRONI = Path("/opt/patroni/bin")
 _START_SECONDS = 200.0
 
 # $1: the folder of the machine, $2: Python, $3: Patroni. All processes of the machine end with this shell.
+# Each service needs its own session, as under systemd. Linux can share the processor equally among sessions
+# (autogroup), and each of PostgreSQL's hundreds of processes has one. In a common session, the services would starve.
 _BOOT = """
 for folder in etc var/lib run; do mount --bind "$1/$folder" "/$folder" || exit; done
 while :; do  # as systemd does, unless a test has made this file
-    [ -e /run/balancer.off ] || "$2" -m balancer run /etc/balancer/balancer.yaml; sleep 1
+    [ -e /run/balancer.off ] || setsid "$2" -m balancer run /etc/balancer/balancer.yaml; sleep 1
 done >>"$1/balancer.log" 2>&1 &
-[ ! -e /etc/beside.cfg ] || haproxy -f /etc/beside.cfg >"$1/haproxy.log" 2>&1 &
+[ ! -e /etc/beside.cfg ] || setsid haproxy -f /etc/beside.cfg >"$1/haproxy.log" 2>&1 &
 export HOME=/var/lib/postgresql
 while :; do
-    setpriv --reuid=postgres --regid=postgres --init-groups "$3" /etc/patroni/config.yml; sleep 5
+    setsid setpriv --reuid=postgres --regid=postgres --init-groups "$3" /etc/patroni/config.yml; sleep 5
 done >"$1/patroni.log" 2>&1 &
 while :; do wait; sleep 1; done
 """
