@@ -12,6 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from balancer.daemon.cache.open_store import TICK
 from tests.fuzz.drafts import one
 from tests.fuzz.versions.backends import BackendConnection, Visit
 from tests.fuzz.versions.clients import Call, Client, Http1Client, Http2Client
@@ -120,6 +121,7 @@ class Player:
         if calls[0].request.is_slow and calls[0].request.body is None:
             calls[0].client.wire.pause()
         while True:
+            invalidating = [call for call in calls if call.request.may_invalidate and not call.has_final_head]
             actions = self._actions(calls, steps)
             if actions:
                 one(rng, actions)()
@@ -131,9 +133,18 @@ class Player:
             elif not self._network.read(PATIENCE):
                 raise ComparisonError(self._describe_hang(calls))
             self._settle()
+            if any(call.has_final_head for call in invalidating):
+                self._await_cache_tick(calls)
         for call in calls:
             if found := _cookie(call.response.head):
                 self._cookie = found[1]
+
+    def _await_cache_tick(self, calls: list[Call]) -> None:
+        """If a request waits for a fill whose URL was just invalidated, the next tick of the index lets it go on."""
+        if any(call.sent and not call.has_final_head and call.request.case not in self._visits for call in calls):
+            time.sleep(1.5 * TICK)
+            self._settle()
+            self._counts["cache: invalidation while a request waits"] += 1
 
     def _describe_hang(self, calls: list[Call]) -> str:
         names = tuple(f"request {call.request.case:2} " for call in calls)

@@ -22,7 +22,7 @@ _SLOW = [name for name in ROUTES if name.startswith("slow")]
 _ROUTES = [name for name in ROUTES if name not in _SLOW]
 _ROUTES += [name for name in _ROUTES if name.startswith(("cached", "asked", "files_php")) and name not in _COSTLY]
 _ROUTES += ["plain", "plain", "cached", "cached", "cached", "retried"]
-_needs_more = re.compile("files|internal|cached|proxied").search
+_needs_more = re.compile("files|internal|cached|compressed|proxied").search
 _FRAMING = (b"content-length", b"transfer-encoding")
 _TRACES = (b"traceparent: 00-%b-%b-01", b"Traceparent: 00-%b-%b-00", b"traceparent: 00-%b-%b-01\r\ntracestate: a=b")
 _SELECTING = (
@@ -58,8 +58,14 @@ class Request:
 
     @property
     def needs_only_the_loop(self) -> bool:
-        """Threads read files, store long bodies and connect for the PROXY protocol. The supervisor has the cache."""
+        """Threads read files, compress, store long bodies and connect for the PROXY protocol. The supervisor has the
+        cache.
+        """
         return not _needs_more(self.route) and len(self.body or b"") < REPLAY_LIMIT
+
+    @property
+    def may_invalidate(self) -> bool:
+        return self.route.startswith("cached") and self.method not in (b"GET", b"HEAD")
 
     @property
     def is_slow(self) -> bool:
@@ -101,6 +107,9 @@ def make_session(seed: int, number: int, repetition: int = 0) -> Session:
         folder = b"/%b/%d-%d" % (route.encode(), number, repetition)
         rounds.append([_request(rng, case + at, route, folder, version) for at in range(size)])
         case += size
+        for request in rounds[-1]:
+            if size > 1 and request.may_invalidate:  # the player must see the head, which compression can hold back
+                request.lines = [line for line in request.lines if not line.startswith(b"Accept-Encoding")]
     return Session("trusted" if rng.random() < 0.2 else "plain", rounds)
 
 
