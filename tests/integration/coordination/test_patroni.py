@@ -71,8 +71,10 @@ class Clients:
         self.failures: list[str] = []
         self.idle = 0
         self._idle_wanted = idle
-        command = [str(machines.python), str(CLIENTS), address(machines, port), name, str(writers), str(idle)]
-        self._process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        command = ["setpriv", "--pdeathsig", "KILL", str(machines.python), str(CLIENTS)]
+        command += [address(machines, port), name, str(writers), str(idle)]
+        # In our session, the hundreds of threads would starve the test and its commands: see `database_machines`.
+        self._process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
