@@ -75,13 +75,14 @@ class RequestBody(Body):
 
 
 class ResponseBody(Body):
-    """The body of a backend's response."""
+    """The body of a backend's response. `before_error` is the content that a failed `feed` had already decoded."""
 
-    __slots__ = ("head", "until_close")
+    __slots__ = ("before_error", "head", "until_close")
 
     def __init__(self, head: ResponseHead) -> None:
         super().__init__(head.length)
         self.head = head
+        self.before_error = b""
         self.until_close = head.length == UNTIL_CLOSE
 
     @property
@@ -97,7 +98,7 @@ class ResponseBody(Body):
         """
         decoder = self._decoder
         if decoder is not None:
-            return _response_chunks(decoder, data, start)
+            return self._chunks(decoder, data, start)
         if self.until_close:
             return (data[start:] if start else data), -1
         size = len(data) - start
@@ -109,13 +110,13 @@ class ResponseBody(Body):
         end = start + left
         return data[start:end], end
 
-
-def _response_chunks(decoder: ChunkedDecoder, data: bytes, start: int) -> tuple[bytes, int]:
-    pieces: list[bytes] = []
-    try:
-        end = decoder.feed(data, start, pieces)
-    except ProtocolError as error:
-        if error.outcome is BAD_BODY:
-            raise ProtocolError(BAD_RESPONSE_BODY, error.detail) from None
-        raise
-    return (pieces[0] if len(pieces) == 1 else b"".join(pieces)), end
+    def _chunks(self, decoder: ChunkedDecoder, data: bytes, start: int) -> tuple[bytes, int]:
+        pieces: list[bytes] = []
+        try:
+            end = decoder.feed(data, start, pieces)
+        except ProtocolError as error:
+            self.before_error = b"".join(pieces)
+            if error.outcome is BAD_BODY:
+                raise ProtocolError(BAD_RESPONSE_BODY, error.detail) from None
+            raise
+        return (pieces[0] if len(pieces) == 1 else b"".join(pieces)), end

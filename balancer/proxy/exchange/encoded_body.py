@@ -3,13 +3,13 @@
 If the whole body has already arrived, this module usually compresses it and sends it at once. Otherwise an
 `EncodedBody` does this piece by piece. While a piece waits for its compression, reading from the backend pauses.
 
-Invariant: if the backend's body is incomplete, the client can see that its response is incomplete.
+Invariant: if the backend's body is incomplete, the client gets what has arrived, and can see that the rest is missing.
 """
 
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
-from balancer.errors import COMPLETED, ENCODING_FAILED
+from balancer.errors import COMPLETED, ENCODING_FAILED, Outcome
 from balancer.protocols.compression.codings import Encoder
 from balancer.protocols.http1.message import CHUNKED
 from balancer.proxy.upstream.stream import ResponseReceiver
@@ -42,6 +42,7 @@ class EncodedBody(ResponseReceiver):
         "_encoder",
         "_ended",
         "_exchange",
+        "_failure",
         "_head_sent",
         "_last",
         "_least",
@@ -61,6 +62,7 @@ class EncodedBody(ResponseReceiver):
         self._encoder: Encoder | None = None
         self._head_sent = False
         self._ended = False  # the backend has sent the whole body
+        self._failure: Outcome | None = None  # why the backend sends nothing more
         self._piece: bytes | None = None  # the piece that is being compressed, or that waits for compression
         self._last = False  # whether the body ends with this piece
         self._waiting: list[bytes] = []  # content for the next piece
@@ -80,6 +82,12 @@ class EncodedBody(ResponseReceiver):
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
         self.end(content, trailers, whole=False)
+
+    def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
+        self._failure = outcome
+        self._least = 0
+        if self._piece is None:
+            self._go_on()
 
     def end(self, content: bytes, trailers: bytes, *, whole: bool) -> None:
         """Free the backend, although the client may still wait. `whole` is as in `Attempt.complete`."""
@@ -102,6 +110,9 @@ class EncodedBody(ResponseReceiver):
         """Compress the next piece, or wait until there is enough content for it."""
         if self._ended or self._size > self._least:
             self._next_piece()
+        elif self._failure is not None:
+            self._send(b"")  # the head of a short body may still be held back
+            self._exchange.break_off(self._failure)
         else:
             self._exchange.attempt.resume()
 

@@ -32,6 +32,7 @@ from balancer.errors import (
     UPSTREAM_TRUNCATED,
     Outcome,
     ProtocolError,
+    Source,
 )
 from balancer.protocols import grpc
 from balancer.protocols.grpc_web import WebResponse, is_grpc
@@ -644,12 +645,18 @@ class Exchange(BaseExchange):
             self.reply(outcome)
         elif self.call is not None and self._can_send_status(self.call):
             self._end_call(self.call, outcome)
+        elif self.in_parts and self._relay is not None and outcome.source is Source.UPSTREAM:
+            self._relay.on_error(outcome, detail, status)  # it may still have content for the client
         else:
-            if self.call is not None:
-                self.call.end_with(grpc.own_status(outcome, outcome.status, self._reset_code()))
-            self.outcome = outcome
-            self._finish(monotonic())
-            self.downstream.reset()
+            self.break_off(outcome)
+
+    def break_off(self, outcome: Outcome) -> None:
+        """End a response that has begun, so that the client sees that it is incomplete. Its attempt has ended."""
+        if self.call is not None:
+            self.call.end_with(grpc.own_status(outcome, outcome.status, self._reset_code()))
+        self.outcome = outcome
+        self._finish(monotonic())
+        self.downstream.reset()
 
     def _client_may_repeat(self) -> bool:
         """A request without a body gains nothing by that, because we have repeated it. It gets our error page."""

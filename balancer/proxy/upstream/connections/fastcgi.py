@@ -73,12 +73,17 @@ class FastCgiUpstream(Upstream):
         if self.state == ANSWERED:
             self._persists = False
             return
+        parts: list[bytes] = []
         try:
-            output, ended = self._read(data)
+            ended = self._read(data, parts)
+            output = b"".join(parts)
             found = None if self.state == IN_BODY else self._head.feed(output, ended=ended)
         except ProtocolError as error:
             self._log_errors()
-            self.fail(BAD_RESPONSE_BODY if self.state == IN_BODY else error.outcome, error.detail)
+            if self.state == IN_BODY:
+                self._break_off(receiver, b"".join(parts), error.detail)
+            else:
+                self.fail(error.outcome, error.detail)
             return
         if output:
             self._may_be_stale = False
@@ -108,6 +113,15 @@ class FastCgiUpstream(Upstream):
         if not last:
             self._check_length(ended=ended)
 
+    def _break_off(self, receiver: ResponseReceiver, output: bytes, detail: str) -> None:
+        """Report the `output` before an invalid record as if it had been read alone."""
+        content, last = self._content(output, ended=False)
+        if last:
+            receiver.on_end(content, b"")
+        else:
+            receiver.on_data(content)
+            self.fail(BAD_RESPONSE_BODY, detail)
+
     def _content(self, output: bytes, *, ended: bool) -> tuple[bytes, bool]:
         """Return the part of `output` that belongs to the body, and whether the body is complete."""
         left = self._left
@@ -122,9 +136,8 @@ class FastCgiUpstream(Upstream):
         if ended:  # the script wrote a shorter body than it announced
             self.fail(UPSTREAM_TRUNCATED, CUT_BODY)
 
-    def _read(self, data: bytes) -> tuple[bytes, bool]:
-        """Return the output of the script in `data`, and whether the request has ended. Raises ProtocolError."""
-        output = []
+    def _read(self, data: bytes, output: list[bytes]) -> bool:
+        """Add the script's output in `data` to `output`. Return whether the request has ended. Raises ProtocolError."""
         ended = False
         for kind, content in self._reader.feed(data):
             if kind == STDOUT:
@@ -135,7 +148,7 @@ class FastCgiUpstream(Upstream):
                 ended = True
                 self._log_errors()
                 check_end(content)
-        return b"".join(output), ended
+        return ended
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._log_errors()

@@ -190,6 +190,7 @@ class Http1Upstream(Upstream):
         try:
             content, end = body.feed(data, 0)
         except ProtocolError as error:
+            receiver.on_data(body.before_error)
             self.fail(error.outcome, error.detail)
             return
         if end >= 0:

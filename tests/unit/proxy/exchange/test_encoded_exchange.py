@@ -8,7 +8,7 @@ import pytest
 
 from balancer.config import model
 from balancer.config.model import Compression
-from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, ENCODING_FAILED, UPSTREAM_TRUNCATED
+from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, ENCODING_FAILED, EXCHANGE_TIMEOUT, UPSTREAM_TRUNCATED
 from balancer.protocols.compression import codings
 from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
@@ -196,12 +196,35 @@ def test_a_client_that_disconnects_gets_no_further_data(gate: Gate, whole: bool)
     run(story)
 
 
-def test_a_backend_that_dies_during_the_compression_aborts_the_response(gate: Gate) -> None:
+@pytest.mark.parametrize(
+    ("sent", "content"),
+    [
+        pytest.param(CHUNKED + chunk(TEXT), TEXT, id="in a thread"),
+        pytest.param(with_length(TEXT) + TEXT[:5000], TEXT[:5000], id="collected"),
+        pytest.param(with_length(TEXT) + TEXT[:50_000], TEXT[:50_000], id="collected for a thread"),
+        pytest.param(with_length(TEXT[:5000]), b"", id="only a head"),
+    ],
+)
+def test_the_client_gets_what_has_arrived_before_the_backend_died(gate: Gate, sent: bytes, content: bytes) -> None:
+    async def story(proxy: Proxy) -> None:
+        scene = Scene(proxy)
+        scene.upstream.data_received(sent)
+        end_wire(scene.upstream)
+        gate.opened.set()
+        await until(lambda: scene.client.aborted)
+        assert (scene.client.status, scene.content, scene.client.ended) == (200, content, False)
+        assert scene.exchange.outcome is UPSTREAM_TRUNCATED
+
+    run(story)
+
+
+def test_the_timeout_of_the_route_does_not_wait_for_the_rest_of_a_broken_body(gate: Gate) -> None:
     async def story(proxy: Proxy) -> None:
         scene = Scene(proxy)
         scene.upstream.data_received(CHUNKED + chunk(TEXT))
         end_wire(scene.upstream)
-        assert (scene.client.aborted, scene.exchange.outcome) == (True, UPSTREAM_TRUNCATED)
+        scene.exchange.fail(EXCHANGE_TIMEOUT)
+        assert (scene.client.aborted, scene.exchange.outcome) == (True, EXCHANGE_TIMEOUT)
         gate.opened.set()
         await settle(proxy)
         assert (scene.client.content, scene.client.ended) == (b"", False)
@@ -220,6 +243,19 @@ def test_an_invalid_body_of_the_backend_aborts_the_response(gate: Gate, end: byt
         else:
             scene.upstream.eof_received()
         assert (scene.client.aborted, scene.client.ended) == (True, False)
+
+    run(story)
+
+
+def test_the_client_gets_the_chunks_that_are_read_together_with_an_invalid_one(gate: Gate) -> None:
+    async def story(proxy: Proxy) -> None:
+        scene = Scene(proxy)
+        scene.upstream.data_received(CHUNKED + chunk(TEXT))
+        scene.exchange.attempt.resume()
+        scene.upstream.data_received(chunk(b"more") + b"zz\r\n" + chunk(b"never"))
+        gate.opened.set()
+        await until(lambda: scene.client.aborted)
+        assert (scene.content, scene.client.ended) == (TEXT + b"more", False)
 
     run(story)
 
