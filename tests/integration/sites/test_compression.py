@@ -191,13 +191,24 @@ def test_the_access_log_counts_compressed_bytes(scene: Scene, origin: Origin) ->
     assert (line["status"], line["bytes_out"]) == (200, len(answer.raw_head) + len(answer.body))
 
 
-def test_a_failed_response_is_logged_with_size_zero(scene: Scene, origin: Origin) -> None:
+def test_a_response_that_ends_before_its_head_is_sent_is_logged_with_size_zero(scene: Scene, origin: Origin) -> None:
+    origin.on("/never/later", answering(ok()))
     origin.on("/sizes/whole", answering(ok(b"hello")))
     head = f"HTTP/1.1 200 OK\r\n{JSON}\r\nContent-Length: {len(TEXT)}\r\n\r\n".encode()
-    origin.on("/sizes/cut", answering(head + TEXT[:100], keep=False))
-    with scene.connect("web") as client, pytest.raises(CutError):
+    begun = threading.Event()
+
+    def begin(talk: Talk, _: Message) -> None:
+        talk.send(head + TEXT[:100])
+        begun.set()
+        talk.rest()
+
+    origin.on("/sizes/cut", begin)
+    with scene.connect("web") as client:
         assert client.send(request("/sizes/whole", ALL)).response().body == b"hello"
-        client.send(request("/sizes/cut", ALL)).response()
+        client.send(request("/sizes/cut", ALL))
+        assert begun.wait(PATIENCE)
+        assert scene.ask("web", "/never/later").status == 200  # the worker has read the head by then
+        client.reset()
     log = scene.log_path.parent / "sizes.log"
     assert eventually(lambda: log.exists() and log.read_text().count("\n") == 2)
     assert log.read_text().splitlines() == ["/sizes/whole 200 5", "/sizes/cut 200 0"]
