@@ -16,7 +16,7 @@ RARE_PATHS = (
     *("hedge: a 4xx beside a failure", "forward auth: long body", "request: sticky cookie", "reply: tunnel"),
     *("response: compressed", "response: error page", "response: range of cached", "response: range of files"),
     *("FastCGI: script of a files route", "fallback: once_scripts_to_second", "fallback: once_to_buffered"),
-    "cache: invalidation while a request waits",
+    "cache: invalidation beside a read",
 )
 
 

@@ -140,11 +140,11 @@ class Player:
                 self._cookie = found[1]
 
     def _await_cache_tick(self, calls: list[Call]) -> None:
-        """If a request waits for a fill whose URL was just invalidated, the next tick of the index lets it go on."""
-        if any(call.sent and not call.has_final_head and call.request.case not in self._visits for call in calls):
+        """If a request or its background refresh waits for an invalidated fill, the next tick lets it go on."""
+        if any(call.sent and not call.request.may_invalidate for call in calls):
             time.sleep(1.5 * TICK)
             self._settle()
-            self._counts["cache: invalidation while a request waits"] += 1
+            self._counts["cache: invalidation beside a read"] += 1
 
     def _describe_hang(self, calls: list[Call]) -> str:
         names = tuple(f"request {call.request.case:2} " for call in calls)
