@@ -26,12 +26,22 @@ RUN ldconfig -p | grep -q libnghttp2.so.14 || { \
         apt-get install -y --no-install-recommends libnghttp2-14 && \
         rm -rf /var/lib/apt/lists/*; \
     }
+# For HTTP/3. Debian 12 has them only in its backports. If BASE has no such packages, pass `--build-arg HTTP3=`.
+ARG HTTP3="libngtcp2-16 libngtcp2-crypto-gnutls8 libnghttp3-9"
+RUN [ -z "$HTTP3" ] || { \
+        if grep -qx VERSION_CODENAME=bookworm /etc/os-release && ! grep -rqs '^[^#]*bookworm-backports' /etc/apt; then \
+            echo 'deb http://deb.debian.org/debian bookworm-backports main' >/etc/apt/sources.list.d/backports.list; \
+        fi && \
+        apt-get update && \
+        apt-get install -y --no-install-recommends $HTTP3 && \
+        rm -rf /var/lib/apt/lists/*; \
+    }
 COPY --from=build /opt/balancer /opt/balancer
 ENV PATH=/opt/balancer/bin:$PATH
 # A new named volume gets the owner of the folder at which it is mounted.
 RUN install -d -o 1000 -g 1000 -m 700 /var/lib/balancer-certificates
 USER 1000:1000
-EXPOSE 8080 8443
+EXPOSE 8080 8443 8443/udp
 # The check ignores HTTP_PROXY, which would send it to another machine.
 # The daemon answers 503 while it starts or stops. A stop takes as long as the last requests, so allow it two minutes.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \

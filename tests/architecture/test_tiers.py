@@ -41,7 +41,7 @@ EXCEPTIONS = {
         "integration/operations/test_upgrade.py": 1,
         "integration/operations/test_upgrade_from_releases.py": 2,
         "integration/releases/test_readme.py": 2,
-        "integration/releases/test_release_files.py": 4,
+        "integration/releases/test_release_files.py": 5,
         "integration/zookeeper/test_upgrade.py": 2,
     },
     "checks the tests, not the product": {

@@ -14,10 +14,12 @@ from typing import IO
 import pytest
 from packaging.specifiers import SpecifierSet
 
+from tests.support.clients.http3_client import Http3Client
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.bare_system import BareSystem, network_of
 from tests.support.daemons.daemon import STOP_SECONDS
 from tests.support.daemons.queries import get
+from tests.support.network.certificates import issued
 from tests.support.real_parts import podman
 
 pytestmark = [
@@ -32,6 +34,13 @@ admin: {bind: "127.0.0.1:0"}
 shutdown_delay: 10ms
 listeners: {web: {bind: "127.0.0.1:0"}}
 routes: [{name: all, respond: {body: "hello"}}]
+"""
+WITH_HTTP3 = "tls: {certificates: [{cert: site.pem, key: site.key}]}, http3: on"
+BACKPORTS = """
+if grep -qx VERSION_CODENAME=bookworm /etc/os-release; then
+    echo 'deb http://deb.debian.org/debian bookworm-backports main' >>/etc/apt/sources.list
+    apt-get update
+fi
 """
 
 
@@ -77,16 +86,28 @@ def only(path: Path, pattern: str) -> Path:
     return max(path.glob(pattern), key=lambda file: file.stat().st_mtime)
 
 
+def write_certificate(folder: Path) -> None:
+    pair = issued("localhost")
+    shutil.copyfile(pair.cert_path, folder / "site.pem")
+    shutil.copyfile(pair.key_path, folder / "site.key")
+
+
+def over_http3(port: int) -> tuple[int, bytes]:
+    with Http3Client(port) as client:
+        response = client.request()
+    return response.status, bytes(response.body)
+
+
 def answer(command: list[str], **environ: str) -> tuple[int, bytes]:
-    """Start a balancer with this command, and return its answer to a request."""
+    """Start a balancer with this command, and return its answer to a request. With TLS, that uses HTTP/3."""
     environment = os.environ | environ
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
             address = next((line.split()[-1] for line in process.stdout if line.startswith("listening web ")), None)
             assert address is not None, "it ended"
-            host, port = address.removeprefix("http://").rstrip("/").split(":")
-            return get((host, int(port)), "/")
+            host, port = address.partition("://")[2].rstrip("/").split(":")
+            return over_http3(int(port)) if address.startswith("https") else get((host, int(port)), "/")
         finally:
             process.terminate()
             process.communicate(timeout=STOP_SECONDS)
@@ -124,6 +145,25 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
             "find /etc /run /usr /var -name '*balancer*' ! -path '/var/*/apt/*'; getent passwd balancer || true"
         )
         assert left == ""
+
+
+def test_the_service_of_the_debian_package_serves_http3(folder: Path, files: Path, bare: BareSystem) -> None:
+    """The recommended packages suffice, and the restrictions of the unit allow it."""
+    system = bare.another(folder / "http3")
+    system.run(f"{BACKPORTS}apt-get install -y --no-install-recommends systemd")
+    file = system.path("/root/site/balancer.yaml")
+    file.write_text(
+        f"user: balancer\nworkers: 2\nlisteners: {{web: {{bind: '127.0.0.1:443', {WITH_HTTP3}}}}}\n"
+        "routes: [{name: all, respond: {body: hello}}]\n"
+    )
+    write_certificate(file.parent)
+    installation = f"apt-get install -y {only(files, '*.deb')}; cp /root/site/* /etc/balancer"
+    with system.boot() as systemd:
+        systemd.shell(f"DEBIAN_FRONTEND=noninteractive {installation}", Path("/"), "/usr/sbin:/usr/bin")
+        for action in ("restart", "reload", "restart"):  # the second restart gets the UDP sockets from systemd
+            systemd.shell(f"systemctl {action} balancer", Path("/"), "/usr/bin")
+            with network_of(systemd.process):
+                assert over_http3(443) == (200, b"hello")
 
 
 def install(system: BareSystem, file: Path, packages: Path, **environ: str) -> str:
@@ -192,6 +232,10 @@ def test_the_image_serves_without_root(files: Path, with_python: BareSystem) -> 
         options = ["--rm", "--no-healthcheck", "--network", "host", "--volume", volume]  # systemd would run the checks
         served = answer(["podman", "run", *options, image], **environ)
         assert served == (200, b"hello")
+        write_certificate(folder / "etc")
+        (folder / "etc" / "balancer.yaml").write_text(CONFIGURATION.replace("{web: {", f"{{web: {{{WITH_HTTP3}, "))
+        assert answer(["podman", "run", *options, image], **environ) == (200, b"hello")
+        assert "8443/udp" in run("inspect", "--format", "{{.Config.ExposedPorts}}", image)
     finally:
         run("rm", "--all", "--force", "--time", "0")
         shutil.rmtree(folder)
