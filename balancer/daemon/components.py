@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from itertools import chain
 from random import Random
 
+from msgspec.structs import replace
+
 from balancer.admin.api import AdminApi, json_response, reading
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic, wall
@@ -48,7 +50,7 @@ from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file
-from balancer.daemon.workers.messages import Counters, EndTunnels, LogLevel, Prepare
+from balancer.daemon.workers.messages import BackendStates, Counters, EndTunnels, LogLevel, Prepare
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_for
@@ -144,7 +146,7 @@ class Components:
         self.memory = SharedMemory.create(rows=rows, backends=room_for(config), clients=config.rate_limit_clients)
         self._dead_names = DeadNames(lambda slot: self.standings.serves(slot))
         self.standings: Standings = Standings(
-            send=lambda slot, message: self.workers.send(slot, message),
+            send=self._send_standings,
             workers=self._serving,
             counted=self._counted,
             rng=rng,
@@ -170,6 +172,9 @@ class Components:
         self.health = HealthChecks(self.standings, rng)
         self._retiring = RetiringSlots(self._counted, self._serving, self.standings.has)
         self._slots = SharedMemorySlots(self.memory, self._counted, self.workers.pull_counters, self._retiring)
+
+    def _send_standings(self, slot: int, message: BackendStates) -> None:
+        self.workers.send(slot, replace(message, generation=self.reloader.in_use.number))
 
     def _serving(self) -> list[int]:
         return [child.slot for child in self.workers.ready()]

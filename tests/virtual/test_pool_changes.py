@@ -1,5 +1,6 @@
 """A change of backends touches only their pool, and leaves the same state as a full reload."""
 
+import asyncio
 import gc
 import sys
 from collections.abc import Iterator, Sequence
@@ -16,7 +17,7 @@ from balancer.config.model import Backend, BackendsFrom, Pool
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import Edit
-from balancer.daemon.workers import shared_memory, shared_memory_slots
+from balancer.daemon.workers import shared_memory, shared_memory_slots, two_phase_commit
 from balancer.daemon.workers.worker_main import Worker
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry.registry import BACKEND_FAMILIES
@@ -249,6 +250,44 @@ def test_no_worker_changes_while_one_refuses(virtual: VirtualDaemon, monkeypatch
         assert served_by(virtual) == {"pod1"}
     virtual.advance(1.0)
     assert served_by(virtual) == {"pod2"}
+
+
+@pytest.fixture
+def _late_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    commit = two_phase_commit.commit
+
+    async def late(*arguments: Any) -> None:
+        await asyncio.sleep(1.0)
+        await commit(*arguments)
+
+    monkeypatch.setattr(two_phase_commit, "commit", late)
+
+
+@pytest.mark.usefixtures("_late_commits")
+@pytest.mark.parametrize("way", [Reloader._change_pools, _by_full_reload])
+@pytest.mark.parametrize("setting", [{"terminating": True}, {"weight": 0}], ids=str)
+def test_a_backend_serves_until_the_workers_have_its_successor(
+    virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, way: object, setting: dict[str, Any]
+) -> None:
+    monkeypatch.setattr(Reloader, "_change_pools", way)
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1)])
+    virtual.advance(TIDY)
+    find(virtual, app=[pod(1, **setting), pod(2)])
+    assert served_by(virtual) == {"pod1"}
+    virtual.advance(1.0)
+    assert served_by(virtual) == {"pod2"}
+
+
+def test_a_queued_request_gets_the_backup_when_the_last_primary_leaves(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS)
+    find(virtual, app=[pod(1, max_connections=1), pod(2, max_connections=1, backup=True)])
+    virtual.backend("10.1.0.1:80").reply = Reply(after=TIDY)
+    running, queued = virtual.begin(), virtual.begin()
+    virtual.advance(0.1)
+    assert not queued.done
+    find(virtual, app=[pod(2, max_connections=1, backup=True)])
+    assert (queued.wait().status, running.done) == (200, False)
 
 
 # ---- backends that leave

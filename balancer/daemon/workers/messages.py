@@ -125,12 +125,16 @@ class BackendStates(Struct, frozen=True, tag=True):
 
     `epoch` rises by one with each message to all workers. `down` lists the pools that are down. Requests to these pools
     end with the outcome POOL_DOWN. `failing` is as in `Outcomes`, and comes from another worker.
+
+    `generation` is that of the supervisor. A worker that has only prepared it keeps the message until the Commit.
+    Otherwise, a backend would go out of use in favour of one that the worker does not have yet.
     """
 
     epoch: int
     changes: tuple[Standing, ...]
     down: tuple[str, ...] = ()
     failing: tuple[tuple[int, int], ...] = ()
+    generation: int = 0
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True):

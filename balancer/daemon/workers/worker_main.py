@@ -112,6 +112,7 @@ class Worker:
         self._server: ProxyServer | None = None
         self._handover: ConnectionBalancing | None = None
         self._prepared: tuple[Prepare | PreparePools, Snapshot] | None = None
+        self._prepared_states: list[BackendStates] = []  # they wait for the Commit, which is already on its way
         self._rows: tuple[int, ...] = ()
         self._generation = 0
         self._oldest = 0
@@ -197,16 +198,22 @@ class Worker:
                 logs.set_level(level)
             case ReopenLogs(if_moved):
                 self._logs.reopen(if_moved=if_moved)
-            case BackendStates(_, changes, down, failing):
-                # There is no server before the first Prepare. Nothing is lost: the supervisor sends all states again
-                # after Prepare.
-                if self._server is not None:
-                    self._server.apply_standings(changes, down)
-                    self._server.live.failed_elsewhere(failing)
+            case BackendStates() as states:
+                self._use_states(states)
             case Drain("finish", grace, tunnel_grace) if self._finishing and self._server is not None:
                 self._server.hasten(grace, tunnel_grace)
             case _:
                 self._commands.put_nowait(received)
+
+    def _use_states(self, states: BackendStates) -> None:
+        if self._server is None:  # nothing is lost: the supervisor sends all states again after the first Prepare
+            return
+        if self._generation and self._prepared is not None and self._prepared[0].generation == states.generation:
+            self._server.live.store_standings(states.changes)
+            self._prepared_states.append(states)
+        else:
+            self._server.apply_standings(states.changes, states.down)
+            self._server.live.failed_elsewhere(states.failing)
 
     async def _run_commands(self) -> None:
         while True:
@@ -336,6 +343,8 @@ class Worker:
             server.files.withhold([*self._start.private, *private_files(message.config)])
             self._use_logs(server, message.config, generation)
         self._generation = generation
+        while self._prepared_states:
+            self._use_states(self._prepared_states.pop(0))
         self._report_oldest(server.retired.oldest)
         return Done()
 

@@ -154,6 +154,10 @@ class LiveStates:
         backends = plan.state.backends
         return QueueBoard(self._tables, backends[0].slot) if backends else QueueBoard(private_tables(1), 0)
 
+    def store_standings(self, changes: Iterable[Standing]) -> None:
+        """Let the next commit apply `changes` before it wakes the queues. Only `apply_standings` offers trials."""
+        self._standings.update((one.slot, msgspec.structs.replace(one, trial=False)) for one in changes)
+
     def apply_standings(self, changes: Iterable[Standing], down: Iterable[str]) -> None:
         """Apply the supervisor's decisions about backends. `down` names all pools that are down.
 
