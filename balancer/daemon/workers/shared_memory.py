@@ -25,7 +25,7 @@ _LINE = 64  # bytes of a cache line
 CONNECTION_COLUMNS = 256
 ROWS_MIN = 16  # reserve room for at least this many workers, because a reload cannot enlarge the memory
 BACKEND_COLUMNS_MIN = 1024  # reserve room for at least this many backends, because a reload cannot enlarge the memory
-# At most this many backends can register themselves in one pool; the memory has room for them from the start.
+# At most this many backends can register themselves in one pool.
 REGISTERED_MAX = 1000
 
 

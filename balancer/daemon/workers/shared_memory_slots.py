@@ -35,6 +35,8 @@ SERVERS_OF_A_SERVICE = 200  # there is room for this many servers in the SRV rec
 CONTAINERS = 4000  # there is room for this many containers; one machine usually has fewer than 200
 # There is room for this many addresses of each host name. Each address is a backend with its own column.
 ADDRESSES_OF_A_NAME = 16
+# The room for all pools with `backends_from` together. Each backend takes 23 KB of address space in each worker.
+FOUND_MAX = 50_000
 
 
 def room_for(config: Config) -> int:
@@ -46,9 +48,8 @@ def room_for(config: Config) -> int:
     written = sum(ADDRESSES_OF_A_NAME if is_name(one) else 1 for one in backends)
     services = SERVERS_OF_A_SERVICE * sum(bool(one.service) for one in backends)
     containers = 0 if config.containers is None else CONTAINERS
-    return (
-        written + services + containers + REGISTERED_MAX * sum(pool.backends_from is not None for pool in config.pools)
-    )
+    found = min(REGISTERED_MAX * sum(pool.backends_from is not None for pool in config.pools), FOUND_MAX)
+    return written + services + containers + found
 
 
 class SharedMemorySlots:

@@ -253,3 +253,8 @@ def test_the_memory_size_covers_both_configured_and_registered_backends() -> Non
     assert room_for(config) == 1 + shared_memory_slots.ADDRESSES_OF_A_NAME
     more = Pool(name="r", backends_from=BackendsFrom(prefix="/r/"))
     assert room_for(Config(listeners=(), routes=(), pools=(more,))) == BACKENDS_MAX
+
+
+def test_many_pools_with_a_source_share_a_bounded_room() -> None:
+    pools = tuple(Pool(name=f"p{number}", backends_from=BackendsFrom(prefix=f"/{number}/")) for number in range(1000))
+    assert room_for(Config(listeners=(), routes=(), pools=pools)) == 50_000
