@@ -94,6 +94,7 @@ class BackendsFrom(Struct, frozen=True, kw_only=True):
 
     prefix: str = ""
     kubernetes: KubernetesService | None = None
+    secret_files: tuple[str, ...] = ()  # tokens and keys for the API server; no setting, `read_config` finds them
 
 
 class Pool(Struct, frozen=True, kw_only=True):

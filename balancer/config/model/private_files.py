@@ -35,8 +35,8 @@ def private_files(config: Config) -> Iterator[str]:
     for pool in config.pools:
         found += [tls.key for tls in pool.tls_sections.values()]
         found += [] if pool.sticky is None else [pool.sticky.secret_file]
-        service = None if pool.backends_from is None else pool.backends_from.kubernetes
-        found += [] if service is None else [service.kubeconfig]
+        if (source := pool.backends_from) is not None and source.kubernetes is not None:
+            found += [source.kubernetes.kubeconfig, *source.secret_files]
     if embedded is not None:
         found += [embedded.data_dir, embedded.peer_secret_file]
         found += [] if embedded.tls is None else [embedded.tls.key]

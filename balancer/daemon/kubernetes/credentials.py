@@ -43,6 +43,10 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
     pem: dict[str, bytes]  # by CA, CERT and KEY
 
 
+class _Users(msgspec.Struct, frozen=True):
+    users: list[dict[str, Any]]
+
+
 def of_service_account(environ: Mapping[str, str], folder: Path) -> Credentials:
     host, port = environ.get("KUBERNETES_SERVICE_HOST"), environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
@@ -59,15 +63,32 @@ def of_service_account(environ: Mapping[str, str], folder: Path) -> Credentials:
 
 
 def of_kubeconfig(path: Path, context: str | None) -> Credentials:
-    try:
-        document = yaml.safe_load(_read(path))
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
-        mark = getattr(error, "problem_mark", None)  # the error's own text would quote the line
-        raise CredentialsError(f"{path}{f':{mark.line + 1}' if mark else ''}: this is not valid YAML") from None
+    document = _document(path)
     try:
         return _of_document(document, context, path.parent)
     except CredentialsError as error:
         raise CredentialsError(f"{path}: {error}") from None
+
+
+def secret_files(kubeconfig: str | None) -> tuple[str, ...]:
+    """Return the files with the tokens and keys of all users in `kubeconfig`, or else of the service account."""
+    if kubeconfig is None:
+        return (str(SERVICE_ACCOUNT / "token"),)
+    path = Path(kubeconfig)
+    try:
+        entries = msgspec.convert(_document(path), _Users).users
+    except (CredentialsError, msgspec.ValidationError):  # `of_kubeconfig` reports such a file
+        return ()
+    users = [entry["user"] for entry in entries if isinstance(entry.get("user"), dict)]
+    return tuple(str(path.parent / str(user[key])) for user in users for key in ("tokenFile", KEY) if user.get(key))
+
+
+def _document(path: Path) -> object:
+    try:
+        return yaml.safe_load(_read(path))
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        mark = getattr(error, "problem_mark", None)  # the error's own text would quote the line
+        raise CredentialsError(f"{path}{f':{mark.line + 1}' if mark else ''}: this is not valid YAML") from None
 
 
 def _of_document(document: object, name: str | None, folder: Path) -> Credentials:

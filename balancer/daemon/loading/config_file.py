@@ -4,9 +4,14 @@ refer to both. No other module reads environment variables for the configuration
 
 import os
 from collections.abc import Callable
+from functools import cache
+
+from msgspec.structs import replace
 
 from balancer.config.load import Loaded, load, nothing_further
+from balancer.config.model import Config, Pool
 from balancer.config.reading.files import BYTES_MAX
+from balancer.daemon.kubernetes.credentials import secret_files
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.workers.usable_cores import usable_cores
@@ -38,7 +43,21 @@ def read_config(path: str, further: Callable[[Loaded], list[Problem]] = nothing_
         raise UnusableFileError(f"{path}: is larger than {BYTES_MAX // 1024**2} MiB, which no configuration is")
     base = os.path.dirname(os.path.abspath(path))
     included = IncludedFiles(path)
-    return load(text, path, os.environ, cores=usable_cores(), base=base, included=included, further=further)
+    loaded = load(text, path, os.environ, cores=usable_cores(), base=base, included=included, further=further)
+    return replace(loaded, config=_with_secret_files(loaded.config))
+
+
+def _with_secret_files(config: Config) -> Config:
+    """Add the files that kubeconfigs name, so that workers never send them."""
+    files_of = cache(secret_files)
+
+    def completed(pool: Pool) -> Pool:
+        source = pool.backends_from
+        if source is None or source.kubernetes is None:
+            return pool
+        return replace(pool, backends_from=replace(source, secret_files=files_of(source.kubernetes.kubeconfig)))
+
+    return replace(config, pools=tuple(map(completed, config.pools)))
 
 
 def included_in(loaded: Loaded) -> Included:

@@ -5,15 +5,18 @@ from pathlib import Path
 import pytest
 
 from balancer.config.load import load
+from balancer.config.model.private_files import private_files
 from balancer.daemon.kubernetes.credentials import (
     CA,
     CERT,
     KEY,
+    SERVICE_ACCOUNT,
     Credentials,
     CredentialsError,
     of_kubeconfig,
     of_service_account,
 )
+from balancer.daemon.loading.config_file import read_config
 from balancer.daemon.loading.file_checks import check_named_files
 
 SAVED = """\
@@ -97,3 +100,27 @@ def test_a_service_account(tmp_path: Path) -> None:
         (tmp_path / name).write_text(name)
     expected = Credentials(url="https://[fd00::1]:6443", namespace="namespace", token="token", pem={CA: b"ca.crt"})
     assert of_service_account(environ, tmp_path) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "secrets"),
+    [
+        (
+            "users: [{name: a, user: {tokenFile: t}}, {name: b, user: {client-key: /k, client-certificate: c}}]",
+            ["t", "/k"],
+        ),
+        ("users: [{name: a}, {name: b, user: 1}, {name: c, user: {tokenFile: t, client-key: []}}]", ["t"]),
+        ("users: 1", []),
+        ("[", []),
+    ],
+)
+def test_the_tokens_and_keys_of_all_users_are_private(tmp_path: Path, text: str, secrets: list[str]) -> None:
+    (tmp_path / "kube").mkdir()
+    (tmp_path / "kube/config").write_text(text)
+    (tmp_path / "f.yaml").write_text(
+        "listeners: {web: {bind: 127.0.0.1:80}}\nroutes: [{name: all, pool: a}]\npools:\n"
+        "  a: {backends_from: {kubernetes: {service: a, kubeconfig: kube/config}}}\n"
+        "  b: {backends_from: {kubernetes: b}}\n"
+    )
+    found = set(map(Path, private_files(read_config(str(tmp_path / "f.yaml")).config)))
+    assert found == {SERVICE_ACCOUNT / "token", *(tmp_path / "kube" / name for name in ("config", *secrets))}
