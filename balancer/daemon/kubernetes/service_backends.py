@@ -5,7 +5,7 @@ Invariant: a pool keeps its last backends until the API server has reported othe
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ from balancer.config.model import Config, KubernetesService
 from balancer.daemon.kubernetes.api import Scope
 from balancer.daemon.kubernetes.last_backends import LastBackends
 from balancer.daemon.kubernetes.slice_watch import SliceWatch
-from balancer.daemon.kubernetes.slices import select
+from balancer.daemon.kubernetes.slices import Selection, Slice, select
 from balancer.daemon.privileges.runtime_dir import KNOWN_PODS
 from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.telemetry import events
@@ -63,7 +63,7 @@ class ServiceBackends:
                 slices = watches[scope].slices(service)
                 for pool in names:
                     if slices is not None:
-                        self._last.put(new[pool], select(slices, new[pool]).backends)
+                        self._select(slices, new[pool])
                     backends = self._last.get(new[pool])
                     self._found.replace(pool, backends or ())
                     if backends is None and self._with_source is None:
@@ -113,9 +113,8 @@ class ServiceBackends:
         if scope not in self._pools or (slices := self._watches[scope].slices(service)) is None:
             return
         for pool in self._pools[scope][service]:
-            backends, refused, problem = select(slices, self._sources[pool])
+            backends, refused, problem = self._select(slices, self._sources[pool])
             self._found.replace(pool, backends, wrong=refused)
-            self._last.put(self._sources[pool], backends)
             if not backends:  # a Service without pods must not keep all other pools from serving
                 self._awaited.discard(pool)
             before = self._faults.pop(pool, "")
@@ -123,6 +122,11 @@ class ServiceBackends:
                 self._faults[pool] = f"the Service {self._watches[scope].namespace}/{service} {problem}"
                 if self._faults[pool] != before:
                     log.warning(events.KUBERNETES_SERVICE_UNUSABLE, pool=pool, problem=self._faults[pool])
+
+    def _select(self, slices: Collection[Slice], source: KubernetesService) -> Selection:
+        selection = select(slices, source, self._last.get(source) or ())
+        self._last.put(source, selection.backends)
+        return selection
 
     # ---- for the admin address
 

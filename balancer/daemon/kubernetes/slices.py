@@ -65,20 +65,28 @@ class Selection(NamedTuple):
     problem: str = ""  # why pods are missing; the text follows the name of the Service
 
 
-def select(slices: Collection[Slice], source: KubernetesService) -> Selection:
-    """Return the backends from all slices of one Service. Ready ones come first, in case the pool has too many."""
+def select(slices: Collection[Slice], source: KubernetesService, last: Collection[Backend] = ()) -> Selection:
+    """Return the backends from all slices of one Service. Ready ones come first, in case the pool has too many.
+
+    If the Service's only port has become one of several, the pool stays at the port of its `last` backends.
+    """
     if not slices:
         return Selection((), problem="does not exist, or has no EndpointSlices")
     filled = [one for one in slices if one.pods]
     # During a rolling update, only some pods may have the port, or its number may differ between slices.
     with_port = [(one, port) for one in filled if (port := _port_of(one, source.port))]
-    if filled and not with_port:
-        return Selection((), problem=_port_problem(filled[0], source.port))
+    problem = _port_problem(filled[0], source.port) if filled and not with_port else ""
+    if source.port is None:
+        used = {backend.port for backend in last}
+        for one in filled:
+            numbers = {port.port for port in one.ports or () if port.port}
+            if len(numbers) > 1 and len(kept := numbers & used) == 1:
+                with_port.append((one, kept.pop()))
     serving = [backend for one, port in with_port for backend in _serving(one, port, source.max_connections)]
     refused = {backend.host for backend in serving if not _is_allowed(backend.host)}
     backends = tuple(_distinct([backend for backend in serving if backend.host not in refused]))
     if not refused:
-        return Selection(backends)
+        return Selection(backends, problem=problem)
     return Selection(backends, len(refused), f"has {min(refused)[:64]!r}, which is not the IP address of a pod")
 
 

@@ -108,6 +108,18 @@ async def test_events_change_the_pool(tmp_path: Path) -> None:
         await until(lambda: not balancer.problems())
 
 
+async def test_a_pool_keeps_its_port_when_the_service_gets_another(tmp_path: Path) -> None:
+    async with watching(tmp_path) as (api, balancer):
+        api.slices = [slice_of(B, ports=[{"name": "metrics", "port": 90}, {"name": "http", "port": 8080}])]
+        api.send("MODIFIED", api.slices[0])
+        await until(lambda: balancer.pods() != "a")
+        assert [(one.name, one.port) for one in balancer.config.pools[0].backends] == [("b", 8080)]
+        assert "has several ports; set `port`" in balancer.problems()
+        balancer.kubernetes._last.save()
+        async with started(api) as restarted:
+            assert restarted.config == balancer.config
+
+
 async def test_the_next_watch_has_the_bookmark_and_the_new_token(tmp_path: Path) -> None:
     async with watching(tmp_path) as (api, balancer):
         api.token_file.write_text("second")
