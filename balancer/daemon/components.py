@@ -170,7 +170,9 @@ class Components:
         self.providers = Providers(saved, self.standings.standing, self.workers.send_all)
         self.workers.on_login = self.providers.received
         self.health = HealthChecks(self.standings, rng)
-        self._retiring = RetiringSlots(self._counted, self._serving, self.standings.has)
+        self._retiring = RetiringSlots(
+            self._counted, lambda: [child.slot for child in self.workers.configured()], self.standings.has
+        )
         self._slots = SharedMemorySlots(self.memory, self._counted, self.workers.pull_counters, self._retiring)
 
     def _send_standings(self, slot: int, message: BackendStates) -> None:
@@ -215,10 +217,11 @@ class Components:
             tasks.create_task(self.workers.tickets.run())
             tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
             tasks.create_task(self.reloader.follow_containers(self.operator.update_containers, is_sole_daemon))
-            await is_sole_daemon.wait()
-            tasks.create_task(self.providers.keep_saved())
             tasks.create_task(self._found.run(self.operator.update_pools))
             tasks.create_task(self._kubernetes.run())
+            await is_sole_daemon.wait()
+            tasks.create_task(self.providers.keep_saved())
+            tasks.create_task(self._kubernetes.keep_saved())
             for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:

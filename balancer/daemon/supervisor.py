@@ -360,11 +360,12 @@ class Supervisor:
 
     async def _end_in_order(self) -> None:
         self._view.draining = True
-        self._reloader.close()
         if self._stop.is_restart():
+            self._reloader.close()
             ending = self._leave()
         else:
-            ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed)
+            self._reloader.end_reloads()
+            ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close)
         await self._stop.unless_at_once(ending)
 
     async def _finish(self, grace: float, tunnel_grace: float) -> None:

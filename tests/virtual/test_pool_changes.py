@@ -290,6 +290,17 @@ def test_a_queued_request_gets_the_backup_when_the_last_primary_leaves(virtual: 
     assert (queued.wait().status, running.done) == (200, False)
 
 
+def test_in_an_upgrade_the_new_workers_get_changes_before_they_accept(virtual: VirtualDaemon) -> None:
+    virtual.start(TWO_POOLS, has_predecessor=True)
+    find(virtual, app=[pod(1)])
+    find(virtual, app=[pod(1, terminating=True), pod(2)])
+    for server in servers(virtual):
+        assert [one.name for one in server.snapshot.pools["app"].state.eligible] == ["pod2"]
+    virtual.components.workers.let_accept()
+    virtual.advance(0.05)
+    assert served_by(virtual) == {"pod2"}
+
+
 # ---- backends that leave
 
 

@@ -83,25 +83,28 @@ class ServiceBackends:
         self._wake.set()
 
     async def run(self) -> None:
-        """Only the daemon that owns the runtime folder may run this."""
+        """In an upgrade, run this from the start, or the workers would begin with pods that have ended."""
         running: dict[Scope, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                await self._wake.wait()
+                self._wake.clear()
+                for scope in running.keys() - self._pools.keys():
+                    running.pop(scope).cancel()
+                    del self._watches[scope]
+                for scope in self._pools.keys() - running.keys():
+                    self._watches[scope] = SliceWatch(scope, self._rng, partial(self._mark_changed, scope))
+                    running[scope] = tasks.create_task(self._watches[scope].run())
+                changed, self._changed = self._changed, set()
+                for scope, service in changed:
+                    self._publish(scope, service)
+                    await asyncio.sleep(0)
+                await asyncio.sleep(BATCH)
+
+    async def keep_saved(self) -> None:
+        """Only the daemon that owns the runtime folder may run this."""
         try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._last.keep_saved())
-                while True:
-                    await self._wake.wait()
-                    self._wake.clear()
-                    for scope in running.keys() - self._pools.keys():
-                        running.pop(scope).cancel()
-                        del self._watches[scope]
-                    for scope in self._pools.keys() - running.keys():
-                        self._watches[scope] = SliceWatch(scope, self._rng, partial(self._mark_changed, scope))
-                        running[scope] = tasks.create_task(self._watches[scope].run())
-                    changed, self._changed = self._changed, set()
-                    for scope, service in changed:
-                        self._publish(scope, service)
-                        await asyncio.sleep(0)
-                    await asyncio.sleep(BATCH)
+            await self._last.keep_saved()
         finally:
             self._last.save()
 

@@ -130,7 +130,7 @@ class Reloader:
         # The reloads that were requested but have not begun. The keys are the arguments of `_reload`.
         self._requested: dict[tuple[bool, bool, bool], asyncio.Task[ReloadResult]] = {}
         self._tasks: set[asyncio.Task[ReloadResult]] = set()
-        self._closed = False
+        self._reloads_ended = self._closed = False
         self.worth_another_try = False
         """Whether the last change was refused only because a worker died or did not answer."""
 
@@ -192,7 +192,7 @@ class Reloader:
         async with self._one_at_a_time:
             # This reload reads the file now, and would miss later edits. So later callers must start their own reload.
             del self._requested[dry_run, discard, look_up]
-            if self._closed:
+            if self._reloads_ended:
                 return self._refuse([STOPPING], quiet=True)
             answer = await self._loader.load()
             if isinstance(answer, BadConfig):
@@ -217,7 +217,7 @@ class Reloader:
         has new contents of TLS files, by path.
         """
         async with self._one_at_a_time:
-            if self._closed:
+            if self._reloads_ended:
                 return self._refuse([STOPPING], quiet=True)
             files = {path: (replaced or {}).get(path, content) for path, content in self.generation.files.items()}
             return await self._change(GoodConfig(self._as_read, (), files), reread=False)
@@ -245,18 +245,25 @@ class Reloader:
             pools = self._extended.with_other_backends(self._containers.extend(self._as_read))
             if pools is not None:
                 return await self._change_pools(pools)
+            if self._reloads_ended:
+                return self._refuse([STOPPING], quiet=True)
             return await self._change(GoodConfig(self._as_read, (), self.generation.files), reread=False)
 
     async def follow_containers(self, reapply: Callable[[], Awaitable[ReloadResult]], is_sole: asyncio.Event) -> None:
         """Call `reapply` after each change of a container, but only when `is_sole` is set."""
         await self._containers.run(lambda: self._as_read, reapply, is_sole)
 
-    def close(self) -> None:
-        """Cancel the running reloads, and refuse later changes. Call this when the daemon stops."""
-        self._closed = True
+    def end_reloads(self) -> None:
+        """Cancel the running reloads. From now on, only backends can change."""
+        self._reloads_ended = True
         for task in self._tasks:
             task.cancel()
         self._loader.close()
+
+    def close(self) -> None:
+        """Refuse all later changes. Call this when the daemon accepts no more connections."""
+        self.end_reloads()
+        self._closed = True
         self._names.forget()
 
     # ---- the plan
@@ -350,7 +357,7 @@ class Reloader:
                 rows = self._workers.rows(plan.worker_slots)
                 generation = Prepare(number, target.config, backends, plan.tls_files, columns, rows)
                 async with self._workers.gate.alone():
-                    workers = self._workers.ready()
+                    workers = self._workers.configured()
                     access_log_file.make_all_ready(target.config)
                     problems, passing = await two_phase_commit.prepare(workers, generation)
                     if problems:
@@ -403,7 +410,7 @@ class Reloader:
         with ExitStack() as opened:
             opened.callback(self._slots.release, number)
             async with self._workers.gate.alone():
-                workers = self._workers.ready()
+                workers = self._workers.configured()
                 problems, passing = await two_phase_commit.prepare(workers, message)
                 if problems:
                     raise NotUsableError(*problems, passing=passing)

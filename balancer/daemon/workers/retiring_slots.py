@@ -14,7 +14,7 @@ _NO_REPORT = Retiring(0, frozenset())
 
 
 class RetiringSlots:
-    """`workers()` returns the numbers of the workers that serve. `is_configured` gets a backend's pool and name."""
+    """`workers()` returns the numbers of the configured workers. `is_configured` gets a backend's pool and name."""
 
     def __init__(
         self, counted: Aggregate, workers: Callable[[], Iterable[int]], is_configured: Callable[[str, str], bool]

@@ -38,18 +38,24 @@ def longest(config: Config) -> float:
 
 
 async def shut_down(
-    config: Config, workers: Workers, bindings: ListeningSockets, is_probed: Callable[[], bool]
+    config: Config,
+    workers: Workers,
+    bindings: ListeningSockets,
+    is_probed: Callable[[], bool],
+    end_changes: Callable[[], None],
 ) -> None:
     """Run all phases in order. This takes at most `longest` seconds.
 
     `is_probed()` returns whether a front load balancer checks our `/readyz`. If so, the first phase lasts for the whole
-    configured delay, so that the front load balancer notices the stop.
+    configured delay, so that the front load balancer notices the stop. New requests arrive meanwhile, so backends keep
+    changing until `end_changes()`.
     """
     await workers.stop_restarting()
     log.debug(events.DAEMON_STOPPING, phase="announce")
     await workers.everywhere(Drain("announce"), COMMAND_TIMEOUT)
     if config.listeners:
         await _until_quiet(config.shutdown_delay, workers, is_probed)
+    end_changes()
     log.debug(events.DAEMON_STOPPING, phase="stop_listening")
     refused = [refuse_new(each.sock) for each in bindings.all()]
     if any(refused):

@@ -84,6 +84,7 @@ class WorkerProcess:
         loop = asyncio.get_running_loop()
         self.slot = slot
         self.pid = process.pid
+        self.configured = False
         self.ready = False
         self.asked_to_end = False
         self.last_pong = Pong(0.0, 0.0, 0)

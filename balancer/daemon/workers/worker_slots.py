@@ -125,6 +125,10 @@ class Workers:
         """Return the workers that serve, including those that are about to end."""
         return [child for child in self._children.values() if child.ready and child.alive]
 
+    def configured(self) -> list[WorkerProcess]:
+        """Return the workers that must get each change: those that serve, and those that wait for `let_accept`."""
+        return [child for child in self._children.values() if child.configured and child.alive]
+
     def oldest_in_use(self) -> int:
         """Return the oldest generation that a worker still uses.
 
@@ -222,6 +226,15 @@ class Workers:
             if slot not in self._wanted:
                 raise WorkerError(f"worker {slot} is not needed any more")
             await self._configure(child)
+            if may_accept := self._may_accept.is_set():
+                await self._let_serve(child)
+        if not may_accept:  # the worker waits outside the gate, so that it gets the changes of backends
+            self._prepared.add(slot)
+            if self._prepared >= self._wanted:
+                self._all_prepared.set()
+            await self._may_accept.wait()
+            async with self.gate.together():
+                await self._let_serve(child)
         self._restarts[slot].ready(monotonic())
         self._start_task(self._watch(child))
         await self.lending.lend_all()
@@ -247,7 +260,7 @@ class Workers:
         )
 
     async def _configure(self, child: WorkerProcess) -> None:
-        """Give a new worker the configuration in use and its sockets, so that it serves."""
+        """Give a new worker the configuration in use."""
         plan, slot = self._generation(), child.slot
         building = asyncio.ensure_future(child.build(plan))
         try:
@@ -260,15 +273,13 @@ class Workers:
         child.send(self.tickets.message)
         self.cache.connect(child)
         await child.request(Commit(plan.generation), timeout=COMMAND_TIMEOUT)
-        if not self._may_accept.is_set():
-            self._prepared.add(slot)
-            if self._prepared >= self._wanted:
-                self._all_prepared.set()
-            await self._may_accept.wait()
+        child.configured = True
+
+    async def _let_serve(self, child: WorkerProcess) -> None:
         await self.lending.own(child)
-        self._memory.row(Area.ACCEPTING, slot)[0] = 1
+        self._memory.row(Area.ACCEPTING, child.slot)[0] = 1
         child.ready = True
-        log.info(events.WORKER_READY, worker=slot, pid=child.pid, generation=plan.generation)
+        log.info(events.WORKER_READY, worker=child.slot, pid=child.pid, generation=self._generation().generation)
 
     # ---- replacing workers
 
@@ -340,7 +351,7 @@ class Workers:
         child = self._children.pop(slot, None)
         if child is None:
             return
-        child.ready = False
+        child.ready = child.configured = False
         self._memory.row(Area.ACCEPTING, slot)[0] = 0
         child.kill()
         await asyncio.wait({child.ended})
@@ -412,7 +423,7 @@ class Workers:
             quiet = 0 if self._memory.row(Area.CONNECTIONS, child.slot)[0] else quiet + 1
             # Check twice, because a single check may miss a connection that was just passed to the worker.
             if quiet == 2:
-                child.ready = False
+                child.ready = child.configured = False
                 await self._ask(child, Drain("finish", END_TIMEOUT, END_TIMEOUT), 2 * END_TIMEOUT)
                 await asyncio.wait({child.ended}, timeout=END_TIMEOUT)
                 child.kill()

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import os
+import signal
 from pathlib import Path
 from typing import Any
 
@@ -36,8 +38,14 @@ def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> N
         assert wait_until(lambda: pods() == ["b"], PATIENCE)
         assert daemon.stop() == 0
     api.answers["list"] = 500, b""
-    with Daemon(file, folder) as daemon:
+    with Daemon(file | {"shutdown_delay": "5m"}, folder) as daemon:
         assert (pods(), get(daemon.admin_address, "/readyz")[0]) == (["b"], 200)
+        # A daemon that stops still gets new requests, and its pods often stop with it.
+        os.kill(daemon.pid, signal.SIGTERM)
+        assert wait_until(lambda: b"draining" in get(daemon.admin_address, "/readyz")[1], PATIENCE)
+        api.slices, api.answers = [slice_of(pod("c", "192.0.2.3"))], {}
+        assert wait_until(lambda: pods() == ["c"], PATIENCE)
+        daemon.kill()
 
 
 async def test_a_daemon_waits_for_its_pods_follows_them_and_keeps_them(tmp_path: Path) -> None:

@@ -103,8 +103,11 @@ class VirtualDaemon:
 
     # ---- the configuration
 
-    def start(self, text: str) -> None:
-        """Serve the YAML `text`. It may leave out the keys of `_DEFAULTS`."""
+    def start(self, text: str, *, has_predecessor: bool = False) -> None:
+        """Serve the YAML `text`. It may leave out the keys of `_DEFAULTS`.
+
+        With `has_predecessor`, the workers wait for `let_accept`, and the daemon never becomes the only one.
+        """
         self._write(text)
         loaded = loader_main.read(str(self._path))
         assert isinstance(loaded, GoodConfig), loaded
@@ -113,9 +116,10 @@ class VirtualDaemon:
         logs.configure(config.log.level, "json", self._events)
         runtime = RuntimeDir.take(self._path.with_name("run"))
         self._stack.callback(runtime.close)
-        self.run(self._start(loaded, Opened(NoSockets(), NoSockets(), runtime, loaded.files, Tokens(None, None))))
+        opened = Opened(NoSockets(), NoSockets(), runtime, loaded.files, Tokens(None, None))
+        self.run(self._start(loaded, opened, has_predecessor))
 
-    async def _start(self, loaded: GoodConfig, opened: Opened) -> None:
+    async def _start(self, loaded: GoodConfig, opened: Opened, has_predecessor: bool) -> None:
         async def upgrade() -> str:
             raise AssertionError("a virtual daemon cannot be upgraded")
 
@@ -123,16 +127,20 @@ class VirtualDaemon:
             loaded.config,
             str(self._path),
             opened,
-            has_predecessor=False,
+            has_predecessor=has_predecessor,
             reload=lambda: self._background(parts.reloader.reload()),
             upgrade=upgrade,
         )
         self._stack.callback(self._stop)
         await parts.reloader.start(loaded.config, dict(loaded.files), parts.workers.slots)
         is_sole = asyncio.Event()
-        is_sole.set()
         self._background(parts.run(is_sole))
         parts.workers.failed.add_done_callback(asyncio.Future.result)
+        if has_predecessor:
+            self._background(parts.workers.start())
+            await parts.workers.all_prepared()
+            return
+        is_sole.set()
         await parts.workers.start()
         parts.view.ready = True
 

@@ -81,6 +81,7 @@ async def started(api: ScriptedApi, *pools: Pool) -> AsyncIterator[Balancer]:
     await balancer.load(*pools or [pool(api)])
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(balancer.kubernetes.run()), group.create_task(balancer.found.run(balancer.update))]
+        tasks.append(group.create_task(balancer.kubernetes.keep_saved()))
         yield balancer
         for task in tasks:
             task.cancel()

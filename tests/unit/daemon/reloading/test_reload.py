@@ -140,7 +140,7 @@ class FakeWorkers:
         self.workers = [FakeWorker(slot, diary) for slot in range(2)]
         self._diary = diary
 
-    def ready(self) -> list[FakeWorker]:
+    def configured(self) -> list[FakeWorker]:
         return self.workers
 
     def rows(self, slots: Sequence[int]) -> tuple[int, ...]:
