@@ -48,6 +48,10 @@ class Result:
     def growth(self) -> float:
         return self.memory[-1] - self.memory[0]
 
+    def is_valid(self, seconds: float = SECONDS) -> bool:
+        """Whether the run has nearly kept its rate, and other load has not hidden the cost."""
+        return self.changes >= 0.9 * RATE * seconds * len(self.costs) and median(self.costs) > 0
+
 
 def _file(folder: Path, pools: int, port: int) -> str:
     backends = ", ".join(f'{{name: {name}, address: "127.0.0.1:{port}"}}' for name in "abc")
@@ -142,6 +146,8 @@ def main(rounds: int) -> None:
             f"{pools:,} pools: {median(one.costs):.2f} ms for each of {one.changes:,} changes, {one.failed} of"
             f" {one.requests:,} requests failed, memory {' '.join(f'{each:.1f}' for each in one.memory)} MB"
         )
+    if not all(one.is_valid() for one in results.values()):
+        sys.exit(f"no verdict: under {RATE} changes per second, or a cost that is lost in noise; use a quiet machine")
     ratio = median(results[MANY].costs) / median(results[FEW].costs)
     met = ratio <= RATIO_GATE and all(not one.failed and one.growth <= GROWTH_GATE for one in results.values())
     print(f"ratio {ratio:.2f}; gates: {'met' if met else 'UNMET'}")
