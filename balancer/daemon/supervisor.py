@@ -39,7 +39,6 @@ from balancer.daemon.workers.worker_process import RefusedError, WorkerError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import HttpServer
-from balancer.transport.sockets.listening import BindError
 
 log = get_logger()
 
@@ -204,7 +203,7 @@ class Supervisor:
         if starting.done():
             prepared.cancel()
             starting.result()  # this raises the error that prevented the start of the workers
-        self._components.inherit(await predecessor.prepared())
+        self._components.inherit(await predecessor.prepared(self._bindings.http3.groups.values()))
         self._workers.let_accept()
         self._has_clients = True
         await starting
@@ -226,11 +225,11 @@ class Supervisor:
             raise UpgradeFailedError("this daemon is stopping")
         log.info(events.UPGRADE_BEGAN, version=__version__)
         member = self._components.member_upgrade
-        successor = Successor(self._keeper, self._workers.cache.offer, None if member is None else member.objection)
+        objection = None if member is None else member.objection
+        successor = Successor(self._keeper, self._workers.cache.offer, objection, self._bindings.http3.adopt)
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
         states, tickets = self._components.standings.known_backends, self._workers.tickets
         try:
-            self._make_room()
             await successor.hand_over(addresses, admin, self._runtime, states, tickets)
         except UpgradeFailedError as error:
             log.error(events.UPGRADE_FAILED, error=str(error))  # noqa: TRY400 - the text has the reason
@@ -249,12 +248,6 @@ class Supervisor:
                 log.error(events.UPGRADE_INCOMPLETE, error=failure)
                 raise RefusedChangeError(failure)
         return successor.version
-
-    def _make_room(self) -> None:
-        try:
-            self._bindings.http3.make_room()
-        except BindError as error:
-            raise UpgradeFailedError(str(error)) from error
 
     async def _failure_of_member(self, successor: Successor) -> str:
         found = await final_state(self._admin_url, self._token, by_metrics=not successor.reports_member)

@@ -8,7 +8,7 @@ import asyncio
 import os
 import socket
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import get_args
 
 import msgspec
@@ -36,6 +36,7 @@ from balancer.daemon.handover.takeover_messages import (
     UdpAddress,
     WorkerGone,
 )
+from balancer.daemon.workers.http3_sockets import Group
 from balancer.daemon.workers.listening_sockets import InheritedAddress
 from balancer.errors import BalancerError
 from balancer.telemetry.registry import Sample
@@ -78,6 +79,7 @@ class Predecessor:
         self._past: Callable[[Past], None] = lambda past: None
         # Gets the messages about the cache, with their descriptors. Set this before `connect`.
         self.cache: Callable[[CacheMemory | CacheIndex, list[int]], None] = lambda message, descriptors: None
+        self._http3: dict[Bind, int] = {}  # how many sockets for HTTP/3 it has offered
         self._workers: set[int] = set()
         self._ended = asyncio.Event()
 
@@ -111,6 +113,7 @@ class Predecessor:
                 case UdpAddress(listener, bind):
                     _add_udp(inheritance.addresses, listener, bind, descriptors)
                 case Http3Address(bind, secret, reserved):
+                    self._http3[bind] = len(descriptors)
                     sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
                     inheritance.addresses.append(InheritedAddress(bind, sockets, secret=secret, reserved=reserved))
                 case Folder(path):
@@ -156,8 +159,15 @@ class Predecessor:
         self._counted, self._gone, self._past = counted, gone, past
         self._channel = self._new_channel(self._sock, self._received, self._lost)
 
-    async def prepared(self) -> TakeOver:
+    async def prepared(self, groups: Iterable[Group]) -> TakeOver:
         """Report that our workers are ready, and wait until the supervisor in charge lets them accept connections."""
+        assert self._channel is not None, "connect comes first"
+        for group in groups:
+            if 0 < self._http3.get(group.bind, 0) < len(group.sockets):
+                try:
+                    self._channel.send(Http3Address(group.bind, b"", ()), [sock.fileno() for sock in group.sockets])
+                except (ChannelError, OSError) as error:
+                    raise TakeoverError(f"cannot pass the new sockets for HTTP/3: {error}") from error
         answer = await self._step(Prepared(), TakeOver)
         assert isinstance(answer, TakeOver)
         return answer

@@ -8,6 +8,7 @@ the successor sends it.
     successor                    supervisor in charge
     Hello                   ->
                             <-   Address (with its sockets), one for each bind; Folder (with its lock); Offered
+    Http3Address ...        ->                       the offered groups to which it has added sockets
     Prepared | Refused      ->                       all workers have the configuration; none accepts yet
                             <-   CacheMemory         the memory of the cache, so that new workers can invalidate entries
                             <-   TakeOver            the known states of the backends, the secret of session tickets
@@ -70,7 +71,7 @@ class UdpAddress(Struct, frozen=True, tag=True):
 class Http3Address(Struct, frozen=True, tag=True):
     """All UDP sockets for HTTP/3 at one address. The successor's workers must not use the indexes in `reserved`.
 
-    Sent only if `Hello.kinds` lists this message.
+    Sent only if `Hello.kinds` lists this message. A successor that adds sockets sends the group back.
     """
 
     bind: Bind

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from balancer.cache.store.messages import FORMAT
+from balancer.config.model import Bind
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.takeover_messages import (
     Address,
@@ -62,7 +63,7 @@ class Successor:
     """The process that replaces this supervisor. `hand_over` starts it.
 
     After the handover, the old workers finish their exchanges. This supervisor sends their counts to the successor.
-    `objection` returns why a successor must not take over, or "".
+    `objection` returns why a successor must not take over, or "". `adopt` borrows its sockets for HTTP/3.
     """
 
     def __init__(
@@ -70,7 +71,9 @@ class Successor:
         keeper: KeeperLink,
         cache_memory: Callable[[], int | None] = lambda: None,
         objection: Callable[[Hello], Awaitable[str]] | None = None,
+        adopt: Callable[[Bind, Sequence[int]], None] = lambda bind, descriptors: None,
     ) -> None:
+        self._adopt = adopt
         self._objection = objection
         self._cache_memory = cache_memory
         self._keeper = keeper
@@ -189,8 +192,15 @@ class Successor:
         self._steps.put_nowait(how)
 
     def _received(self, received: Received[Message]) -> None:
-        received.close_descriptors()
-        self._steps.put_nowait(received.message)
+        try:
+            if isinstance(received.message, Http3Address):
+                self._adopt(received.message.bind, received.descriptors)
+            else:
+                self._steps.put_nowait(received.message)
+        except OSError as error:
+            self._steps.put_nowait(Refused((f"cannot keep the new sockets for HTTP/3: {error.strerror}",)))
+        finally:
+            received.close_descriptors()
 
     # ---- after the successor serves
 

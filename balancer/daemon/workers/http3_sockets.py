@@ -82,13 +82,13 @@ class Http3Sockets:
         self._prepared = []
         self.close_unused()
 
-    def make_room(self) -> None:
-        """Open the sockets that a successor needs. Raises BindError.
+    def adopt(self, bind: Bind, descriptors: Sequence[int]) -> None:
+        """Keep copies of the sockets that a successor has added. `descriptors` are its whole group.
 
-        If it opened them itself and failed, they would close one by one, and move those of the next successor.
+        Otherwise they would close with the workers of a failed successor, and move the sockets that were opened since.
         """
-        for bank in self.banks:
-            self._new_bank(bank.listener, bank.group.bind, bank.slots)
+        if (group := self.groups.get(bind)) is not None:
+            group.sockets += [socket.socket(fileno=socket.dup(each)) for each in descriptors[len(group.sockets) :]]
 
     def retire(self) -> None:
         """Leave new connections to another daemon."""

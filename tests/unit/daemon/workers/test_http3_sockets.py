@@ -82,11 +82,15 @@ def test_the_bank_of_a_predecessor_is_reserved_until_it_has_left(site: Site) -> 
     assert site.take(2).indexes == range(2)
 
 
-def test_all_tries_of_an_upgrade_find_the_same_free_sockets(site: Site) -> None:
+def test_the_sockets_of_a_failed_successor_keep_their_indexes(site: Site) -> None:
     site.take(2)
-    for _ in range(2):
-        site.sockets.make_room()
-        assert len(site.group.sockets) == 4
+    heir = Http3Sockets()
+    heir.inherit(site.bind, [sock.dup() for sock in site.group.sockets], b"", (0, 1))
+    heir.prepare([("web", site.bind)], range(3))
+    site.sockets.adopt(site.bind, [sock.fileno() for sock in heir.groups[site.bind].sockets])
+    site.take(5).steer(range(7))
+    heir.close()
+    assert [site.receiver_of(b"\x40" + id_prefix(index)) for index in range(7)] == list(range(7))
 
 
 def test_a_group_closes_after_its_last_reader(site: Site) -> None:
