@@ -3,26 +3,35 @@
 Requests, streams, turns and the limits against floods are those of HTTP/2. Three things differ. The port sends and
 receives for all its connections. The client's address can change. And the end has fewer steps (RFC 9114 section 5.2):
 
-    OPEN -> ANNOUNCED  A first GOAWAY asked the client to open no more streams. Those on their way are still served.
+    OPEN -> LEAVING    Streams are served as before, until the client pauses.
+    -> SETTLING        The client has not paused in time. New requests wait, so that it runs out of work.
+    -> ANNOUNCED       A first GOAWAY asked the client to open no more streams. Those on their way are still served.
     -> ENDED           The final GOAWAY refuses further streams. QUIC closes when all responses are acknowledged.
+
+At a GOAWAY, Chromium fails the requests that it is about to send, and those that wait for a free stream. So the GOAWAY
+waits, within bounds, for a pause in which the client has streams to spare. Clients of gRPC get it at once.
 
 Invariant: `peer` is an address at which the client has proved to receive packets.
 """
 
 import asyncio
 import math
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
 from balancer.errors import CLIENT_CONNECTIONS, CLIENT_STALLED, FRAME_FLOOD, HEAD_TIMEOUT, NO_REQUEST, Outcome
 from balancer.protocols.http2.misuse import CHECK_EVERY
-from balancer.protocols.http2.session import ENHANCE_YOUR_CALM, INTERNAL_ERROR
+from balancer.protocols.http2.session import ENHANCE_YOUR_CALM, INTERNAL_ERROR, MALFORMED
 from balancer.proxy.downstream.http2_connection import (
     ANNOUNCED,
     ENDED,
     LEAST_PATIENCE,
+    LEAVING,
+    MOST_PRESSED,
     OPEN,
     READ_ON,
+    SETTLING,
+    SETTLING_SECONDS,
     Http2Connection,
 )
 from balancer.proxy.downstream.http3_transport import Http3Transport
@@ -37,13 +46,16 @@ if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
     from balancer.proxy.exchange.listener_plan import ListenerPlan
 
+MOST_FULL: Final = 10.0  # further seconds that a GOAWAY waits for a client at `max_streams`
+
 
 class Http3Connection(Http2Connection):
-    __slots__ = ("_quic", "_send_soon", "_unacknowledged")
+    __slots__ = ("_pause_due", "_quic", "_send_soon", "_unacknowledged")
 
     def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
         super().__init__(server, listener)
         self._minor = 3
+        self._pause_due = math.inf  # when LEAVING ends for a client that does not pause
         self._quic = transport.quic
         self._send_soon = transport.send_soon
         self._unacknowledged = 0  # bytes, at the last deadline after the final GOAWAY
@@ -60,10 +72,8 @@ class Http3Connection(Http2Connection):
     # Receiving and sending.
 
     def events_received(self, events: list[Event]) -> None:
-        if events[-1][0] == GONE:
-            self._gone(events[-1][2])
-            return
         if self._quic.over:
+            self._last_events(events)
             return
         of_streams: list[Event] = []
         for event in events:
@@ -127,7 +137,7 @@ class Http3Connection(Http2Connection):
                 self._watch_until(now + READ_ON)
             else:
                 self._end(now)
-        elif self._streams or self._later or quic.unsent:  # the streams and `_reader` have their own deadlines
+        elif self._streams or self._later or quic.unsent or self._state in (LEAVING, SETTLING):  # with own timers
             self._watch_until(now + self._idle_seconds())
         elif self._state == ENDED:
             before, self._unacknowledged = self._unacknowledged, quic.unacknowledged
@@ -152,13 +162,68 @@ class Http3Connection(Http2Connection):
 
     def _leave(self, now: float, patience: float) -> None:
         """A new client has `patience` seconds for its first request, which a GOAWAY would forbid."""
-        if self.requests:
+        self._pause_due = min(self._pause_due, now + patience)
+        if not self.requests:
+            if self._state == OPEN:
+                self._next_step = now
+                self._watch_until(min(self.deadline, now + max(patience, LEAST_PATIENCE)))
+        elif self.carries_calls or self._refusal is not None:
             self._announce(now)
         elif self._state == OPEN:
-            self._next_step = now
-            self._watch_until(min(self.deadline, now + max(patience, LEAST_PATIENCE)))
+            self._state, self._next_step = LEAVING, math.inf
+            self._look_later(math.inf)
+
+    @property
+    def _open_streams(self) -> int:
+        """A stream counts for `max_streams` until the client has its whole response."""
+        return len({*self._streams, *self._later, *(number for _, _, number in self._quic.waiting())})
+
+    @property
+    def _activity(self) -> tuple[int, int, int]:
+        """Changes with each request, and with each response, which may cause another request."""
+        return self._quic.last, self._quic.completed, self._open_streams
+
+    def _look_later(self, latest: float) -> None:
+        self.server.loop.call_later(SETTLING_SECONDS, self._look_for_pause, self._activity, latest)
+
+    def _look_for_pause(self, activity: tuple[int, int, int], latest: float) -> None:
+        """`latest` is the end of SETTLING."""
+        if self._state not in (LEAVING, SETTLING):
+            return
+        now = monotonic()
+        is_full = self._open_streams >= self._max_streams
+        if now >= self._pause_due + MOST_FULL or (not is_full and (activity == self._activity or now >= latest)):
+            self._announce(now)
+            return
+        if is_full:
+            self._release_waiting()
+            latest = math.inf
+        elif self._state == LEAVING and now >= self._pause_due and not self._later:
+            self._state, latest = SETTLING, now + MOST_PRESSED
+        self._look_later(latest)
+
+    def _release_waiting(self) -> None:
+        if self._state == SETTLING:
+            self._state = LEAVING
+            self.server.loop.call_soon(self.server.request_turns.enter, self)
+
+    def _press(self, now: float) -> None:
+        """`_look_for_pause` takes these steps."""
+
+    def _hold_last(self) -> None:
+        """No response is held back."""
+
+    def note_call(self, is_web: bool) -> None:
+        if self._state == LEAVING and not is_web:
+            self._announce(monotonic())
+        super().note_call(is_web)
+
+    def _announce(self, now: float) -> None:
+        self._release_waiting()
+        super()._announce(now)
 
     def _end(self, now: float, last: int = -1) -> None:
+        self._release_waiting()
         while self.serve_next():
             pass
         self._state = ENDED
@@ -170,17 +235,32 @@ class Http3Connection(Http2Connection):
         self._quic.close(code)
         self._send_soon()
 
-    def _gone(self, reason: str) -> None:
+    def _last_events(self, events: list[Event]) -> None:
+        """No request begins now. But a malformed one is still logged, and may be why nghttp3 ended the connection."""
+        malformed = [event for event in events if event[0] == MALFORMED]
+        is_explained = any(head or number in self._streams or number in self._later for _, number, head in malformed)
+        self._serve(malformed)
+        kind, _, reason = events[-1]
+        if kind != GONE:
+            return
         fault = self._quic.fault
         if fault == ENHANCE_YOUR_CALM:
             self.server.floods.stopped(self.listener.name, self.peer, FRAME_FLOOD, reason)
-        record_fault(self, fault)
+        elif not is_explained:
+            record_fault(self, fault)
         self.connection_lost(None)
 
     # Called by the server.
 
     def _awaits_request(self) -> bool:
         return super()._awaits_request() and not self._quic.unacknowledged
+
+    def close_in_order(self, seconds: float) -> None:
+        """The listener may demand client certificates now, so this waits for no pause."""
+        if self.requests:
+            self._announce(monotonic())
+        else:
+            super().close_in_order(seconds)
 
     def close_for_shutdown(self, seconds: float) -> None:
         self._leave(monotonic(), seconds)
