@@ -1,4 +1,5 @@
-"""Sends the same requests over HTTP/1.1 and HTTP/2, through the same listener to the same backends.
+"""Sends the same requests over HTTP/1.1 and HTTP/2, through the same listener to the same backends. A second
+listener compares HTTP/2 with HTTP/3.
 
 The backends must receive the same, and the clients must get the same. Only what the protocols themselves require may
 differ.
@@ -6,6 +7,7 @@ differ.
 
 import gzip
 import socket
+import ssl
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,8 +18,13 @@ from urllib.parse import parse_qsl
 import pytest
 
 from balancer.proxy.exchange.encoded_body import PIECE_BYTES
+from tests.support.clients.curl_http3 import CurlHttp3
 from tests.support.clients.http2_talk import Answer, Http2Client
+from tests.support.clients.http3_client import Http3Client
+from tests.support.daemons.http3_site import listener, tls_for
 from tests.support.daemons.scripted import CutError, Message, Origin, Scene, Talk, eventually
+from tests.support.network.certificates import authority
+from tests.support.network.quic_site import needs_http3
 
 FRAMING = {"connection", "keep-alive", "transfer-encoding", "date"}
 USER = "alice:$apr1$abcdefgh$J4iz5XxMpbI5FbNAVWEv.."
@@ -132,7 +139,7 @@ def scene(origin: Origin, refusing: int, tmp_path_factory: pytest.TempPathFactor
     scene = Scene(
         {
             "workers": 1,
-            "listeners": {"both": {"bind": "127.0.0.1:0", "http2": True}},
+            "listeners": {"both": {"bind": "127.0.0.1:0", "http2": True}, "secure": listener(tls=tls_for("a"))},
             "routes": [{"name": name, **route} for name, route in routes.items()],
             "pools": {
                 "web": {"backends": [here]},
@@ -201,6 +208,36 @@ def over_http2(client: Http2Client, ask: Ask) -> Answer:
         elif sent:
             client.send(stream, end=True)
     return client.answer(stream)
+
+
+def over_aioquic(port: int, ask: Ask) -> Answer:
+    def encoded(fields: tuple[tuple[str, str], ...]) -> list[tuple[bytes, bytes]]:
+        return [(name.encode(), value.encode()) for name, value in fields]
+
+    def decoded(fields: list[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
+        return [(name.decode(), value.decode()) for name, value in fields]
+
+    with Http3Client(port, "a") as client:
+        stream = client.begin(ask.target, ask.method, encoded(ask.sent_fields), last=ask.pieces is None)
+        if ask.pieces is not None:
+            for piece in ask.pieces:
+                client.send(stream, piece, last=False)
+            client.send(stream, b"", trailers=encoded(ask.trailers))
+        got = client.response(stream)
+        assert client.closed is None
+    interim = [(status, decoded(fields)) for status, fields in got.interim]
+    reset = -1 if got.reset is None else got.reset
+    return Answer(got.status, decoded(got.fields), bytes(got.body), decoded(got.trailers), interim, got.complete, reset)
+
+
+def over_curl(port: int, ask: Ask) -> Answer:
+    """libcurl cannot send trailers over HTTP/3."""
+    with CurlHttp3(port, "a") as client:
+        body = None if ask.pieces is None else b"".join(ask.pieces)
+        answer = client.request(ask.target, ask.method, ask.fields, body, length=ask.length)
+    if ("expect", "100-continue") in ask.fields:  # only this client waits for it
+        answer.interim.remove((100, []))
+    return answer
 
 
 def _lower(fields: list[tuple[str, str]]) -> list[tuple[str, str]]:
@@ -346,6 +383,19 @@ def test_http1_and_http2_clients_get_the_same_responses(
 ) -> None:
     answer = compare(scene, origin, client, CASES[name])
     assert (answer.field("content-encoding") == "gzip") == name.startswith("compressed")
+
+
+@needs_http3
+@pytest.mark.parametrize("name", CASES)
+def test_http2_and_http3_clients_get_the_same_responses(scene: Scene, origin: Origin, name: str) -> None:
+    ask, address, before = CASES[name], scene.daemon.address("secure"), len(origin.requests)
+    with Http2Client.connect(address, ssl.create_default_context(cafile=authority().cert_path)) as client:
+        expected = _comparable(over_http2(client, ask))
+    assert _comparable(over_aioquic(address[1], ask)) == expected
+    assert _comparable(over_curl(address[1], ask)) == expected
+    assert eventually(lambda: (len(origin.requests) - before) % 3 == 0)  # a 504 does not wait for the backend
+    received = list(map(_received, origin.requests[before:]))
+    assert received == 3 * received[: len(received) // 3]
 
 
 @pytest.mark.parametrize("name", ["get", "204", "upload", "bad-gateway", "cut-length", "file", "no-password"])

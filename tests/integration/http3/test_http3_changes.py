@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.clients.curl_http3 import CurlHttp3
 from tests.support.clients.http3_client import Http3Client
-from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.daemon import Daemon, is_alive, wait_until
 from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.queries import PATIENCE
@@ -23,6 +24,21 @@ from tests.support.origins.echo_origin import running_origins
 pytestmark = [needs_http3, pytest.mark.timeout(300)]
 PATIENT = {"body_idle": "5m", "keepalive_idle": "5m"}
 WITHOUT_HTTP3 = "461462e"
+# The first successor dies when its workers serve. They keep their sockets for some seconds, and `sleep` for longer.
+DIES_LATE = """
+import os, pathlib, subprocess
+from balancer.daemon.handover.keeper_link import KeeperLink
+
+def die(_):
+    udp = {f"socket:[{line.split()[9]}]" for line in open("/proc/net/udp")}
+    held = [int(link.name) for link in pathlib.Path("/proc/self/fd").iterdir() if link.resolve().name in udp]
+    orphan = subprocess.Popen(["sleep", "300"], pass_fds=held, start_new_session=True)
+    pathlib.Path(os.environ["ORPHAN"]).write_text(str(orphan.pid))
+    os._exit(1)
+
+if not os.path.exists(os.environ["ORPHAN"]):
+    KeeperLink.take_charge = die
+"""
 
 
 @pytest.fixture(scope="module")
@@ -87,11 +103,18 @@ def test_reloads_fail_no_request(file: dict[str, Any], tmp_path: Path) -> None:
         assert wait_until(lambda: not udp_sockets(daemon) and len(daemon.workers()) == 1, PATIENCE)
 
 
-def test_a_new_worker_gets_the_socket_and_a_stop_ends_in_order(file: dict[str, Any], tmp_path: Path) -> None:
+def test_a_new_worker_resets_old_clients_and_a_stop_ends_in_order(file: dict[str, Any], tmp_path: Path) -> None:
     with Daemon(file, tmp_path) as daemon:
-        for pid in daemon.workers().values():
-            os.kill(pid, signal.SIGKILL)
-        assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 4, PATIENCE)
+        with connect(daemon, idle_timeout=300) as client, CurlHttp3(daemon.address("web")[1]) as curl:
+            assert client.request().status == curl.request().status == 200
+            for pid in daemon.workers().values():
+                os.kill(pid, signal.SIGKILL)
+            assert wait_until(lambda: len(daemon.events("worker.became_ready")) == 4, PATIENCE)
+            client.begin()
+            client.flush()
+            reset = client.quic._peer_cid.stateless_reset_token
+            assert wait_until(lambda: any(packet.endswith(reset) for packet in client.arrived()), PATIENCE)
+            assert curl.request().status == 200, curl.error
         with uploading(daemon) as clients:
             daemon.process.terminate()
             for client in clients:
@@ -115,6 +138,23 @@ def test_upgrades_neither_wait_for_requests_nor_fail_them(file: dict[str, Any], 
         with connect(daemon, session_ticket=clients[0].tickets[0]) as client:
             assert client.request().status == 200
             assert client.quic.tls.session_resumed
+
+
+def test_the_workers_of_a_failed_upgrade_do_not_disturb_the_next(file: dict[str, Any], tmp_path: Path) -> None:
+    """With more workers, the successor opens sockets. If these closed, the kernel would move later ones."""
+    installation = Installation(tmp_path / "site")
+    installation.put("2.0", broken=DIES_LATE)
+    environ = {**installation.environ, "ORPHAN": str(tmp_path / "orphan")}
+    with Daemon({**file, "workers": 1}, tmp_path, environ=environ, current_folder=tmp_path) as daemon:
+        daemon.write(file)
+        assert upgrade(daemon)[0] != 200
+        orphan = int((tmp_path / "orphan").read_text())
+        with ExitStack() as killing:
+            killing.callback(os.kill, orphan, signal.SIGKILL)
+            assert upgrade(daemon)[0] == 200
+            with uploading(daemon):
+                killing.close()
+                assert wait_until(lambda: not is_alive(orphan), PATIENCE)
 
 
 def test_a_restart_by_systemd_fails_no_request(file: dict[str, Any], tmp_path: Path) -> None:

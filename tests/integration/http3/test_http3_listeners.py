@@ -37,6 +37,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
             one=listener(limits={"max_connections": 1}),
             rate=listener(rate_limits="rare"),
             brief=listener(limits={"max_requests_per_connection": 1}),
+            narrow=listener(limits={"max_requests_per_connection": 1}, http3={"max_streams": 1}),
             aged=listener(http3={"max_age": "1s"}),
             **{name: listener(timeouts={name: "200ms"}) for name in ("keepalive_idle", "body_idle", "send")},
             head=listener(timeouts={"head": "1s"}),
@@ -91,6 +92,31 @@ def test_a_bad_request_or_response_ends_only_its_stream(daemon: Daemon) -> None:
         assert client.request("/?size=900000&die=400000").reset == INTERNAL_ERROR
         assert client.request(fields=[(b"authorization", b"NTLM TlRMTVNTUAABAAAA")]).reset == VERSION_FALLBACK
         assert client.request().status == 200
+
+
+def test_a_body_that_contradicts_its_length_is_logged_once_as_such(daemon: Daemon) -> None:
+    with connect(daemon, "names") as client:
+        stream = client.begin("/short", "POST", [(b"content-length", b"5")], last=False)
+        client.send(stream, b"a", last=False)
+        client.wait(lambda: in_flight(daemon))
+        client.send(stream, b"b")
+        assert (client.response(stream).reset or client.closed) == MESSAGE_ERROR
+    assert wait_until(lambda: not in_flight(daemon), PATIENCE)
+    assert (ended(daemon, "names", "bad_body"), ended(daemon, "names", "bad_request")) == (1, 0)
+
+
+def test_why_explains_a_request(daemon: Daemon) -> None:
+    def told() -> str:
+        return CliRunner().invoke(main, ["why", "--admin", daemon.admin, logged("/why?die=-1")[0]["id"]]).output
+
+    def logged(target: str) -> list[dict[str, str]]:
+        lines = (daemon.folder / "access.log").read_text().split("\n")[:-1]
+        return [json.loads(line) for line in lines if target in line]
+
+    with connect(daemon) as client:
+        assert client.request("/why?die=-1", "POST", body=b"x").status == 502
+    assert wait_until(lambda: logged("/why?die=-1") and "the client got 502" in told(), PATIENCE)
+    assert "from 127.0.0.1 (HTTP/3.0)" in told()
 
 
 def test_a_client_that_leaves_frees_its_backends(daemon: Daemon) -> None:
@@ -168,6 +194,20 @@ def test_a_connection_ends_in_two_steps(daemon: Daemon, name: str) -> None:
         assert client.request().status == 200
         client.wait(lambda: client.closed is not None)
         assert (client.closed, client.goaways[0] > 4) == (NO_ERROR, True)
+
+
+def test_a_goaway_waits_while_the_client_has_no_stream_to_spare(daemon: Daemon) -> None:
+    with connect(daemon, "narrow") as client:
+        stream = client.begin(method="POST", last=False)
+        client.wait(lambda: in_flight(daemon))
+        with connect(daemon, "brief") as later:
+            later.begin(method="POST", last=False)
+            later.wait(lambda: len(later.goaways) == 2)
+        client.step()
+        assert not client.goaways
+        client.send(stream, b"end")
+        assert client.response(stream).status == 200
+        client.wait(lambda: client.goaways)
 
 
 def test_an_old_connection_is_asked_to_leave(daemon: Daemon) -> None:

@@ -52,7 +52,7 @@ class Response:
     fields: list[tuple[bytes, bytes]] = field(default_factory=list)
     body: bytearray = field(default_factory=bytearray)
     trailers: list[tuple[bytes, bytes]] = field(default_factory=list)
-    interim: list[int] = field(default_factory=list)
+    interim: list[tuple[int, list[tuple[bytes, bytes]]]] = field(default_factory=list)
     complete: bool = False
     reset: int | None = None
     stopped: int | None = None
@@ -61,7 +61,7 @@ class Response:
         if self.status:
             self.trailers = fields
         elif (status := int(fields[0][1])) < 200:
-            self.interim.append(status)
+            self.interim.append((status, fields[1:]))
         else:
             self.status, self.fields = status, fields[1:]
 

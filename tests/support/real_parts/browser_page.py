@@ -29,7 +29,7 @@ _KEYS = {"Tab": (9, ""), "Enter": (13, "\r"), "Escape": (27, ""), "ArrowDown": (
 class Page:
     """One browser with one page."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *more_options: str) -> None:
         self.failures: list[str] = []
         self.requests: list[str] = []
         self.answered: list[str] = []  # the URLs that got a response since `visit`
@@ -40,7 +40,7 @@ class Page:
         port = folder / "DevToolsActivePort"
         options = [word for word in command("about:blank", folder) if word != "--dump-dom"]
         self._process = subprocess.Popen(
-            [*options, "--remote-debugging-port=0"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            [*options, *more_options, "--remote-debugging-port=0"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )
         try:
             assert wait_until(lambda: port.exists() and port.read_text().count("\n"), PATIENCE)

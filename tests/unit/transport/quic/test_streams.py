@@ -38,7 +38,9 @@ def test_heads_have_the_form_of_http1(site: QuicSite, client: Http3Client) -> No
     site.connection.respond(1, head, b"two ", False, b"", [(15, 23)])
     site.expect(client, SENT)
     site.connection.send(1, b"three", True, b"Sum: 6\r\n")
-    expected = h3.Response(200, [(b"x-y", b"z")], bytearray(b"one two three"), [(b"sum", b"6")], [103], complete=True)
+    expected = h3.Response(
+        200, [(b"x-y", b"z")], bytearray(b"one two three"), [(b"sum", b"6")], [(103, [])], complete=True
+    )
     assert client.response(stream) == expected
     assert site.connection.completed == 1
 
