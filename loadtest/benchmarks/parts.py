@@ -313,6 +313,8 @@ def _changes(order: Order) -> Samples:
     few, many = results[changes.FEW], results[changes.MANY]
     if min(*few.costs, *many.costs) <= 0:
         raise RunError("the daemon needed no more CPU time with changes than without; other load disturbs it")
+    if not (few.is_valid() and many.is_valid()):
+        raise RunError(f"the run did not reach {changes.RATE} changes per second; use a quiet machine")
     samples = Samples(facts={"few": changes.FEW, "many": changes.MANY, "rate": changes.RATE})
     samples.facts |= {"requests": few.requests + many.requests, "failed": few.failed + many.failed}
     samples.facts |= {"seconds": order.rounds * changes.SECONDS, "growth": round(max(0, few.growth, many.growth), 2)}
