@@ -3,6 +3,7 @@
 One test plants faults, to show that the fuzzer finds them.
 """
 
+import gc
 from collections.abc import Callable
 from typing import Any
 
@@ -17,6 +18,7 @@ SEED = 20261220
 
 
 def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
+    gc.collect()  # `unread` counts all sessions of the process, also those that other tests have dropped
     labels = CAMPAIGN.run(SEED, 2000)
     assert {label.partition(":")[0] for label in labels} == {"valid", *DAMAGES}
     assert {label.partition(": ")[2] for label in labels} == {"", "open", "ended", "refused"}
