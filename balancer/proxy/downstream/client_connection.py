@@ -312,6 +312,10 @@ class ClientConnection(ClientSide):
         idle = self.requests and not self.closed and not self.refused and self._stalled_size < 0
         return self.deadline - self.listener.timeouts.keepalive_idle if idle and self._awaits_request() else math.inf
 
+    def may_be_abandoned(self) -> bool:
+        """Whether the connection is idle, and its client could have exited unnoticed. For TCP, the kernel tells us."""
+        return False
+
     def give_way(self, *, linger: bool) -> None:
         """Close this idle connection to make room for a new client. With `linger`, wait until the old client closes its
         side.

@@ -5,19 +5,24 @@ Such a connection counts for a client only while a request of this client is und
 are not counted: they use a Unix socket, or the trusted proxy does not know their address.
 """
 
+from itertools import islice
+from typing import Final
+
 from balancer.protocols.http1.client_view import UNKNOWN
 from balancer.proxy.exchange.client_side import ClientSide
 from balancer.telemetry import metrics
 from balancer.telemetry.registry import Registry
 
+SEARCHED: Final = 256  # of the oldest connections of a client at its limit; this keeps refusals cheap
+
 
 class ClientConnections:
-    """The number of connections of each client. Only this class changes `ClientSide.counted_for`."""
+    """The connections of each client. Only this class changes `ClientSide.counted_for`."""
 
-    __slots__ = ("_counts", "_registry")
+    __slots__ = ("_open", "_registry")
 
     def __init__(self, registry: Registry) -> None:
-        self._counts: dict[tuple[str, str], int] = {}  # by listener and client
+        self._open: dict[tuple[str, str], dict[ClientSide, None]] = {}  # by listener and client, the oldest first
         self._registry = registry
 
     def enter(self, downstream: ClientSide, client: str) -> int:
@@ -28,18 +33,22 @@ class ClientConnections:
         if listener.limits.max_connections_per_client is None or client in ("", UNKNOWN):
             return 0
         key = downstream.counted_for = (listener.name, client)
-        count = self._counts[key] = self._counts.get(key, 0) + 1
-        return count
+        connections = self._open.setdefault(key, {})
+        connections[downstream] = None
+        return len(connections)
+
+    def of_same_client(self, downstream: ClientSide) -> list[ClientSide]:
+        key = downstream.counted_for
+        return [] if key is None else list(islice(self._open[key], SEARCHED))
 
     def leave(self, downstream: ClientSide) -> None:
         key, downstream.counted_for = downstream.counted_for, None
         if key is None:
             return
-        left = self._counts[key] - 1
-        if left:
-            self._counts[key] = left
-        else:
-            del self._counts[key]
+        connections = self._open[key]
+        del connections[downstream]
+        if not connections:
+            del self._open[key]
 
     def admit(self, downstream: ClientSide, client: str) -> bool:
         """Count a connection from a trusted proxy towards the limit of `client`, which has just sent a request. Return

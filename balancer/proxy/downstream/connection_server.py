@@ -128,7 +128,8 @@ class ConnectionServer(WorkerContext):
         # With TLS, the rate was checked before the handshake.
         if plan.connection_limits and plan.tls is None and not self.may_open(plan, downstream.peer, now):
             return self._rejected(downstream, "connection_rate", CONNECTION_RATE)
-        if limits.max_connections_per_client is not None and count > limits.max_connections_per_client:
+        most = limits.max_connections_per_client
+        if most is not None and count > most and not self._replaces_abandoned(downstream):
             return self._rejected(downstream, "max_connections_per_client", CLIENT_CONNECTIONS)
         sock = downstream.transport.get_extra_info("socket")
         limit = "descriptors" if self.lacks_descriptors(plan, -1 if sock is None else sock.fileno()) else ""
@@ -137,6 +138,14 @@ class ConnectionServer(WorkerContext):
             self.idle.report(limit, plan, refused=True)
             return self._rejected(downstream, limit, CONNECTIONS)
         return None
+
+    def _replaces_abandoned(self, new: ClientConnection) -> bool:
+        """Close a connection that the client of `new` may have left behind. Return whether there was one."""
+        for other in self.clients.of_same_client(new):
+            if other is not new and isinstance(other, ClientConnection) and other.may_be_abandoned():
+                self.dismiss(other)
+                return True
+        return False
 
     def lacks_descriptors(self, plan: ListenerPlan, descriptor: int, others: int = 0) -> bool:
         """Whether there are too few descriptors for a new client of `plan`. If necessary, idle connections are closed
@@ -192,9 +201,9 @@ class ConnectionServer(WorkerContext):
         self._refused_open += 1
         downstream.give_way(linger=self.may_linger())
 
-    def may_linger(self) -> bool:
+    def may_linger(self, uncounted: int = 0) -> bool:
         """Whether one more refused client may stay connected until it has read the refusal."""
-        return self._refused_open <= REFUSED_LINGERING
+        return self._refused_open + uncounted <= REFUSED_LINGERING
 
     def released(self, downstream: ClientConnection) -> None:
         downstream.free_exchange()

@@ -187,7 +187,7 @@ class Http3Connection(Http2Connection):
         self.server.loop.call_later(SETTLING_SECONDS, self._look_for_pause, self._activity, latest)
 
     def _look_for_pause(self, activity: tuple[int, int, int], latest: float) -> None:
-        """`latest` is the end of SETTLING."""
+        """From `latest` on, a spare stream is enough. It is infinite until SETTLING, which happens only once."""
         if self._state not in (LEAVING, SETTLING):
             return
         now = monotonic()
@@ -197,8 +197,8 @@ class Http3Connection(Http2Connection):
             return
         if is_full:
             self._release_waiting()
-            latest = math.inf
-        elif self._state == LEAVING and now >= self._pause_due and not self._later:
+            latest = max(latest, now + MOST_PRESSED)
+        elif latest == math.inf and now >= self._pause_due and not self._later:
             self._state, latest = SETTLING, now + MOST_PRESSED
         self._look_later(latest)
 
@@ -252,8 +252,18 @@ class Http3Connection(Http2Connection):
 
     # Called by the server.
 
-    def _awaits_request(self) -> bool:
-        return super()._awaits_request() and not self._quic.unacknowledged
+    def may_be_abandoned(self) -> bool:
+        return self.idle_since() != math.inf
+
+    def idle_since(self) -> float:
+        """A client that exits may not acknowledge its response. One that stays gets it while the connection lingers."""
+        return math.inf if self._quic.unacknowledged and not self.server.may_linger(1) else super().idle_since()
+
+    def give_way(self, *, linger: bool) -> None:
+        self.refused = True
+        self._end(monotonic())
+        if not linger:
+            self.transport.abort()
 
     def close_in_order(self, seconds: float) -> None:
         """The listener may demand client certificates now, so this waits for no pause."""
@@ -274,7 +284,7 @@ class Http3Connection(Http2Connection):
             self._limit_age(monotonic())
 
     def end_now(self, outcome: Outcome) -> None:
-        if self._awaits_request():
+        if self._awaits_request() and not self._quic.unacknowledged:
             self._end(monotonic())
         else:
             self._lose_streams(outcome)

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from balancer.cli.main import main
 from tests.support.clients.http3_client import CANCELLED, INTERNAL_ERROR, MESSAGE_ERROR, NO_ERROR, fields_frame
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.daemons.http3_site import announced, configuration, connect, listener, tls_for
+from tests.support.daemons.http3_site import announced, configuration, connect, listener, over_tcp, tls_for
 from tests.support.daemons.queries import PATIENCE, get, in_flight, metric
 from tests.support.network.certificates import issued
 from tests.support.network.quic_site import needs_http3
@@ -35,6 +35,8 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
             allow=listener(allow="127.0.0.1/32"),
             one_each=listener(limits={"max_connections_per_client": 1}),
             one=listener(limits={"max_connections": 1}),
+            left_each=listener(limits={"max_connections_per_client": 1}),
+            left=listener(limits={"max_connections": 1}),
             rate=listener(rate_limits="rare"),
             brief=listener(limits={"max_requests_per_connection": 1}),
             narrow=listener(limits={"max_requests_per_connection": 1}, http3={"max_streams": 1}),
@@ -160,11 +162,23 @@ def test_allow_follows_the_address_of_a_client(daemon: Daemon) -> None:
 
 def test_a_move_does_not_avoid_the_limit_per_client(daemon: Daemon) -> None:
     with connect(daemon, "one_each") as first, connect(daemon, "one_each", source="127.0.0.2") as moving:
+        first.begin(method="POST", last=False)  # an idle connection would make room
         assert (first.request().status, moving.request().status) == (200, 200)
         with connect(daemon, "one_each") as second:
             assert second.request().status == 429
         moving.rebind("127.0.0.1")
         moving.wait(lambda: moving.request().status == 429)
+
+
+@pytest.mark.parametrize("name", ["left", "left_each"])
+def test_a_client_that_exits_without_a_word_holds_no_place(daemon: Daemon, name: str) -> None:
+    def status() -> int:
+        with connect(daemon, name) as client:
+            transmit = client.transmit  # not even the acknowledgement of the response leaves
+            client.transmit = lambda packet: None if client.responses[0].complete else transmit(packet)
+            return client.request().status
+
+    assert [status(), status(), status(), over_tcp(daemon, name).status] == [200] * 4
 
 
 def test_at_the_limit_only_an_idle_client_makes_room(daemon: Daemon) -> None:

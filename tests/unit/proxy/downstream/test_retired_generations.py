@@ -783,14 +783,14 @@ def test_a_new_connection_limit_also_counts_open_connections() -> None:
         late = await it.client()
         assert (await late.answer())[0] == 429
         clients[0].writer.close()
-        counts = it.server.clients._counts
-        await it.until(lambda: sum(counts.values()) == 2)
+        counts = it.server.clients._open
+        await it.until(lambda: sum(map(len, counts.values())) == 2)
         assert (await (await it.client()).get())[0] == 200
-        assert sum(counts.values()) == 3
+        assert sum(map(len, counts.values())) == 3
         it.use(it.config("a", listeners=listener(limits=limits, trusted_proxies=("127.0.0.0/8",))))
         assert counts == {}, "they are a proxy's now, and carry no request"
         it.use(it.config("a", listeners=listener(limits=limits)))
-        assert sum(counts.values()) == 3
+        assert sum(map(len, counts.values())) == 3
         it.use(it.config("a"))
         assert counts == {}
         for client in it.clients:
