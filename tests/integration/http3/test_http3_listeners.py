@@ -3,6 +3,7 @@
 import hashlib
 import json
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -172,13 +173,15 @@ def test_a_move_does_not_avoid_the_limit_per_client(daemon: Daemon) -> None:
 
 @pytest.mark.parametrize("name", ["left", "left_each"])
 def test_a_client_that_exits_without_a_word_holds_no_place(daemon: Daemon, name: str) -> None:
-    def status() -> int:
-        with connect(daemon, name) as client:
-            transmit = client.transmit  # not even the acknowledgement of the response leaves
-            client.transmit = lambda packet: None if client.responses[0].complete else transmit(packet)
-            return client.request().status
+    def ask_and_vanish() -> int:
+        client = afterwards.enter_context(connect(daemon, name))
+        transmit = client.transmit  # not even the acknowledgement of the response leaves
+        client.transmit = lambda packet: None if client.responses[0].body else transmit(packet)
+        afterwards.callback(delattr, client, "transmit")
+        return client.request("/?size=100").status
 
-    assert [status(), status(), status(), over_tcp(daemon, name).status] == [200] * 4
+    with ExitStack() as afterwards:
+        assert [ask_and_vanish(), ask_and_vanish(), over_tcp(daemon, name).status] == [200] * 3
 
 
 def test_at_the_limit_only_an_idle_client_makes_room(daemon: Daemon) -> None:
