@@ -64,7 +64,9 @@ def session_field(daemon: Daemon) -> str:
     visitor, page = Visitor(), daemon.listening["cookie"][0] + TARGET
     if (status := visitor.open(page).status) != 200:
         raise RunError(f"the login ends with {status}")
-    return f"Cookie: theme=dark; {visitor.cookies(page)}"
+    # The visitor ignores paths. A browser sends the hint only to the logout.
+    (session,) = (pair for pair in visitor.cookies(page).split("; ") if "-hint=" not in pair)
+    return f"Cookie: theme=dark; {session}"
 
 
 def compare(daemon: Daemon, fields: Mapping[str, str], rounds: int, seconds: int) -> bool:
