@@ -53,7 +53,6 @@ def address(machines: DatabaseMachines, port: int = 5000) -> str:
 class Use(NamedTuple):
     """An event of a client: a commit was confirmed, or a session with a database ended."""
 
-    sent: float
     time: float
     proxy: str
     server: str
@@ -82,15 +81,15 @@ class Clients:
     def _read(self) -> None:
         assert self._process.stdout is not None
         for line in self._process.stdout:
-            match line.split(maxsplit=7):
-                case ["answered", writer, number, sent, moment, proxy, server]:
+            match line.split(maxsplit=6):
+                case ["answered", writer, number, moment, proxy, server]:
                     self.numbers.add(f"{writer} {number}")
-                    self.uses.append(Use(float(sent), float(moment), proxy, server))
+                    self.uses.append(Use(float(moment), proxy, server))
                     self.last[int(writer)] = float(moment)
-                case ["failed", _, _, sent, moment, proxy, server, reason]:
+                case ["failed", _, _, moment, proxy, server, reason]:
                     self.failures.append(reason.strip())
                     if "read-only" in reason:  # a database answered that is no primary any more
-                        self.uses.append(Use(float(sent), float(moment), proxy, server))
+                        self.uses.append(Use(float(moment), proxy, server))
                 case ["idle", count, _]:
                     self.idle = int(count)
 

@@ -3,12 +3,11 @@
 It runs as a program of its own, with the Python of Patroni, because that has a driver for PostgreSQL (libpq).
 Arguments: the connection string, the table, and the numbers of writers and of idle sessions. It prints these lines:
 
-    answered WRITER NUMBER SENT TIME PROXY SERVER    the commit of this number was answered
-    failed WRITER NUMBER SENT TIME PROXY SERVER ...  the session ended; the number is not written again
-    idle COUNT TIME                                  so many idle sessions are connected
+    answered WRITER NUMBER TIME PROXY SERVER    the commit of this number was answered
+    failed WRITER NUMBER TIME PROXY SERVER ...  the session ended; the number is not written again
+    idle COUNT TIME                             so many idle sessions are connected
 
-PROXY is the address to which the session was connected, and SERVER that of the database behind it, or - for both. SENT
-is the time just before the statement was sent.
+PROXY is the address to which the session was connected, and SERVER that of the database behind it, or - for both.
 """
 
 import select
@@ -44,18 +43,17 @@ def _connect(address: str) -> tuple[Any, tuple[str, str]]:
 
 def write(address: str, table: str, writer: int) -> None:
     """Insert 1, 2, 3, ..., each in a transaction of its own. No number is tried twice."""
-    connection, path, number, sent = None, ("-", "-"), 0, 0.0
+    connection, path, number = None, ("-", "-"), 0
     while True:
         number += 1
         try:
             if connection is None:
                 connection, path = _connect(address)
             with connection.cursor() as cursor:
-                sent = time.time()
                 cursor.execute(f"INSERT INTO {table} VALUES (%s, %s)", (writer, number))
-            _say("answered", writer, number, sent, time.time(), *path)
+            _say("answered", writer, number, time.time(), *path)
         except driver.Error as error:
-            _say("failed", writer, number, sent, time.time(), *path, " ".join(str(error).split()))
+            _say("failed", writer, number, time.time(), *path, " ".join(str(error).split()))
             if connection is not None:
                 connection.close()
             connection, path = None, ("-", "-")

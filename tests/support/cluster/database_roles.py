@@ -23,7 +23,7 @@ class Use(Protocol):
     """A database answered a client."""
 
     @property
-    def sent(self) -> float: ...
+    def time(self) -> float: ...
     @property
     def proxy(self) -> str: ...
     @property
@@ -79,14 +79,14 @@ class Roles:
         return self._left_open
 
     def late(self, uses: Iterable[Use]) -> int:
-        """How many statements a database answered although they were sent more than GRACE after the balancer in
-        between had found out that it is not the primary. The time of an answer would include the client's own delay.
+        """How many answers came from a database more than GRACE after the balancer in between had found out that it is
+        not the primary.
         """
         found = 0
         for use in uses:
             changes = self._changes[use.proxy, use.server]
-            at = bisect_right(changes, use.sent, key=lambda change: change[0])
-            found += at > 0 and not changes[at - 1][1] and use.sent > changes[at - 1][0] + GRACE
+            at = bisect_right(changes, use.time, key=lambda change: change[0])
+            found += at > 0 and not changes[at - 1][1] and use.time > changes[at - 1][0] + GRACE
         return found
 
     def __enter__(self) -> "Roles":
