@@ -141,6 +141,8 @@ class ConnectionServer(WorkerContext):
 
     def _replaces_abandoned(self, new: ClientConnection) -> bool:
         """Close a connection that the client of `new` may have left behind. Return whether there was one."""
+        if new.listener.http3 is None:
+            return False
         for other in self.clients.of_same_client(new):
             if other is not new and isinstance(other, ClientConnection) and other.may_be_abandoned():
                 self.dismiss(other)
