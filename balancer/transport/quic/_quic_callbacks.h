@@ -134,10 +134,10 @@ static int on_stream_acked(ngtcp2_conn *quic, int64_t id, uint64_t offset, uint6
     Stream *stream = own;
     if (stream != NULL && stream->shut)
         return 0;
-    if (check_http(self, nghttp3_conn_add_ack_offset(self->http, id, size)) == 0 && stream != NULL) {
-        stream->acked += size;
+    if (stream != NULL)
+        size = note_acked(stream, size);
+    if (check_http(self, nghttp3_conn_add_ack_offset(self->http, id, size)) == 0 && stream != NULL)
         settle(self, stream);
-    }
     return quic_result(self);
 }
 

@@ -48,6 +48,7 @@ static int finish(Connection *self, Stream *stream, PyObject *trailers) {
 
 static ptrdiff_t on_content_wanted(nghttp3_conn *http, int64_t id, nghttp3_vec *parts, size_t room, uint32_t *flags,
                                    void *data, void *own) {
+    Connection *self = data;
     Stream *stream = own;
     size_t count = 0;
     for (Chunk *chunk; count < room && (chunk = stream->unoffered) != NULL; stream->unoffered = chunk->next) {
@@ -55,10 +56,13 @@ static ptrdiff_t on_content_wanted(nghttp3_conn *http, int64_t id, nghttp3_vec *
         parts[count++] = (nghttp3_vec){(uint8_t *)PyBytes_AS_STRING(chunk->bytes) + chunk->acked, size};
         stream->offered += size;
     }
-    if (stream->unoffered == NULL && stream->ended && !stream->failing)
+    if (stream->unoffered == NULL && stream->ended && !stream->failing) {
         *flags |= NGHTTP3_DATA_FLAG_EOF | (stream->has_trailers ? NGHTTP3_DATA_FLAG_NO_END_STREAM : 0);
-    else if (count == 0)
+        stream->lone_end = count == 0;
+    } else if (count == 0) {
+        self->starved = 1;
         return NGHTTP3_ERR_WOULDBLOCK;
+    }
     return (ptrdiff_t)count;
 }
 
@@ -70,6 +74,15 @@ static void note_written(Connection *self, Stream *stream, size_t size, size_t l
     stream->offered -= content;
     stream->queued -= content;
     self->queued -= content;
+}
+
+/* Before 1.9, nghttp3 forgets an unsent end when all bytes before it are acknowledged (its commit bf4db54). So it
+ * learns of the last byte only when the end is acknowledged, too. Returns how many bytes to tell it. */
+static uint64_t note_acked(Stream *stream, uint64_t size) {
+    uint64_t untold = size + (uint64_t)stream->withheld;
+    stream->acked += size;
+    stream->withheld = untold && stream->lone_end && !stream->finished;
+    return untold - (uint64_t)stream->withheld;
 }
 
 static int on_content_acked(nghttp3_conn *http, int64_t id, uint64_t size, void *data, void *own) {

@@ -19,7 +19,11 @@ static int next_offer(Connection *self, Offer *offer) {
     offer->count = offer->last = 0;
     if (!self->established || unacknowledged(self) > (unread > PRESSURE ? PRESSED_IN_FLIGHT : IN_FLIGHT))
         return 0;
-    ptrdiff_t count = nghttp3_conn_writev_stream(self->http, &offer->id, &offer->last, offer->parts, PARTS);
+    ptrdiff_t count;
+    do { /* nghttp3 asks only one stream, and sets it aside if it has nothing */
+        self->starved = 0;
+        count = nghttp3_conn_writev_stream(self->http, &offer->id, &offer->last, offer->parts, PARTS);
+    } while (count == 0 && offer->id < 0 && self->starved);
     offer->count = (size_t)count;
     if (count > 0 && ngtcp2_conn_get_max_data_left(self->quic) == 0) { /* only the end of a stream needs no credit */
         offer->id = -1;

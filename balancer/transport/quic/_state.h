@@ -39,6 +39,8 @@ typedef struct Stream {
     char answered;           /* the head was submitted */
     char ended;              /* Python sends nothing more, and expects no event */
     char has_trailers;
+    char lone_end; /* nghttp3 got the end without content */
+    char withheld; /* nghttp3 does not know of the last acknowledged byte */
     char finished; /* the end was sent */
     char failing;  /* a reset follows when the client has the content */
     char shut;     /* the stream was reset */
@@ -92,6 +94,7 @@ typedef struct {
     PyObject *events; /* or NULL */
     uint64_t batch;   /* how often Python has fetched them */
     size_t told;      /* `queued` at the last SENT */
+    char starved;     /* nghttp3 has just asked a stream that had no content */
     char watched;     /* Python may wait for SENT, even if all content leaves at once */
     char has_sent;    /* `events` has a SENT */
     /* Streams. The numbers concern only those of requests. */

@@ -1,9 +1,11 @@
 """Requests and responses between the extension and a real client."""
 
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import pytest
 from aioquic.h3.connection import encode_frame
+from aioquic.quic.packet import QuicTransportParameters
 
 from balancer.protocols.http2 import session
 from balancer.protocols.http2.misuse import Counts
@@ -27,6 +29,14 @@ def client(site: QuicSite) -> Iterator[Http3Client]:
     with site.client() as client:
         client.wait(lambda: site.server.counters().connections)
         yield client
+
+
+def exchange_until_silent(site: QuicSite, client: Http3Client) -> None:
+    """Let paced packets, acknowledgements and probes pass, which would give the connection further turns."""
+    before = None
+    while before != (before := site.server.counters()):
+        for _ in range(5):
+            client.step(0.01)
 
 
 def test_heads_have_the_form_of_http1(site: QuicSite, client: Http3Client) -> None:
@@ -61,6 +71,58 @@ def test_the_end_of_a_response_can_come_alone(site: QuicSite, client: Http3Clien
     client.wait(lambda: client.responses[stream].body and not site.connection.unacknowledged)
     site.connection.send(1, b"", True, b"")
     assert client.response(stream).complete
+
+
+@pytest.fixture
+def late_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients announce slow acknowledgements. This delays the server's probes, which ignore the congestion window."""
+    monkeypatch.setattr(
+        "aioquic.quic.connection.QuicTransportParameters",
+        lambda **given: QuicTransportParameters(**given | {"max_ack_delay": 1000}),
+    )
+
+
+@pytest.mark.usefixtures("late_probes")
+@pytest.mark.parametrize("uploading", [False, True])
+def test_the_end_of_a_response_outlasts_a_full_congestion_window(
+    site: QuicSite, client: Http3Client, uploading: bool
+) -> None:
+    """The content is acknowledged while the end still waits."""
+    response = client.responses[client.begin(last=not uploading)]
+    client.begin()
+    client.wait(lambda: len(site.seen(REQUEST)) == 2)
+    exchange_until_silent(site, client)
+    site.connection.respond(1, OK, b"all", False, b"")
+    acknowledgements: list[bytes] = []
+    with patch.object(client, "transmit", acknowledgements.append):
+        client.wait(lambda: response.body and acknowledgements)
+    site.connection.respond(2, OK, pattern(200_000), True, b"")
+    with patch.object(client, "arrived", list):
+        client.wait(lambda: site.connection.unacknowledged > 1000)
+        exchange_until_silent(site, client)
+    site.connection.reset(2, session.CANCEL)  # its packets still fill the window
+    site.connection.send(1, b"", True, b"")
+    site.pump()
+    for packet in acknowledgements:
+        client.transmit(packet)
+    site.pump()
+    client.wait(lambda: response.complete and site.connection.unread == 0)
+    assert response.body == b"all"
+    if uploading:
+        client.wait(lambda: response.stopped == h3.NO_ERROR)
+
+
+def test_a_stream_without_content_holds_up_no_other(site: QuicSite, client: Http3Client) -> None:
+    responses = [client.responses[client.begin()] for _ in range(4)]
+    client.wait(lambda: len(site.seen(REQUEST)) == 4)
+    for number in range(1, 5):
+        site.connection.respond(number, OK, b"", False, b"")
+    client.wait(lambda: all(response.status for response in responses))
+    exchange_until_silent(site, client)
+    for number in range(1, 4):
+        site.connection.send(number, b"", False, b"")
+    site.connection.send(4, b"all", True, b"")
+    client.wait(lambda: responses[3].complete, seconds=15)  # after 20 s, a ping would wake the connection
 
 
 def test_a_closed_stream_makes_room_for_one_more(site: QuicSite, client: Http3Client) -> None:
