@@ -391,7 +391,7 @@ static PyObject *plain_response(PyObject *Py_UNUSED(module), PyObject *raw) {
         return PyErr_Format(PyExc_TypeError, "plain_response takes bytes");
     Bytes head = (Bytes)PyBytes_AS_STRING(raw);
     Bytes last = find_last(head, PyBytes_GET_SIZE(raw));
-    if (last == NULL || last - head < 14 || memcmp(head, "HTTP/1.1 ", 9) != 0 || head[12] != ' ')
+    if (last == NULL || last - head < 13 || memcmp(head, "HTTP/1.1 ", 9) != 0 || head[12] != ' ')
         Py_RETURN_NONE;
     int status = 0;
     for (Bytes at = head + 9; at < head + 12; at++) {

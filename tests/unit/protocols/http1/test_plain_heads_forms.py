@@ -364,6 +364,7 @@ def test_the_length_of_a_plain_response_and_its_connection_options_are_read(
 def test_a_response_without_a_body_is_plain_if_it_has_no_length(read_response: ReadResponse, status: int) -> None:
     line = b"HTTP/1.1 %d X" % status
     assert read_response(response_with(b"X: y\r\n", line)) == (status, 14, NO_BODY, [], False, True)
+    assert read_response(b"HTTP/1.1 %d \r\n\r\n" % status) == (status, 13, NO_BODY, [], False, True)
     assert read_response(response_with(LENGTH, line)) is None
     assert read_response(response_with(b"Transfer-Encoding: chunked\r\n", line)) is None
 
