@@ -28,13 +28,15 @@ class Before:
     revision: int
     pairs: dict[bytes, Any]
     users: Known
+    waiting: list[Client]
 
 
 async def judge(world: World, given: Given) -> str:
     """Send a request and check what happens. Returns a label for the statistics."""
     token = "" if given.user is None else await world.need_users()
     users = known(world.member.machine.users)
-    before = Before(world.state(), world.state(sessions=False), world.revision, _pairs(world), users)
+    waiting = [client for client in world.clients if client.waits]
+    before = Before(world.state(), world.state(sessions=False), world.revision, _pairs(world), users, waiting)
     world.asked.calls.clear()
     client = await world.begin(given, token if given.user else "")
     label = "left early"
@@ -231,10 +233,14 @@ def _check_done(world: World, call: str, asked: Message, told: Any, before: Befo
         _check_put(now, asked, told, before)
     elif call == "delete_range":
         gone = _in_range(before.pairs, asked)
-        check(now.keys() == before.pairs.keys() - gone, f"deleted {before.pairs.keys() - now.keys()}, not {gone}")
+        kept = before.pairs.keys() - gone
+        # The deletion may wake a client that has lost its rights while it waited. That client withdraws its claim.
+        withdrawn, refused = len(kept - now.keys()), sum(_status(client) >= 400 for client in before.waiting)
+        check(now.keys() <= kept and withdrawn <= refused, f"deleted {before.pairs.keys() - now.keys()}, not {gone}")
         check(int(told.get("deleted", 0)) == len(gone), f"{told.get('deleted')} deleted, not {len(gone)}")
         check(len(told.get("prev_kvs", ())) == (len(gone) if asked.get("prev_kv") else 0), "prev_kvs")
-        check(world.revision == before.revision + bool(gone), f"revision {world.revision} after {before.revision}")
+        revision = before.revision + bool(gone) + withdrawn
+        check(world.revision == revision, f"revision {world.revision} after {before.revision}")
     elif call == "range" and asked.get("revision", 0) <= 0:
         found = len(_in_range(now, asked))
         check(int(told.get("count", 0)) == found, f"{told.get('count')} counted, not {found}")

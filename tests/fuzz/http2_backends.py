@@ -65,6 +65,7 @@ class Watched:
         self._most_head = head_bytes + 50  # the status line and the framing are added
         self._has_begun = False
         self._sent = 0
+        self._unreported = 0  # bytes that were fed since the last report
         self._just_reset: list[Stream] = []
         self._reset_by_session: list[Stream] = []
 
@@ -88,11 +89,15 @@ class Watched:
             stream.given, stream.is_given = stream.given + body, last
             check(queued in (0, len(stream.given) - len(stream.written)), "`send` miscounts")
 
+    def feed(self, data: bytes) -> None:
+        self._unreported += len(data)
+        self.session.feed(data)
+
     def consume(self, number: int) -> None:
         stream = self.streams.get(number)
         self.session.refill(number, self._window)
         if stream is not None:
-            stream.consumed = len(stream.content)
+            stream.consumed = len(stream.content) + self._unreported  # the credit begins after all that has arrived
 
     def reset(self, number: int, code: int) -> None:
         self.session.reset(number, code)
@@ -125,6 +130,7 @@ class Watched:
         check(self.session.sent == self._sent, "`sent` is wrong")
 
     def report(self) -> None:
+        self._unreported = 0
         for number, head, content, trailers, state in self.session.events():
             stream = self.streams[number]
             if stream.state != OPEN or stream.is_forgotten:
@@ -199,7 +205,7 @@ def judge_valid(rng: Random, script: Script) -> str:
             watched.request(rng, script.responses[2 * len(streams) + 1].method)
             watched.pull(1 << 24)
         at = int(rng.random() * len(unit))
-        session.feed(unit[:at])
+        watched.feed(unit[:at])
         choice = rng.random()
         if choice < 0.3:
             watched.report()
@@ -209,8 +215,8 @@ def judge_valid(rng: Random, script: Script) -> str:
             watched.pull(pick(rng, (1, 100_000)))
         elif choice < 0.63:
             watched.reset(pick(rng, (1, 3, 5)), CANCEL)
-        session.feed(unit[at:])
-    session.feed(_ALL_CREDIT)
+        watched.feed(unit[at:])
+    watched.feed(_ALL_CREDIT)
     watched.pull(1 << 24)
     watched.report()
     check(session.ready and not session.fault, "a valid session has failed")
@@ -247,10 +253,10 @@ def judge_damaged(rng: Random, script: Script) -> str:
     for unit in units:
         at = int(rng.random() * len(unit)) if rng.random() < 0.2 else 0
         if at:
-            session.feed(unit[:at])
+            watched.feed(unit[:at])
         while rng.random() < 0.5:
             _call(rng, watched)
-        session.feed(unit[at:])
+        watched.feed(unit[at:])
     watched.pull(1 << 24)
     watched.report()
     end = "refused" if session.fault else "ended" if session.over else "open"

@@ -3,10 +3,15 @@
 It may always decline. What it returns must agree with ordinary system calls, and lie in the folder.
 """
 
+import atexit
 import errno
 import os
+import shutil
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,9 +22,27 @@ from tests.fuzz.numbered import Campaign
 PIECES = (b"/file", b"/file", b"/in", b"/out", b"/sub", b"/sub/..", b"/", b"/.", b"x", b"/\xff", b"/" + b"n" * 5000)
 
 
+@cache
+def _own_folder() -> Path:
+    folder = Path(tempfile.mkdtemp())
+    atexit.register(folder.rmdir)
+    return folder
+
+
+@contextmanager
+def _empty_folder() -> Iterator[Path]:
+    """Its name is always the same. pathlib interns names, and a growing table of them would look like a leak."""
+    folder = _own_folder() / "parent"
+    folder.mkdir()
+    try:
+        yield folder
+    finally:
+        shutil.rmtree(folder)
+
+
 def judge(seed: int, number: int) -> str:
     rng = Random(f"{seed}:{number}")
-    with tempfile.TemporaryDirectory() as parent:
+    with _empty_folder() as parent:
         site = Path(parent, "site").resolve()
         (site / "sub").mkdir(parents=True)
         (site / "file").write_bytes(rng.randbytes(rng.choice((0, 1, 4096, 70_000))))

@@ -107,11 +107,11 @@ def read_body(data: bytes, at: int, framing: Framing) -> Body:
 
 _size_line = re.compile(
     rb"([0-9A-Fa-f]{1,16})"
-    rb"((?:;[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?:=(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
+    rb"((?:[ \t]*;[ \t]*[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?:[ \t]*=[ \t]*(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
     rb'|"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"))?)*)'
 ).fullmatch
 trailer_start = re.compile(rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?::[\t -~\x80-\xff]*\r?)?|\r)?").fullmatch
-_COMPLETIONS = (b"", b"0", b"a", b'"', b'a"')
+_COMPLETIONS = (b"", b"0", b"a", b'"', b'a"', b";a")
 
 
 def _may_become_size_line(line: bytes) -> bool:
@@ -126,7 +126,7 @@ def _good_size(match: re.Match[bytes] | None) -> bool:
 
 
 def read_chunks(data: bytes, at: int) -> Body:
-    """A chunked body (RFC 9112 section 7.1). White space that only some parsers accept is an error."""
+    """A chunked body (RFC 9112 section 7.1). White space may only surround the `;` and `=` of extensions."""
     content = b""
     extensions = 0
     while True:

@@ -34,7 +34,7 @@ from balancer.cluster.store.users import Users
 from balancer.transport.api.host_check import HostCheck
 from balancer.transport.api.http_server import BodyStream, Request, Response
 from tests.fuzz.findings import FindingError
-from tests.fuzz.gateway_campaign import ACCEPTED_SHARE, Tally, input_of, run
+from tests.fuzz.gateway_campaign import ACCEPTED_SHARE, Tally, input_of, replay, run
 from tests.fuzz.gateway_messages import METHODS, STREAMS
 from tests.fuzz.gateway_world import World
 from tests.support.running.virtual_loop import run_virtually
@@ -79,6 +79,10 @@ def test_a_long_run_of_random_inputs_causes_no_fault() -> None:
 
 
 @pytest.mark.ci
+def test_a_deletion_may_make_a_refused_candidate_withdraw() -> None:
+    assert replay(SEED + 1, 203_866).path == "/v3/kv/deleterange"
+
+
 def test_the_same_seed_and_number_generate_the_same_input() -> None:
     inputs = [input_of(5, number) for number in range(100)]
     assert inputs == [input_of(5, number) for number in range(100)]

@@ -23,6 +23,11 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
     assert {label.partition(": ")[2] for label in labels} == {"", "open", "ended", "refused"}
 
 
+def test_a_refill_may_come_before_the_report_of_content() -> None:
+    gc.collect()
+    assert CAMPAIGN.judge(SEED, 69_402)
+
+
 @pytest.mark.ci
 @pytest.mark.skipif(not sanitized.runtime(), reason="gcc has no sanitizers here")
 @pytest.mark.parametrize("count", [1000, pytest.param(1_000_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
