@@ -77,6 +77,7 @@ from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Known, Registry, earlier_families
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
 from balancer.transport.sockets.connection_balancing import ConnectionBalancing, Loads
+from balancer.transport.sockets.loop_transports import report_loop_error
 
 log = get_logger()
 
@@ -558,4 +559,5 @@ def main(arguments: list[str], new_loop: Callable[[], asyncio.AbstractEventLoop]
     # awaited. This is no error.
     warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
     with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.get_loop().set_exception_handler(report_loop_error)
         return runner.run(_run(start))

@@ -4,7 +4,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from balancer.transport.scheduling.client_time import UNLIMITED, answering_within
 from balancer.transport.sockets.last_answer import send_last
@@ -83,6 +83,16 @@ class LoopTransports:
         except (OSError, asyncio.CancelledError):
             connection.close()
             raise
+
+
+def report_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an error of the event loop, unless it only follows a cancelled `connect`.
+
+    uvloop may then close the socket without telling its TLS, which still writes the end of the handshake.
+    """
+    is_late_write = f"{context.get('transport')!r}; the handler is closed" in str(context.get("exception"))
+    if not (is_late_write and context["message"] == "Fatal error on SSL protocol"):
+        loop.default_exception_handler(context)
 
 
 def new_socket(target: Target) -> tuple[socket.socket, str | tuple[object, ...]]:
