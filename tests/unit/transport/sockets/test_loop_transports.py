@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import ssl
-from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -41,8 +40,7 @@ def test_a_cancelled_connect_is_no_error(caplog, handler, is_logged: bool) -> No
     assert (MESSAGE in caplog.text) == is_logged
 
 
-def test_a_write_to_another_closed_transport_is_an_error() -> None:
-    loop = Mock()
+async def test_a_write_to_another_closed_transport_is_an_error(caplog) -> None:
     context = {"message": MESSAGE, "transport": 1, "exception": RuntimeError("on 2; the handler is closed")}
-    report_loop_error(loop, context)
-    loop.default_exception_handler.assert_called_once_with(context)
+    report_loop_error(asyncio.get_running_loop(), context)
+    assert MESSAGE in caplog.text
