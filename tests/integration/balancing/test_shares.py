@@ -77,7 +77,9 @@ def differences(pool: Pool, state: State, served: Counter[str], at_once: int, wo
     # The last turn of each worker may not reach all backends, and requests in flight may be unevenly distributed.
     uneven = workers * (REQUESTS_PER_CLIENT if pool[1] == "sticky_cookie" else 1)
     if pool[1] == "least_connections":
-        uneven += at_once
+        # Requests in flight are whole: the weights 5, 1 and 1 divide 20 into 14, 3 and 3, however long the load lasts.
+        rounding = requests // (2 * at_once) if at_once > 1 else 0
+        uneven += max(at_once, rounding)
     found, shares = [], []
     for name, share in promised(pool[1], state).items():
         measured = served[name] / requests
