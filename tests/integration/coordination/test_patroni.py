@@ -134,7 +134,9 @@ def await_writing(groups: list[Clients]) -> None:
 def ask(machines: DatabaseMachines, statement: str) -> list[str]:
     """Run an SQL statement at the primary."""
     command = ["psql", "--no-psqlrc", "-At", address(machines), "-c", statement]
-    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=PATIENCE).stdout.splitlines()
+    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stderr + machines.logs()
+    return done.stdout.splitlines()
 
 
 def switch_off(_: DatabaseMachines, machine: Machine) -> None:
