@@ -73,7 +73,10 @@ class Watched:
         body, last, trailers = _body(rng) if method == b"POST" else (b"", True, b"")
         lines = MANY_LINES if rng.random() < 0.01 else pick(rng, LINES)
         number = self.session.request(method, b"http", b"/", lines, body, last, trailers)
-        if number:
+        if number == -1:
+            most = len(lines) + 64 * (lines.count(b"\n") + 4)  # each field counts 32 more, and there are pseudo-fields
+            check(self.session.head_limit < most, "a head below the backend's limit was refused")
+        elif number:
             check(number == 2 * len(self.streams) + 1, "a wrong number for a new stream")
             stream = self.streams[number] = Stream(method)
             stream.given, stream.is_given = bytearray(body), last

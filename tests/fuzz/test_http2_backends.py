@@ -23,9 +23,10 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
     assert {label.partition(": ")[2] for label in labels} == {"", "open", "ended", "refused"}
 
 
-def test_a_refill_may_come_before_the_report_of_content() -> None:
+@pytest.mark.parametrize("number", [69_402, 807_203], ids=["refill before a report", "tiny limit for heads"])
+def test_rare_inputs_cause_no_fault(number: int) -> None:
     gc.collect()
-    assert CAMPAIGN.judge(SEED, 69_402)
+    assert CAMPAIGN.judge(SEED, number)
 
 
 @pytest.mark.ci
