@@ -9,6 +9,7 @@ its target location.
 
 import os
 import re
+from collections import deque
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from typing import Any, Final
@@ -253,7 +254,14 @@ class _Jumps:
         names = [name for name in files.get("index", ["index.html"]) if not name.endswith(".php")]
         # An exact location for a folder matches only the folder, and never its index file.
         is_folder = bool(rule.match.path) and rule.match.path[0].endswith("/")
-        for other in [each for each in (self.rules if is_folder else before) if names and each is not rule]:
+        others = deque(each for each in (self.rules if is_folder else before) if names and each is not rule)
+        for name in names[1:]:
+            if any(self._guards(rule, each) for each in others if _takes_only(each, rule, name, names[0])):
+                files["index"] = [each for each in files["index"] if each != name]
+                advice = f"{name} is no index file, because another location protects it"
+                self._plan.omit(_place(rule), advice, Loss.BROKEN)
+        while others:
+            other = others.popleft()
             folder, page = (rule.match, rule.match.path[0] + names[0]) if is_folder else _folder(other.match, names[0])
             when = None if folder is None else at_path(other.match, page)
             if when is None or apart(when, rule.match) or other.settings.get("of_server"):
@@ -261,6 +269,7 @@ class _Jumps:
             has_same_files = other.action.get("files", {}).get("root") == files["root"]
             # The other location serves a different folder. It is used only if the index file exists.
             if not has_same_files and not refuses(other):
+                others.extendleft(reversed(self._guards(rule, other)))
                 if not os.path.isfile(files["root"] + page):
                     continue
                 folder = Match(path=[page.removesuffix(names[0])])
@@ -285,6 +294,25 @@ class _Jumps:
             if is_folder and covers(when, rule.match):
                 break
         yield rule
+
+    def _guards(self, rule: Rule, other: Rule) -> list[Rule]:
+        """Return the refusals and access checks that `other` leads to, as rules for the files of `rule`.
+
+        The import cannot know all folders with an index file. Without these rules, such a file would be public.
+        """
+        return [
+            each if refuses(each) else replace(each, action=rule.action, headers=rule.headers)
+            for each in self.followed(other)
+            if refuses(each) or not adds_no_check(rule, each)
+        ]
+
+
+def _takes_only(other: Rule, rule: Rule, name: str, first: str) -> bool:
+    """Whether `other` gets the index file `name` of a folder of `rule`, but not the index file `first` beside it."""
+    folder, page = _folder(other.match, name)
+    if folder is None or apart(folder, rule.match) or other.settings.get("of_server"):
+        return False
+    return at_path(other.match, page.removesuffix(name) + first) is None
 
 
 def _folder(match: Match, name: str) -> tuple[Match | None, str]:

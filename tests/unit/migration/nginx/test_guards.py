@@ -214,6 +214,32 @@ def test_a_protected_index_file_stays_protected(server, index: str, match: dict[
     assert match in closed
 
 
+@pytest.mark.parametrize(
+    "content",
+    [
+        "rewrite ^ /staff/page.html last;",
+        "error_page 418 = @staff; return 418;",
+        "GUARD proxy_pass http://app:1;",
+        "GUARD root /other;",
+    ],
+)
+@pytest.mark.parametrize(("guard", "key"), [("deny all;", "respond"), ("allow 10.0.0.0/8; deny all;", "allow")])
+def test_an_index_file_that_is_served_elsewhere_protects_all_folders(
+    server, content: str, guard: str, key: str
+) -> None:
+    text = f"location ~ [.]html$ {{ {content} }} location ^~ /staff/ {{ GUARD }} location @staff {{ GUARD }}"
+    made: Result = server(f"root /srv; {text}".replace("GUARD", guard))
+    [folders] = [route for route in made.routes if route.get("match") == {"path_regex": ".*/"}]
+    assert key in folders
+
+
+@pytest.mark.parametrize(("content", "index"), [("deny all;", ["a.html"]), ("expires 1h;", ["a.html", "b.htm"])])
+def test_a_protected_second_index_file_is_left_out(server, content: str, index: list[str]) -> None:
+    made: Result = server(f"root /srv; index a.html b.htm; location ~ [.]htm$ {{ {content} }}")
+    assert made.routes[-1]["files"]["index"] == index
+    assert ("b.htm is no index file" in made.omissions) == ("b.htm" not in index)
+
+
 @pytest.mark.parametrize("guard", ["deny all;", "allow 10.0.0.0/8; deny all;"])
 @pytest.mark.parametrize(
     ("rest", "is_noted"), [("try_files $uri $uri/ /index.html;", True), ("autoindex on;", True), ("", False)]
