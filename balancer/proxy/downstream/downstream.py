@@ -42,7 +42,7 @@ from balancer.telemetry.cells import add
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
 from balancer.transport.sockets.salvage import deliver_rest
-from balancer.transport.sockets.socket_state import held_back, hung_up, unsent
+from balancer.transport.sockets.socket_state import descriptor_of, held_back, hung_up, unsent
 from balancer.transport.sockets.transports import allow_half_close, write_last, yield_to_others
 
 if TYPE_CHECKING:
@@ -238,7 +238,7 @@ class Downstream(ClientConnection):
         """Ask the kernel whether the client has closed the connection. The event loop does not report a close while
         reading is paused.
         """
-        fd = self.transport.get_extra_info("socket").fileno()
+        fd = descriptor_of(self.transport)
         if fd >= 0 and hung_up(fd, half_close=self.listener.half_close or self.state == IN_TUNNEL):
             if self.state == IN_TUNNEL:  # the end follows the rest of the data, which the kernel's buffer bounds
                 self.resume_reading()

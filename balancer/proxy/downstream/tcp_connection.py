@@ -27,7 +27,7 @@ from balancer.proxy.upstream.connections.tcp import keep_alive
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds
 from balancer.transport.sockets.salvage import deliver_rest
-from balancer.transport.sockets.socket_state import hung_up, unsent
+from balancer.transport.sockets.socket_state import descriptor_of, hung_up, unsent
 from balancer.transport.sockets.transports import allow_half_close
 from balancer.transport.tls.client_hello import ClientHelloReader
 
@@ -231,7 +231,7 @@ class TcpConnection(ClientConnection):
         """
         if self.exchange.tunnel is None:
             return
-        fd = self.transport.get_extra_info("socket").fileno()
+        fd = descriptor_of(self.transport)
         is_gone = fd >= 0 and hung_up(fd, half_close=True)
         if is_gone and self._client_ended:
             self._gone(broken=False)  # the client's data is complete

@@ -50,6 +50,12 @@ def hung_up(fd: int, *, half_close: bool) -> bool:
         _poll.unregister(fd)
 
 
+def descriptor_of(transport: asyncio.BaseTransport) -> int:
+    """Return -1 if the socket is closed. With uvloop's TLS, it is gone one turn before `connection_lost`."""
+    sock = transport.get_extra_info("socket")
+    return -1 if sock is None else int(sock.fileno())
+
+
 def unsent(transport: asyncio.Transport) -> int:
     """Return the bytes that the peer has not received yet: those in our buffer, and those in the kernel's buffer.
 

@@ -24,7 +24,7 @@ from balancer.proxy.upstream.connections.upstream import certificate_refusal
 from balancer.proxy.upstream.stream import HIGH_WATER, NO_OWNER
 from balancer.transport.scheduling.timers import Watched
 from balancer.transport.sockets.salvage import deliver_rest
-from balancer.transport.sockets.socket_state import readable
+from balancer.transport.sockets.socket_state import descriptor_of, readable
 
 if TYPE_CHECKING:
     from balancer.proxy.upstream.connections.http2_pool import Http2Connections
@@ -290,7 +290,7 @@ class Http2Upstream(Watched):
         self.flush_soon()
 
     def has_unread(self) -> bool:
-        fd = -1 if self.closed else self.transport.get_extra_info("socket").fileno()
+        fd = -1 if self.closed else descriptor_of(self.transport)
         return fd >= 0 and readable(fd)
 
     def close(self) -> None:

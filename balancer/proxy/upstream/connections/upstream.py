@@ -32,7 +32,7 @@ from balancer.proxy.upstream.connections.stale_connections import dropped_reques
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
-from balancer.transport.sockets.socket_state import RESET, readable, unsent
+from balancer.transport.sockets.socket_state import RESET, descriptor_of, readable, unsent
 from balancer.transport.sockets.splicing import ALL, splice
 from balancer.transport.sockets.transports import allow_half_close, yield_to_others
 from balancer.transport.tls.contexts import hold_unread
@@ -317,7 +317,7 @@ class Upstream(BackendStream):
             self.transport.set_protocol(cast(asyncio.Protocol, self))
 
     def has_unread(self) -> bool:
-        fd = self.transport.get_extra_info("socket").fileno()  # below 0 if the connection is already closed
+        fd = descriptor_of(self.transport)
         return fd >= 0 and readable(fd)
 
     def release(self, now: float) -> None:
@@ -389,7 +389,7 @@ class Upstream(BackendStream):
 
     def is_broken(self) -> bool:
         """Whether the kernel has an event for an idle connection: an end, an error or unexpected data."""
-        fd = self.transport.get_extra_info("socket").fileno()
+        fd = descriptor_of(self.transport)
         return fd < 0 or readable(fd)
 
     def reserve_for(self, logins: "LoginConnections") -> None:

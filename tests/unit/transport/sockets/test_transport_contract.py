@@ -27,7 +27,7 @@ from balancer.transport.sockets.acceptor import Acceptor, accept_socket
 from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import deliver_rest, salvage_for
-from balancer.transport.sockets.socket_state import RESET
+from balancer.transport.sockets.socket_state import RESET, descriptor_of
 from balancer.transport.sockets.transports import allow_half_close
 from tests.support.network.readable import is_readable
 from tests.support.network.tls_records import HANDSHAKE
@@ -781,6 +781,15 @@ async def test_a_connect_can_be_cancelled_in_any_turn(case: Case) -> None:
             if case.kind == "uvloop":  # it may close the socket behind `connection_made`, and not tell the protocol
                 await link.settle()
                 link.user.calls.clear()
+
+
+@as_client
+async def test_a_lost_connection_has_no_descriptor(case: Case) -> None:
+    async with linked(case) as link:
+        assert descriptor_of(link.transport) >= 0
+        link.transport.abort()
+        await link.settle()
+        assert descriptor_of(link.transport) == -1
 
 
 @contextmanager
