@@ -114,6 +114,8 @@ def test_a_new_worker_resets_old_clients_and_a_stop_ends_in_order(file: dict[str
             client.flush()
             reset = client.quic._peer_cid.stateless_reset_token
             assert wait_until(lambda: any(packet.endswith(reset) for packet in client.arrived()), PATIENCE)
+            # libcurl may report the reset instead of repeating its request. Without a reset, it would time out.
+            assert curl.request().status == 200 or "ERR_DRAINING" in curl.error, curl.error
             assert curl.request().status == 200, curl.error
         with uploading(daemon) as clients:
             daemon.process.terminate()
