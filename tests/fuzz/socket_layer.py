@@ -61,7 +61,7 @@ class Connection:
         self.paused = self.congested = self.closed = self.wrote_eof = self.got_eof = self.raised = False
         self.half_closes = not self.tls or self.random.random() < 0.5
         self.peer_end = self.broken_by = ""
-        self._owes_fin = False
+        self._owes_fin = self._looks_cut = False
         handshake = self._shake(ours, theirs)
         family = ours.family
         self.transport = world.poller.adopt(ours.detach(), family)
@@ -269,7 +269,9 @@ class Connection:
             else:
                 wire = bytearray(self.peer.sealed(b"forged"))
                 wire[self.random.randrange(len(wire))] ^= 1 << self.random.randrange(8)
-            self.peer.put(bytes(wire) + self.peer.sealed(b"behind it"))
+            wire += self.peer.sealed(b"behind it")
+            self._looks_cut = 5 + int.from_bytes(wire[3:5]) > len(wire)  # the damage has enlarged the record's length
+            self.peer.put(bytes(wire))
 
     def _reset(self) -> None:
         self.peer_end, self.broken_by = "reset", self.broken_by or "reset"
@@ -282,7 +284,7 @@ class Connection:
     def is_settled(self) -> bool:
         """Whether everything has arrived that must arrive without further actions."""
         if self.broken_by:
-            return bool(self.losses) or (self.peer_end == "reset" and self.got_eof)
+            return bool(self.losses) or ((self.peer_end == "reset" or self._looks_cut) and self.got_eof)
         if self.closed and not self.tls and self.got < len(self.sent):  # the kernel resets, because data is unread
             return bool(self.losses)
         if self.peer_end and not (self.got_eof or self.losses):
