@@ -33,7 +33,7 @@ def test_all_steps_run_and_the_docs_name_them(project: Path, tmp_path: Path) -> 
     code, table, _ = run(project, tmp_path, "nothing")
     assert (code, set(table.values())) == (0, {"passed"})
     steps = re.findall(r"^step_(\w+)\(\)", (project / ".ci" / "run").read_text(), re.MULTILINE)
-    assert list(table) == [*steps, "all"]
+    assert list(table) == [*(step for step in steps if step != "extras"), "all"]  # only the full tier needs the extras
     page = (project / "docs" / "internals" / "testing.md").read_text()
     assert [step for step in steps if f"`{step}`" not in page] == []
 
