@@ -27,6 +27,7 @@ from xdist.workermanage import WorkerController
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
 from tests.support.running import tiers
+from tests.support.running.record import Record
 
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
@@ -118,6 +119,7 @@ def project() -> Path:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """`--engine paxos` runs the same tests with the other consensus engine."""
     parser.addoption("--engine", choices=ENGINES, default=chosen_engine(), help="consensus engine of all members")
+    parser.addoption("--record", type=Path, metavar="FILE", help="keep results there, and leave out passed tests")
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
@@ -145,6 +147,9 @@ def pytest_configure(config: pytest.Config) -> None:
     elif config.option.markexpr == "ci":
         config.option.markexpr = "ci and not full"  # a file of the ci tier can have tests in full size
     _choose_examples(explores=config.option.markexpr == "full")
+    if config.option.record:
+        is_worker = hasattr(config, "workerinput")  # its reports also reach the main process
+        config.pluginmanager.register(Record(config.option.record.absolute(), writes=not is_worker))
 
 
 def _choose_examples(*, explores: bool) -> None:
