@@ -9,13 +9,14 @@ from typing import Any
 Conditions = dict[str, Any]
 
 _LISTS = ("hosts", "path", "path_prefix", "methods", "client")
+_EXCLUDED = {"path": ("path_prefix", "path_regex"), "path_prefix": ("path",), "path_regex": ("path",)}
 
 
 def both(one: Conditions, other: Conditions) -> Conditions:
     """Return the conditions that are true if both `one` and `other` are true.
 
-    `one` and `other` may use the same key, but a key can hold only one condition. In this case, the condition of
-    `other` is wrapped in two nested `not`s.
+    `one` and `other` may use the same key, but a key can hold only one condition, and `path` allows no other key for
+    paths. In these cases, the condition of `other` is wrapped in two nested `not`s.
     """
     found = dict(one)
     rest: Conditions = {}
@@ -23,6 +24,8 @@ def both(one: Conditions, other: Conditions) -> Conditions:
         mine = found.get(key)
         if key == "not":
             found[key] = [*(mine or ()), *value]
+        elif any(each in found for each in _EXCLUDED.get(key, ())):
+            rest[key] = value
         elif mine is None or mine == value:
             found[key] = value
         elif isinstance(value, dict) and all(mine.get(name, wanted) == wanted for name, wanted in value.items()):

@@ -116,6 +116,8 @@ def _fixed_target(pattern: str, to: str, url: str) -> list[Conditions]:
 
 def _table(draft: Draft, name: str, table: Section) -> str:
     """Add a lookup table. Returns the placeholder for its result."""
+    if draft.strips or draft.prefix:  # other routers with this middleware can change paths in another way
+        name += f"_for_{draft.name}"
     bare = re.sub(r"[^A-Za-z0-9_]", "_", name) + "_" + SUFFIX.removeprefix("@")
     return f"{{map.{draft.add('maps', bare, table)}}}"
 

@@ -109,8 +109,8 @@ def test_a_redirect_uses_the_path_without_the_removed_prefix() -> None:
     made = draft(stripprefix__prefixes="/a")
     apply(made, "r", {"redirectscheme.scheme": "https"})
     (redirect,) = made.redirects
-    assert redirect["redirect"]["to"] == "https://{host}{map.r_path_docker}"
-    table = made.sections["maps"]["r_path_docker"]
+    assert redirect["redirect"]["to"] == "https://{host}{map.r_path_for_web_docker}"
+    table = made.sections["maps"]["r_path_for_web_docker"]
     assert table == {"of": "{target}", "values_regex": {"/a/?(.*)": "/{1}"}, "default": "{target}"}
 
 
@@ -153,6 +153,7 @@ def test_replacepathregex_is_translated(regex: str, replacement: str, rewrite: d
 def test_replacepathregex_can_replace_several_prefixes() -> None:
     """The usual labels for Nextcloud contain such a pattern."""
     made = draft(replacepathregex__regex="^/.well-known/ca(l|rd)dav", replacepathregex__replacement="/remote.php/dav")
+    made.match = {}
     calendar, contacts, others = made.rewritten()
     assert calendar["rewrite"] == {"strip_prefix": "/.well-known/caldav", "replace_prefix": "/remote.php/dav"}
     assert contacts["match"]["path_prefix"] == ["/.well-known/carddav"]
