@@ -16,7 +16,7 @@ REASONS = {
     r"path /\* -> path /\* zzz": "the first pattern matches all paths",
     r"uri replace .*": "only the beginning of paths is replaced, and a note says so",
     r"uri strip_suffix .*": "a note says that all of the directive is left out",
-    r"rewrite /\S* /about.html -> .*": "before a backend, its part is closed whatever the new path is",
+    r"rewrite (/\S* /about.html|@\w+ /\{re\S+) -> .*": "before a backend, its part is closed whatever the new path is",
     r"request_header X-Kind \{kind\} -> .*": "the value is from `map`, so a note says that the field is not set",
     r"default_bind .*": "the site has its own `bind`",
 }
@@ -49,15 +49,21 @@ def changes(files: Mapping[str, str]) -> Iterator[Change]:
             gone = _belonging(lines, start)
             without = {FILE: "".join(f"{line}\n" for each, line in enumerate(lines) if each not in gone)}
             without = dict(files) if _gets_no_requests(lines, max(gone)) else without
+            # A block without requests still has the note about `try_files`, so only the settings count.
+            probe = without if words[0] == "try_files" else None
             # Where any word is a valid value, the added word is a changed value.
             is_value = _TAKES_ANY.match(old) or _matcher(lines, start)
             added = replaced(start, at, f"{old} {UNKNOWN}{brace}")
             yield Change(
-                f"{old} -> {old} {UNKNOWN}", added, without if is_value else None, alone=_alone(old, f"{old} {UNKNOWN}")
+                f"{old} -> {old} {UNKNOWN}",
+                added,
+                without if is_value else None,
+                probe,
+                _alone(old, f"{old} {UNKNOWN}"),
             )
             for index in range(1, len(words)):
                 new = " ".join([*words[:index], _other(words[index]), *words[index + 1 :]])
-                yield Change(f"{old} -> {new}", replaced(start, at, new + brace), without, alone=_alone(old, new))
+                yield Change(f"{old} -> {new}", replaced(start, at, new + brace), without, probe, _alone(old, new))
 
 
 def _end(lines: list[str], start: int) -> int:

@@ -13,6 +13,7 @@ REASONS = {
     r"server(-template)? .* \[1\]": "the only backend of a pool needs no name",
     r"option forwardfor .* \[except\]": "local proxies are not trusted, and a remark names `trusted_proxies`",
     r".* X-Real-IP .* -> add-header .*": "the balancer removes the client's field, so both actions do the same",
+    r".* X-Forwarded-Proto http -> add-header .*": "the line before it removes the field, so both actions do the same",
     r".* unless \{ res\.hdr.* -> add-header .*": "both actions do the same if the response lacks the field",
     r"cookie .*": "the sites have a cookie only for a single server, and a note calls it needless",
     r"(user|group) .* -> .*": "the site does not ask for this user or group",

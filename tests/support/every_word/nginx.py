@@ -36,6 +36,8 @@ def changes(files: Mapping[str, str]) -> Iterator[Change]:
         probe = (
             {FILE: f"{text[:start]}return 299; {text[start:]}"} if "location" in line and name != "location" else None
         )
+        if name == "root" and probe is None:  # without it, a note names nginx's default even if no file is served
+            probe = without
         is_hidden = _REFUSAL.search(line) is not None and name not in ("deny", "location")
         if "/inner/ " in line and name in ("add_header", "expires"):
             is_hidden = False

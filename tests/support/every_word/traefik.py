@@ -55,8 +55,11 @@ def _nodes(value: Any, steps: Steps) -> Iterator[tuple[Steps, Any]]:
 
 def _used(http: Any, result: Any) -> set[str]:
     """Return the names of the routers that reach backends, and of their objects. All others are closed or redirect."""
-    routed = {route["name"].partition(":")[0] for route in result["routes"] if "pool" in route}
-    used = {"everywhere", *routed, *result.get("pools", ())}
+    routes = [route for route in result["routes"] if "pool" in route]
+    served = [route for route in routes if route.get("enabled", True)]
+    routed = {route["name"].partition(":")[0] for route in served}
+    closed = {route["pool"] for route in routes} - {route["pool"] for route in served}
+    used = {"everywhere", *routed, *result.get("pools", ())} - closed
     used |= {name for name in http["middlewares"] or () if name.rpartition("-")[0] in routed}
     return used | ({"app0", "app1"} if "both" in used else set()) | ({"slow"} if "tuned" in used else set())
 
