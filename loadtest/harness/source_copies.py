@@ -28,7 +28,8 @@ def copy_source(version: str, target: Path, *, interpreted: bool = False) -> Non
         target.mkdir()
         archive = _run(["git", "-C", str(CHECKOUT), "archive", "--format=tar", version], CHECKOUT)
         with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
-            opened.extractall(target, filter="data")
+            opened.extraction_filter = getattr(tarfile, "data_filter", None)  # the Python of Debian 12 has none
+            opened.extractall(target)
     _run([sys.executable, "setup.py", "-q", "build_ext", "--inplace" if interpreted else "--build-lib=."], target)
     has_data_path = not interpreted and "DATA_PATH" in (target / "setup.py").read_text(encoding="utf-8")
     if has_data_path and not list(target.glob("balancer/data_path*.so")):

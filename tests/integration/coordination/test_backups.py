@@ -226,7 +226,8 @@ async def restored_keys(folder: Path, file: Path) -> tuple[KeyValue, ...]:
 @pytest.mark.ci
 def test_a_cluster_can_be_founded_from_the_data_of_one_member_of_release_0_1(tmp_path: Path) -> None:
     with tarfile.open(RELEASE / "store.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # the Python of Debian 12 has none
+        archive.extractall(tmp_path)
     expected = json.loads((RELEASE / "expected.json").read_text())
     file = tmp_path / "cluster.backup"
     said = succeeded("snapshot", "save", str(file), "--data-dir", str(tmp_path / "data"))

@@ -118,7 +118,8 @@ def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
     folder: Path, engine: str, tmp_path: Path
 ) -> None:
     with tarfile.open(folder / "store.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # the Python of Debian 12 has none
+        archive.extractall(tmp_path)
     peer, client, zookeeper = free_ports(3)
     embedded = {
         "engine": engine,
