@@ -69,6 +69,9 @@ class Run(OriginRun):
         try:
             await self._steps(wire)
             await self._answers(wire)
+            if self.case.upstream == "closed" and self.mode.kind in ("bytes", "reply"):
+                # If the probe overtook extra bytes behind the reply, no proxy could tell them from its answer.
+                await self.upstream_ends()
             on_client = await self._probe_on(wire) if self._expects_more(wire) else False
             answered = on_client or await self.probe_apart()
             await self._upstream_ends()
