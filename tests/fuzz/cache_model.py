@@ -110,6 +110,9 @@ class Copy:
             return False
         if {"no-store", "private"} & names or response.sets_cookie:
             return False
+        general = response.general or {}
+        if "private" in general or ("no-store" in general and request.group[1] != "anonymous"):
+            return False  # the manual is stricter than RFC 9213, where CDN-Cache-Control overrides both
         if request.login and not {"public", "s-maxage"} & names:
             return False
         has_route_time = self.route.time is not None and response.status == 200 and request.group[1] == "anonymous"
