@@ -90,12 +90,16 @@ def test_a_usual_installation_has_each_package_that_a_module_imports(project: Pa
     assert [one for one in sorted(imported) if installed.isdisjoint(map(canonicalize_name, packages[one]))] == []
 
 
-def test_no_text_recommends_installing_the_balancer_from_a_package_index(project: Path) -> None:
+def test_no_text_recommends_installing_the_balancer_from_a_package_index(project: Path, tmp_path: Path) -> None:
     """The balancer is on no package index. Such a command would fail, or install the package of another project."""
     command = re.compile(
         r"""\b(?:pip|pipx|uv|poetry)\b[^\n`]* (?:install|add)\b[^\n`]*[ '"]balancer(?![\w./*-])[^\n`]*"""
     )
-    listed = subprocess.run(["git", "ls-files", "-z"], cwd=project, capture_output=True, text=True, check=True).stdout
+    listing = ["git", "ls-files", "-z"]
+    if not (project / ".git").exists():  # an unpacked archive; an empty repository still applies .gitignore
+        subprocess.run(["git", "init", "-q", tmp_path], check=True)
+        listing = ["git", f"--git-dir={tmp_path}/.git", "ls-files", "-z", "--others", "--exclude-standard"]
+    listed = subprocess.run(listing, cwd=project, capture_output=True, text=True, check=True).stdout
     names = [name for name in listed.split("\0") if name and not name.startswith("tests/released/")]
     files = [path for path in map(project.joinpath, names) if path.is_file()]
     found = [line for path in files for line in command.findall(path.read_text(encoding="utf-8", errors="replace"))]
