@@ -37,8 +37,10 @@ TTL = 20.0
 """Patroni's, in the files."""
 BUSY = 20
 """Processes that use the processor without a break."""
-PAUSE_MAX = TTL + 5
-"""Seconds. After the TTL, Patroni asks the lost machine once more for 2 s, and the balancers notice the new primary."""
+PAUSE_MAX = TTL + 10
+"""Seconds. If the cluster loses its leader too, the TTL begins after an election (1 s). Then Patroni asks the lost
+machine once more and promotes another, and the balancers notice it (5 s). A client may try the lost one first (4 s).
+"""
 
 
 def address(machines: DatabaseMachines, port: int = 5000) -> str:
