@@ -163,6 +163,7 @@ def configuration(address: str, ports: Mapping[str, int], folder: Path) -> dict[
         "keepalive": {"idle": "1h", "max_requests": 1_000_000_000},
         "timeouts": {"first_byte": "5s", "body_idle": "5s"},
     }
+    hashed = {**calm, "backends": backends, "strategy": "consistent_hash", "hash_by": "{path}"}
     limits = {"max_body": f"{MAX_BODY}B", "head_bytes": "2KiB", "uri_bytes": "200B", "header_count": 24}
     limits["extra_methods"] = list(EXTRA_METHODS)
     listener = {"limits": limits, "timeouts": {"head": "5s", "body_idle": "5s"}}
@@ -200,7 +201,7 @@ def configuration(address: str, ports: Mapping[str, int], folder: Path) -> dict[
             "least": {**calm, "backends": backends[:1], "strategy": "least_connections", "host": "backend"},
             "weighted": {**calm, "backends": backends[:1], "strategy": "weighted"},
             "random": {**calm, "backends": backends[:1], "strategy": "weighted_random"},
-            "hashed": {**calm, "backends": backends, "strategy": "consistent_hash", "hash_by": "{path}"},
+            "hashed": hashed,
             "sticky": {**calm, "backends": backends[:1], "sticky": {"secret_file": str(folder / "secret")}},
             "buffered": {**calm, "backends": backends[:1], "buffer_requests": "500B", "host": "named.example"},
             "scripts": {
@@ -209,8 +210,9 @@ def configuration(address: str, ports: Mapping[str, int], folder: Path) -> dict[
                 "fastcgi": {"root": "/scripts", "params": {"SERVER_SOFTWARE": "-"}},  # it contains the version
             },
             "raw": {**calm, "backends": [f"{address}:{ports['raw']}"], "proxy_protocol": "v1"},
-            # Which of the two is first depends on chance, so no request may find a connection that was kept.
-            "retried": {**calm, "backends": backends, "retry": {"budget": "off"}, "keepalive": {"max_idle": "off"}},
+            # Which of the two is first depends on recent failures, so no request may find a connection that was kept.
+            # Without a hash, the retry after a 500 would depend on which of them has served the page last.
+            "retried": {**hashed, "retry": {"budget": "off"}, "keepalive": {"max_idle": "off"}},
         },
     }
 
