@@ -140,7 +140,8 @@ def test_field_names_that_the_backend_omitted_from_vary_are_added() -> None:
 
 def test_a_response_is_stored_only_if_it_has_a_lifetime_and_a_shareable_status() -> None:
     assert [status for status in (200, 301, 302, 404, 500) if storable(status=status)] == [200, 301]
-    assert [status for status in (206, 304, 401, 404, 429, 599) if storable(FRESH, status=status)] == [404, 599]
+    for_one_request = [206, 304, 401, 407, 408, 412, 413, 416, 417, 421, 428, 429, 431, 511]
+    assert [status for status in range(200, 600) if not storable(FRESH, status=status)] == for_one_request
     assert storable(f"{FRESH}, must-understand", status=599) is None
     assert storable('ETag: "a"', rules=ON) is None
 
