@@ -1,11 +1,16 @@
 """Runs a job once in a period, although several machines start it at about the same time.
 
 A lock alone is not enough: a short job may finish and release the lock before the next machine starts. So the machine
-that has done the job leaves a mark. The other machines find the mark when they get the lock. The cluster deletes the
-mark after the period, so the clocks of the machines do not matter.
+that has done the job leaves a mark. The other machines find the mark when they get the lock.
+
+A mark ends with its lease or by its timestamp, whichever is first. The lease alone would last too long, because each
+election or restart renews it. Older releases write no timestamp, and check only that the mark exists.
 """
 
+import time
 from typing import Final
+
+import msgspec
 
 from balancer.client import Coordination
 from balancer.client.claim import Grant, queue_name
@@ -13,6 +18,12 @@ from balancer.client.kv import Text, put
 
 SUFFIX: Final = b".done"
 """The key of the mark is the lock's name plus this suffix. So one permission for a prefix covers lock and mark."""
+
+
+class _Mark(msgspec.Struct):
+    token: int
+    finished: float  # Unix time
+    version: int = 1
 
 
 class Once:
@@ -25,12 +36,20 @@ class Once:
 
     async def is_done(self) -> bool:
         """Whether the job was done in the last `period` seconds. Raises NotReachedError and RefusedError."""
-        return await self._client.get(self._key) is not None
+        stored = await self._client.get(self._key)
+        if stored is None:
+            return False
+        try:
+            mark = msgspec.json.decode(stored.value, type=_Mark)
+        except msgspec.DecodeError:  # no timestamp
+            return True
+        return time.time() - mark.finished < self._period
 
     async def mark(self, grant: Grant) -> None:
         """Mark the job as done. Raises LockLostError, and the exceptions of a change."""
+        value = msgspec.json.encode(_Mark(grant.token, time.time()))
         lease = await self._client.lease(self._period).start()
         try:
-            await grant.write(put(self._key, b"%d" % grant.token, lease=lease))
+            await grant.write(put(self._key, value, lease=lease))
         finally:
             lease.retire()  # the mark is deleted when the lease expires

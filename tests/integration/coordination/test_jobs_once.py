@@ -40,3 +40,29 @@ def test_a_nightly_job_of_several_machines_runs_once_each_night(url: str) -> Non
 
     asyncio.run(scenario())
     assert runs == {(job, night): 1 for job in range(JOBS) for night in range(NIGHTS)}
+
+
+def test_a_mark_ends_although_its_lease_was_renewed(url: str) -> None:
+    async def scenario() -> None:
+        async with Coordination(url) as client, client.lock("renewed") as grant, asyncio.timeout(60):
+            await Once(client, "renewed", 600).mark(grant)
+            while await Once(client, "renewed", 0.1).is_done():
+                await asyncio.sleep(0.02)
+
+    asyncio.run(scenario())
+
+
+def test_older_releases_and_this_one_understand_each_others_marks(url: str) -> None:
+    async def scenario() -> None:
+        async with Coordination(url) as client, client.lock("mixed") as grant:
+            once = Once(client, "mixed", 600)
+            async with client.lease(600) as lease:
+                await client.put("mixed.done", str(grant.token), lease=lease)
+                assert await once.is_done()
+            assert not await once.is_done()
+            await once.mark(grant)
+            mark = await client.get("mixed.done")
+            assert mark is not None
+            assert mark.lease, "older releases skip the job while the key exists"
+
+    asyncio.run(scenario())
