@@ -2,18 +2,17 @@
 
 import asyncio
 import os
-import shutil
-import signal
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import click
 
 from balancer.cli.cluster_access import variables_of
 from balancer.cli.cluster_client import shown, with_client, without_leader
-from balancer.cli.cluster_command import FORWARDED, Command
+from balancer.cli.job.job import FAILED, Job
+from balancer.cli.job.signals import SignalRelay
 from balancer.client import Coordination
 from balancer.client.acquire import Acquisition
 from balancer.client.claim import Grant
@@ -26,22 +25,18 @@ from balancer.cluster.store.responses import KeyValue
 # Exit statuses. Where timeout(1) and env(1) have a status with the same meaning, we use their number.
 LOST = 123
 NOT_ACQUIRED = 124
-FAILED = 125
-NOT_RUNNABLE = 126
-NOT_FOUND = 127
 
 _REPORT_AFTER = 5.0  # after this many seconds, the command prints what it waits for
 _UPDATE_EVERY = 60.0  # seconds between two updates of the list of members, which may change while a lock is held
 _UPDATE_AGAIN = 1.0  # seconds until the next update if the last update has failed
 
-_HARMLESS = (signal.SIGUSR1, signal.SIGUSR2)  # these signals never end this process, even if no program is running
-
 _STATUSES = """
     CMD gets the fencing token in BALANCER_FENCING_TOKEN, and the key of the lock in BALANCER_LOCK_KEY. `balancer
-    cluster kv put --guarded` uses both. Signals are passed on to CMD.
+    cluster kv put --guarded` uses both. Signals are passed on to CMD. NAME is held until CMD and all its processes
+    have ended, except daemons.
 
     If NAME is lost, CMD gets SIGTERM, and SIGKILL after the grace time. Both happen before another client can get NAME,
-    unless this process itself is paused. If CMD must never work without NAME, the system that CMD changes has to check
+    unless the whole machine is paused. If CMD must never work without NAME, the system that CMD changes has to check
     the token.
 
     Exit status: that of CMD (128 + N if signal N ended it), or 123 NAME was lost and CMD was stopped, 124 another
@@ -125,8 +120,8 @@ async def lock(
     margin = _margin(ttl, rest["grace"])
     acquisition = client.lock(os.fsencode(name), ttl=ttl, timeout=rest["timeout"], margin=margin, delay=delay)
     async with _updating_members(client):
-        job = None if once is None else Once(client, os.fsencode(name), once)
-        return await _hold(acquisition, words, rest["grace"], rest["conflict"], job)
+        mark = None if once is None else Once(client, os.fsencode(name), once)
+        return await _hold(acquisition, words, rest["grace"], rest["conflict"], mark)
 
 
 @click.command(
@@ -165,45 +160,38 @@ def _margin(ttl: float, grace: float) -> float:
 async def _hold(
     acquisition: Acquisition[Any], words: tuple[str, ...], grace: float, conflict: int, once: Once | None = None
 ) -> int:
-    if shutil.which(words[0]) is None:
-        there = os.path.exists(words[0])
-        click.echo(f"Error: {words[0]} {'cannot be run' if there else 'does not exist'}", err=True)
-        return NOT_RUNNABLE if there else NOT_FOUND
-    environ = os.environ | variables_of(click.get_current_context())
-    command = Command(words, environ, grace)
+    context = click.get_current_context()
+    job = Job(words, os.environ | variables_of(context), grace)
+    signals = SignalRelay(job)
     reporting = asyncio.create_task(_report_waiting(acquisition))
-    with _signals_passed_on(command) as caught:
-        try:
-            async with acquisition as grant:
-                reporting.cancel()
-                if once is not None and await once.is_done():
-                    return 0
-                status = await command.run(grant)
-                if status is None:
-                    raise grant.loss()
-                if once is not None and status == 0:
-                    await _mark(once, grant)
-                return status
-        except LockLostError as error:
-            click.echo(f"Error: {error}; the command was stopped", err=True)
-            return LOST
-        except NotAcquiredError as error:
-            click.echo(f"Error: {error}", err=True)
-            return conflict
-        except OSError as error:
-            click.echo(f"Error: {words[0]} cannot be run: {error.strerror}", err=True)
-            return NOT_RUNNABLE
-        except CoordinationError as error:
-            away = isinstance(error, NotReachedError)
-            leaderless = await without_leader(click.get_current_context()) if away else ""
-            click.echo(f"Error: {leaderless or error}", err=True)
-            return FAILED
-        except asyncio.CancelledError:
-            if not caught:
-                raise
-            return 128 + caught[0]
-        finally:
+
+    async def run_job() -> int:
+        async with acquisition as grant:
             reporting.cancel()
+            if once is not None and await once.is_done():
+                if os.isatty(2):  # cron would mail this line from each machine
+                    click.echo("skipped: the command has already succeeded within the time of --once", err=True)
+                return 0
+            status = await job.run(grant)
+            # Many programs exit with 0 when a signal stops them halfway.
+            if once is not None and status == 0 and not signals.received:
+                await _mark(once, grant)
+            return status
+
+    try:
+        return await signals.run(run_job())
+    except LockLostError as error:
+        click.echo(f"Error: {error}; the command was stopped", err=True)
+        return LOST
+    except NotAcquiredError as error:
+        click.echo(f"Error: {error}", err=True)
+        return conflict
+    except CoordinationError as error:
+        leaderless = await without_leader(context) if isinstance(error, NotReachedError) else ""
+        click.echo(f"Error: {leaderless or error}", err=True)
+        return FAILED
+    finally:
+        reporting.cancel()
 
 
 async def _mark(once: Once, grant: Grant) -> None:
@@ -260,35 +248,3 @@ def _report_key(acquisition: Acquisition[Any], before: KeyValue) -> None:
         name = shown(acquisition.name)
         text += f", which is not the key of a lock: any key below {name}/ blocks the lock until it is deleted"
     click.echo(text, err=True)
-
-
-@contextmanager
-def _signals_passed_on(command: Command) -> Iterator[list[int]]:
-    """Forward the signals of this process to the program.
-
-    If a signal arrives before the program has started, the signal ends this process instead. The signal's number is
-    then added to the yielded list.
-    """
-    loop = asyncio.get_running_loop()
-    task = asyncio.current_task()
-    caught: list[int] = []
-
-    def forward(number: signal.Signals) -> None:
-        if command.running:
-            command.signal(number)
-        elif task is not None and number not in _HARMLESS:
-            caught.append(number)
-            task.cancel()
-
-    # Signals that are ignored, for example because of nohup, stay ignored.
-    passed_on = [number for number in FORWARDED if signal.getsignal(number) is not signal.SIG_IGN]
-    for number in passed_on:
-        loop.add_signal_handler(number, forward, number)
-    try:
-        yield caught
-    finally:
-        # The program has ended, and we only have to release the lock or lease. That takes seconds if the cluster does
-        # not answer. So from now on, a signal ends this process at once.
-        for number in (each for each in passed_on if each not in _HARMLESS):
-            loop.remove_signal_handler(number)
-            signal.signal(number, signal.SIG_DFL)

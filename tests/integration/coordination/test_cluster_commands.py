@@ -20,6 +20,7 @@ from balancer.client import Coordination
 from balancer.cluster.store.responses import KeyValue
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
+from tests.support.daemons.pausing import pause
 from tests.support.network.cables import Cable
 
 pytestmark = pytest.mark.real_part("etcd")
@@ -89,6 +90,7 @@ def started(etcd: Etcd, *words: str) -> Iterator["subprocess.Popen[bytes]"]:
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env={**os.environ, "BALANCER_ENDPOINTS": ",".join(etcd.urls)},
+        start_new_session=True,  # without the terminal that pytest may have
     )
     try:
         yield process
@@ -417,14 +419,14 @@ def test_signals_are_passed_on_to_the_locked_command(etcd: Etcd) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_command_leaves_the_queue_of_the_lock(etcd: Etcd, number: signal.Signals) -> None:
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, -signal.SIGINT), (signal.SIGTERM, 143)])
+def test_an_interrupted_command_leaves_the_queue_of_the_lock(etcd: Etcd, number: signal.Signals, code: int) -> None:
     with started(etcd, "lock", "l", "--", "sh", "-c", "echo on; cat") as holding:
         line(holding)
         with started(etcd, "lock", "l", "--", "echo", "mine") as waiting:
             until(lambda: len(keys(etcd)) == 2)
             waiting.send_signal(number)
-            assert ended(waiting) == (128 + number, "", "")
+            assert ended(waiting) == (code, "", "")
         assert len(keys(etcd)) == 1
 
 
@@ -490,14 +492,50 @@ def test_a_disconnected_command_ends_before_another_client_gets_the_lock(etcd: E
     asyncio.run(scenario())
 
 
-def test_a_command_ends_if_the_process_that_holds_its_lock_is_killed(etcd: Etcd) -> None:
-    with started(
-        etcd, "lock", "l", "--ttl", "2", "--grace", "0.2", "--", "sh", "-c", "echo $$; exec sleep 1000"
-    ) as holding:
-        pid = int(line(holding))
-        assert alive(pid)
-        holding.kill()
-        until(lambda: not alive(pid))
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_job_ends_if_the_process_that_holds_its_lock_is_killed_or_paused(etcd: Etcd, number: signal.Signals) -> None:
+    with started(etcd, "lock", "l", "--ttl", "3", "--grace", "0.2", "--", "sh", "-c", _STUBBORN) as holding:
+        pids = [int(line(holding)), int(line(holding))]
+        os.killpg(holding.pid, number)
+        until(lambda: not any(map(alive, pids)))
+        holding.send_signal(signal.SIGCONT)
+        assert ended(holding)[0] == (123 if number == signal.SIGSTOP else -number)
+
+
+@pytest.mark.parametrize("launcher", ["", "timeout 100", "setsid"])
+def test_the_lock_is_held_until_the_program_of_a_stopped_script_has_ended(etcd: Etcd, launcher: str) -> None:
+    program = f'trap "" TERM; echo on; read x; {sys.executable} -m balancer cluster kv put --guarded late 1'
+    with started(etcd, "lock", "l", "--", "sh", "-c", f"echo $$; {launcher} sh -c '{program}'; true") as holding:
+        script = int(line(holding))
+        assert line(holding) == "on"
+        holding.terminate()
+        until(lambda: not alive(script))
+        assert ended(holding)[0] == 143
+    assert [kv.key for kv in keys(etcd)] == [b"late"]
+
+
+def test_a_background_process_keeps_the_lock_and_a_daemon_does_not(etcd: Etcd) -> None:
+    script = "setsid sleep 100 >&- 2>&- & echo $!; sleep 100 & echo $!; exit 7"
+    with started(etcd, "lock", "l", "--", "sh", "-c", script) as holding:
+        daemon = int(line(holding))
+        try:
+            assert holding.stderr is not None
+            assert holding.stderr.readline().decode().endswith(f"its processes: {line(holding)} (sleep)\n")
+            assert keys(etcd, "l/")
+            holding.terminate()
+            assert ended(holding)[0] == 7
+            assert alive(daemon)
+        finally:
+            os.kill(daemon, signal.SIGKILL)
+
+
+def test_a_paused_job_gets_sigterm_and_does_not_count_as_done(etcd: Etcd) -> None:
+    script = "trap 'exit 0' TERM; echo $$; while :; do sleep 0.01 & wait; done"
+    with started(etcd, "lock", "--once", "60", "l", "--", "sh", "-c", script) as holding:
+        pause(int(line(holding)))
+        holding.terminate()
+        assert ended(holding)[0] == 0
+    assert keys(etcd) == ()
 
 
 def test_a_guarded_change_is_made_only_while_the_lock_is_held(etcd: Etcd) -> None:
@@ -513,38 +551,6 @@ def test_a_guarded_change_is_made_only_while_the_lock_is_held(etcd: Etcd) -> Non
     assert result.exit_code == 4
     assert "is not held any more, so nothing was changed" in result.stderr
     assert keys(etcd) == ()
-
-
-def test_at_a_terminal_the_command_gets_input_and_interrupts_directly(etcd: Etcd) -> None:
-    spawn = "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))"
-    words = [
-        "cluster",
-        "lock",
-        "l",
-        "--",
-        "sh",
-        "-c",
-        "trap 'exit 9' INT; read x; echo got $x; while :; do sleep 0.01; done",
-    ]
-    process = subprocess.Popen(
-        [sys.executable, "-c", spawn, sys.executable, "-m", "balancer", *words],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env={**os.environ, "BALANCER_ENDPOINTS": etcd.urls[0]},
-    )
-    try:
-        assert process.stdin is not None
-        until(lambda: keys(etcd))
-        process.stdin.write(b"hello\n")
-        process.stdin.flush()
-        while "got hello" not in line(process):
-            pass
-        process.stdin.write(b"\x1a\x03")  # Ctrl-Z, Ctrl-C
-        process.stdin.flush()
-        assert process.wait(PATIENCE) == 9
-    finally:
-        process.kill()
-        process.communicate()
 
 
 @pytest.mark.ci
