@@ -5,7 +5,9 @@ See tests/released/README.md. Keys below /balancer/ belong to the balancer itsel
 
 import base64
 import http.client
+import inspect
 import json
+import pkgutil
 import tarfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -28,7 +30,7 @@ from tests.support.daemons.queries import PATIENCE, get
 from tests.support.network.ports import free_ports
 
 RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
-LAST = "461462e"  # each store needs a daemon, so the default tests use only the stores of this release
+LAST = "ff1f140"  # each store needs a daemon, so the default tests use only the stores of this release
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
     pytest.param(folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST else pytest.mark.ci)
@@ -82,6 +84,16 @@ def commands(command: click.Command, path: str) -> Iterator[str]:
                 assert further is not None
                 yield f"{path} {name}"
                 yield from commands(further, f"{path} {name}")
+
+
+def test_names_and_parameters_of_the_released_clients_exist() -> None:
+    files = [file for release in RELEASED for file in release.glob("client.txt")]
+    assert files
+    for file in files:
+        for line in file.read_text().splitlines():
+            name, _, parameter = line.partition(" ")
+            named = pkgutil.resolve_name(name)
+            assert not parameter or parameter in inspect.signature(named).parameters, line
 
 
 @each_release
