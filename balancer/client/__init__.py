@@ -5,6 +5,8 @@
         async with client.lock("deploy", ttl=10) as grant:
             await client.txn([grant.guard], then=[put("deployed", "v7")])
 
+`blocking.Coordination` has the same calls for code without asyncio.
+
 The client gives these guarantees. docs/reference/client.md explains them.
 
 - Reads are linearizable by default. If a server fails, the client repeats the read at another server.
@@ -15,135 +17,118 @@ The client gives these guarantees. docs/reference/client.md explains them.
   data.
 """
 
-import socket
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from random import Random
-from typing import Self
-
-from balancer import clock as machine
-from balancer.client.background import Background
-from balancer.client.backup import Backups
-from balancer.client.calls import Calls
-from balancer.client.election import Election
-from balancer.client.endpoints import Endpoints
-from balancer.client.kv import Keys, Text, prefix_range, to_bytes
-from balancer.client.lease import Context, Lease
+from balancer.client import blocking
+from balancer.client.claim import Grant
+from balancer.client.coordination import TIMEOUT, Coordination
+from balancer.client.election import Campaign, Election, Leadership, Observation
+from balancer.client.errors import (
+    ClosedError,
+    Code,
+    CompactedError,
+    CoordinationError,
+    LeaseLostError,
+    LockLostError,
+    NotAcquiredError,
+    NotReachedError,
+    OutcomeUnknownError,
+    RefusedError,
+    RestoredError,
+    UnsupportedError,
+)
+from balancer.client.holder import Holder
+from balancer.client.kv import (
+    Operation,
+    Text,
+    created_at,
+    delete,
+    delete_prefix,
+    exists,
+    get,
+    get_prefix,
+    missing,
+    modified_at,
+    prefix_range,
+    put,
+    to_bytes,
+    transaction,
+    value_is,
+    version_is,
+)
+from balancer.client.lease import Lease
 from balancer.client.lock import Lock
-from balancer.client.login import Login
-from balancer.client.members import Members
+from balancer.client.registration import Registration
 from balancer.client.tls import Tls
-from balancer.client.users import Users
-from balancer.client.watch import IDLE, Watch, create_request
-from balancer.cluster.store.requests import WatchFilter
+from balancer.client.users import Permission, PermissionType
+from balancer.client.watch import IDLE, Watch
+from balancer.cluster.store.requests import Compare, RangeRequest, SortOrder, SortTarget, WatchFilter
+from balancer.cluster.store.responses import (
+    DeleteRangeResponse,
+    Event,
+    EventType,
+    KeyValue,
+    Member,
+    PutResponse,
+    RangeResponse,
+    TxnResponse,
+)
 
-TIMEOUT = 5.0
-
-
-class Coordination(Keys, Members, Backups, Users):
-    """A client of one cluster. Addresses have the form `http://HOST:PORT`, `https://HOST:PORT` or `unix:/PATH`.
-
-    Give the addresses of several members, so that the client still works when a member fails.
-
-    - `timeout`: seconds for a whole call, including attempts at other members.
-    - `exactly_once`: send a number with each change, if the server supports it. The server then applies a repeated
-      change only once.
-    - `user`, `password`: for a cluster with users. If `password` is a function, it is called at each log-in.
-    - `tls`: trusted authorities and client certificate for `https://` addresses.
-    - `connect`: opens each connection and returns its socket. The addresses are then only names for error messages.
-    - `clock` (monotonic seconds) and `rng`: for tests.
-
-    Raises NotReachedError if an address is not valid. At the end of the `async with` block, the client stops renewing
-    leases, waits for cleanup requests, and closes its connections. The wait takes at most `timeout` seconds. If the
-    last request got no answer, it takes at most 0.25 s.
-    """
-
-    def __init__(
-        self,
-        endpoints: Sequence[str] | str,
-        *,
-        timeout: float = TIMEOUT,
-        exactly_once: bool = True,
-        user: str = "",
-        password: str | Callable[[], str] = "",
-        tls: Tls | None = None,
-        connect: Callable[[], Awaitable[socket.socket]] | None = None,
-        clock: Callable[[], float] = machine.monotonic,
-        rng: Random | None = None,
-    ) -> None:
-        drawn = rng or Random()
-        urls = [endpoints] if isinstance(endpoints, str) else endpoints
-        login = Login(user, password if callable(password) else lambda: password, clock) if user else None
-        self._endpoints = Endpoints(
-            urls, timeout=timeout, clock=clock, rng=drawn, login=login, tls=tls, connect=connect
-        )
-        self._calls = Calls(self._endpoints, exactly_once=exactly_once)
-        self._background = Background()
-        self._context = Context(self._calls, self._background, clock, drawn)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
-
-    async def close(self, grace: float | None = None) -> None:
-        """Close the client. If a lease cannot be revoked within `grace` seconds, the lease ends when its TTL has
-        passed.
-
-        By default, `grace` is the `timeout` of the client, but at most 0.25 s if the last request got no answer.
-        """
-        try:
-            await self._background.close(self._endpoints.patience if grace is None else grace)
-        finally:
-            self._endpoints.close()
-
-    def lease(self, ttl: float, *, margin: float | None = None) -> Lease:
-        """Create a lease of `ttl` seconds that the client renews: `async with client.lease(10) as lease`.
-
-        The client treats the lease as lost `margin` seconds before its TTL ends. By default, this is 10 % of the TTL,
-        but at least 0.5 s.
-        """
-        return Lease(self._context, ttl, margin)
-
-    def lock(
-        self,
-        name: Text,
-        *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
-        margin: float | None = None,
-        delay: float = 0.0,
-    ) -> Lock:
-        """Create a lock: `async with client.lock("deploy", ttl=10) as grant`.
-
-        If the holder stops renewing the lock, another client gets it after `ttl` seconds. `timeout` is the time to wait
-        for the lock in seconds; 0 means one try. For `margin`, see the method `lease`. For `delay`, see the class
-        `Lock`.
-        """
-        return Lock(self._context, name, Lease(self._context, ttl, margin), timeout=timeout, delay=delay)
-
-    def election(self, name: Text) -> Election:
-        """Create an election, with the methods campaign, leader and observe."""
-        return Election(self._context, name)
-
-    def watch(
-        self,
-        key: Text,
-        *,
-        prefix: bool = False,
-        start_revision: int = 0,
-        prev_kv: bool = False,
-        filters: Iterable[WatchFilter] = (),
-        idle: float = IDLE,
-        resume: bool = True,
-    ) -> Watch:
-        """Watch a key, or all keys with a prefix, for changes from `start_revision` on.
-
-        A `start_revision` of 0 means that the watch begins with the next change. `prev_kv` includes the previous value
-        in each event. After `idle` seconds of silence, the client checks whether the member still serves. With
-        `resume=False`, the iteration ends when the connection breaks. This suits callers that then read the keys again.
-        """
-        first, end = prefix_range(key) if prefix else (to_bytes(key), b"")
-        request = create_request(first, end, start_revision=start_revision, prev_kv=prev_kv, filters=filters)
-        seen = 0 if resume else start_revision - 1
-        return Watch(self._calls, request, idle=idle, resume=resume, seen=seen)
+__all__ = [
+    "IDLE",
+    "TIMEOUT",
+    "Campaign",
+    "ClosedError",
+    "Code",
+    "CompactedError",
+    "Compare",
+    "Coordination",
+    "CoordinationError",
+    "DeleteRangeResponse",
+    "Election",
+    "Event",
+    "EventType",
+    "Grant",
+    "Holder",
+    "KeyValue",
+    "Leadership",
+    "Lease",
+    "LeaseLostError",
+    "Lock",
+    "LockLostError",
+    "Member",
+    "NotAcquiredError",
+    "NotReachedError",
+    "Observation",
+    "Operation",
+    "OutcomeUnknownError",
+    "Permission",
+    "PermissionType",
+    "PutResponse",
+    "RangeRequest",
+    "RangeResponse",
+    "RefusedError",
+    "Registration",
+    "RestoredError",
+    "SortOrder",
+    "SortTarget",
+    "Text",
+    "Tls",
+    "TxnResponse",
+    "UnsupportedError",
+    "Watch",
+    "WatchFilter",
+    "blocking",
+    "created_at",
+    "delete",
+    "delete_prefix",
+    "exists",
+    "get",
+    "get_prefix",
+    "missing",
+    "modified_at",
+    "prefix_range",
+    "put",
+    "to_bytes",
+    "transaction",
+    "value_is",
+    "version_is",
+]

@@ -1,16 +1,18 @@
 """Acquires a lock or a leadership for an `async with` block, and releases it when the block ends."""
 
 import asyncio
-from contextlib import suppress
 from types import TracebackType
 from typing import Generic, TypeVar
+from weakref import WeakKeyDictionary
 
-from balancer.client.claim import Grant, PlaceDeletedError, claim, claim_at_once, queue_name
-from balancer.client.errors import LeaseLostError, NotAcquiredError, NotReachedError, OutcomeUnknownError, RefusedError
+from balancer.client.claim import Grant, PlaceDeletedError, claim, claim_at_once, oldest, queue_name
+from balancer.client.errors import NotAcquiredError, NotReachedError, RefusedError
+from balancer.client.holder import Holder, own_identity, printable
 from balancer.client.kv import RANGE, Text
-from balancer.client.lease import Context, Lease
-from balancer.cluster.store.errors import Code, CoordinationError
-from balancer.cluster.store.requests import RangeRequest
+from balancer.client.lease import Context, Lease, log
+from balancer.client.loop_local import LoopLocal
+from balancer.client.retries import is_transient
+from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue, RangeResponse
 
 G = TypeVar("G", bound=Grant)
@@ -20,6 +22,9 @@ _REACH_LEAST = 1.0  # the cluster gets at least this many seconds to answer, eve
 # out first, with an error that explains the reason.
 _SLACK = 0.3
 _PAUSE = 0.5  # seconds between two attempts to rejoin the queue of the lock
+_NOT_REENTRANT = "the same task or thread already holds it, and locks are not re-entrant"
+
+_owners: LoopLocal[WeakKeyDictionary[Grant, int]] = LoopLocal(WeakKeyDictionary)  # of the grants of all clients
 
 
 class Acquisition(Generic[G]):
@@ -44,6 +49,8 @@ class Acquisition(Generic[G]):
     block raises LockLostError, unless the block has raised another exception.
     """
 
+    _KIND = "lock"
+
     def __init__(
         self, context: Context, name: Text, lease: Lease, *, timeout: float | None, rejoin: bool = True
     ) -> None:
@@ -53,16 +60,31 @@ class Acquisition(Generic[G]):
         self._timeout = timeout
         self._rejoin = rejoin
         self._grant: G | None = None
+        self.owner = 0
+        """The id of the task or thread that acquires. By default, this is the task that enters the block."""
         self.ahead: KeyValue | None = None
         """The key directly before our key in the queue. It is None while we do not wait."""
         self.interrupted: CoordinationError | None = None
         """The reason why we lost our place in the queue. It is None again when we have a new place."""
         self._queued = False  # True once we have joined the queue, even if we lost our place later
         self._taken = False  # the cluster reported that another client holds the lock
-        self._patience = asyncio.timeout(None)
+        self._patience = asyncio.Timeout(None)  # unlike `asyncio.timeout`, this needs no running loop
         self._began = 0.0
 
+    async def holder(self) -> Holder | None:
+        """Return who holds the lock now, or None if it is free. Raises NotReachedError and RefusedError."""
+        return await self._read_holder(None)
+
+    async def acquire(self) -> G:
+        """Do what entering the block does."""
+        return await self.__aenter__()
+
+    async def release(self) -> None:
+        """Do what leaving the block does."""
+        await self.__aexit__(None, None, None)
+
     async def __aenter__(self) -> G:
+        self.owner = self.owner or id(asyncio.current_task())
         self._began = asyncio.get_running_loop().time()
         reach = None if self._timeout is None else max(self._timeout, _REACH_LEAST)
         self._patience = asyncio.timeout(None if reach is None else reach + _SLACK)
@@ -72,18 +94,21 @@ class Acquisition(Generic[G]):
         except TimeoutError:
             if not self._patience.expired():
                 raise
-            name = self.name.decode("utf-8", "replace")
+            name = printable(self.name)
             if not self._taken:
                 text = f"the cluster was not reached within {reach:g} s; it is not known whether {name} is free"
                 raise NotReachedError(text) from None
-            await self._check_reached(name)
-            raise NotAcquiredError(f"{name} was not acquired within {self._timeout:g} s") from None
+            holder = await self._holder_at_timeout(name)
+            raise self._not_acquired(f"{name} was not acquired within {self._timeout:g} s", holder) from None
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         grant, self._grant = self._grant, None
-        assert grant is not None
+        if grant is None:
+            raise RuntimeError(f"{printable(self.name)} cannot be released, because it was not acquired")
+        if grant.lease.inherited:
+            return
         given_up = grant.given_up
         still = grant.held
         await grant.give_up(*self._bound_keys())
@@ -94,7 +119,7 @@ class Acquisition(Generic[G]):
 
     def _value(self) -> bytes:
         """Return the value of our key in the queue."""
-        return b""
+        return own_identity()
 
     def _granted(self, key: bytes, token: int) -> G:
         raise NotImplementedError
@@ -117,6 +142,8 @@ class Acquisition(Generic[G]):
         """
         if not self._taken and self._timeout is not None:
             self._patience.reschedule(self._began + self._timeout)
+        if not self._taken and self._blocks_itself():  # no error, because another task may release the first grant
+            log.warning("the %s %s waits for itself: %s", self._KIND, printable(self.name), _NOT_REENTRANT)
         self._queued = self._taken = True
         self.interrupted = None
         self.ahead = ahead
@@ -126,13 +153,33 @@ class Acquisition(Generic[G]):
         self._patience.reschedule(None)
         self.ahead = None
 
-    async def _check_reached(self, name: str) -> None:
-        """Raise NotReachedError if the cluster no longer answers. In that case, the lock may be free or taken."""
+    async def _read_holder(self, timeout: float | None) -> Holder | None:
+        answer = await self._context.calls.read(RANGE, oldest(self.name + b"/"), RangeResponse, timeout=timeout)
+        return Holder.of(answer.kvs[0]) if answer.kvs else None
+
+    async def _holder_at_timeout(self, name: str) -> Holder | None:
+        """Raises NotReachedError if the cluster no longer answers. In that case, the lock may be free or taken."""
         try:
-            with suppress(RefusedError):  # a refusal also shows that the cluster answers
-                await self._context.calls.read(RANGE, RangeRequest(self.name), RangeResponse, timeout=_REACH_LEAST)
+            holder = await self._read_holder(_REACH_LEAST)
+        except RefusedError:  # a refusal also shows that the cluster answers
+            return None
         except NotReachedError as error:
             raise NotReachedError(f"{error}; it is not known whether {name} is free") from None
+        # Our own key may have reached the front just before its revocation.
+        return None if holder is None or holder.key.endswith(b"/%x" % self._lease.id) else holder
+
+    def _not_acquired(self, problem: str, holder: Holder | None) -> NotAcquiredError:
+        if self._blocks_itself():
+            problem += f": {_NOT_REENTRANT}"
+        elif holder is not None:
+            problem += f": another client holds it ({printable(holder.key)})"
+            if holder.process:
+                problem += f", in {holder.process}"
+        return NotAcquiredError(problem, holder)
+
+    def _blocks_itself(self) -> bool:
+        own_grants = (grant for grant, owner in _owners.get().items() if owner == self.owner)
+        return any(grant.key.startswith(self.name + b"/") and grant.held for grant in own_grants)
 
     def _share(self, reach: float | None) -> float:
         """Return the timeout in seconds for one call, if all calls together have `reach` seconds."""
@@ -147,8 +194,7 @@ class Acquisition(Generic[G]):
             return await claim(*what, on_wait=self._wait_for, timeout=self._share(reach))
         found = await claim_at_once(*what, timeout=self._share(reach))
         if isinstance(found, KeyValue):
-            name, key = (text.decode("utf-8", "replace") for text in (self.name, found.key))
-            raise NotAcquiredError(f"{name} is not free: another client holds it ({key})")
+            raise self._not_acquired(f"{printable(self.name)} is not free", Holder.of(found))
         return found
 
     async def _acquire(self, reach: float | None) -> G:
@@ -178,19 +224,24 @@ class Acquisition(Generic[G]):
 
     async def _acquire_once(self, reach: float | None) -> G:
         await self._lease.start(timeout=self._share(reach))
+        self._lease.subject = f"the place in the queue of {printable(self.name)}"
         grant = None
         try:
             grant = self._granted(*await self._claim(reach))
+            self._lease.subject = f"the {self._KIND} {printable(self.name)}"
             async with grant.while_held():
                 await self._prepare(grant)
         except BaseException:
             # Release the lock in the background, so that a cancelled caller does not wait for the cluster. If the
             # cluster does not answer, the end of the lease deletes the key.
             self._lease.retire()
-            rest = self._lease.give_up() if grant is None else grant.give_up()
-            self._context.background.cleanup(rest, f"give up {self.name!r}")
+            if grant is None:
+                self._lease.abandon()
+            else:
+                self._context.background.cleanup(grant.give_up(), f"give up {self.name!r}")
             raise
         self._grant = grant
+        _owners.get()[grant] = self.owner
         return grant
 
 
@@ -198,5 +249,4 @@ def _passes(error: CoordinationError) -> bool:
     """Whether `error` means only that the client lost its place in the queue. If so, the client can join again."""
     if isinstance(error, PlaceDeletedError):
         return False
-    away = isinstance(error, LeaseLostError | NotReachedError | OutcomeUnknownError)
-    return away or error.code is Code.RESOURCE_EXHAUSTED
+    return is_transient(error)

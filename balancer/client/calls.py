@@ -14,6 +14,7 @@ import msgspec
 from balancer.client.endpoints import Endpoints
 from balancer.client.errors import OutcomeUnknownError, RefusedError, UnsupportedError
 from balancer.client.json import decoded, encoded, fields
+from balancer.client.loop_local import LoopLocal
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, TOO_MANY_REQUESTS, UNKNOWN_SESSION
 from balancer.cluster.store.responses import ResponseHeader
@@ -31,13 +32,23 @@ class Done(msgspec.Struct, frozen=True):
     header: ResponseHeader = ResponseHeader()
 
 
-class _Session(msgspec.Struct):
+class _Opened(msgspec.Struct):
     session: int
 
 
 class _Ticket(NamedTuple):
     session: int
     seq: int
+
+
+class _Session:
+    """The numbering of changes. If two processes shared it, the cluster would drop changes as repetitions."""
+
+    def __init__(self) -> None:
+        self.id = 0
+        self.seq = 0
+        self.opening = asyncio.Lock()
+        self.unanswered: set[_Ticket] = set()
 
 
 class Calls:
@@ -49,10 +60,7 @@ class Calls:
     def __init__(self, endpoints: Endpoints, *, exactly_once: bool = True) -> None:
         self.endpoints = endpoints
         self._sessions = exactly_once  # False after the server reported that it does not support sessions
-        self._opening = asyncio.Lock()
-        self._session = 0
-        self._seq = 0
-        self._open: set[_Ticket] = set()
+        self._session = LoopLocal(_Session)
 
     async def read(
         self, path: str, request: msgspec.Struct | None, answer: type[T], *, timeout: float | None = None
@@ -68,20 +76,21 @@ class Calls:
 
     async def change(self, path: str, request: msgspec.Struct, answer: type[T]) -> T:
         """Make a change that must be applied only once."""
+        session = self._session.get()
         while True:
-            ticket = await self._ticket()
+            ticket = await self._ticket(session)
             try:
                 return decoded(await self._ask(path, fields(request), ticket), answer)
             except RefusedError as error:
-                if error.message == UNKNOWN_SESSION.message and ticket is not None and self._session == ticket.session:
-                    self._session = 0  # the server has dropped the session, which was unused for a long time
+                if error.message == UNKNOWN_SESSION.message and ticket is not None and session.id == ticket.session:
+                    session.id = 0  # the server has dropped the session, which was unused for a long time
                 _check_outcome(error)
                 if error.message != UNKNOWN_SESSION.message or ticket is None:
                     raise
                 # The only attempt was refused, so the change was not applied. Repeat it with a new session.
             finally:
                 if ticket is not None:
-                    self._open.discard(ticket)
+                    session.unanswered.discard(ticket)
 
     async def administer(self, path: str, body: dict[str, Any], answer: type[T]) -> T:
         """Change the cluster itself, not its keys. Raises the exceptions of `change`, and UnsupportedError."""
@@ -95,32 +104,33 @@ class Calls:
     async def _ask(self, path: str, body: dict[str, Any], ticket: _Ticket | None) -> bytes:
         if ticket is None:
             return await self.endpoints.ask(path, encoded(body), repeatable=False, change=True)
-        below = min(other.seq for other in self._open if other.session == ticket.session)
+        below = min(other.seq for other in self._session.get().unanswered if other.session == ticket.session)
         body |= {"session": ticket.session, "seq": ticket.seq, "answered_below": below}
         return await self.endpoints.ask(path, encoded(body), repeatable=True, change=True)
 
-    async def _ticket(self) -> _Ticket | None:
+    async def _ticket(self, session: _Session) -> _Ticket | None:
         """Return the session and the number for a new change, or None if the server does not support sessions."""
-        if self._sessions and not self._session:
-            async with self._opening:
-                if self._sessions and not self._session:
-                    await self._open_session()
+        if self._sessions and not session.id:
+            async with session.opening:
+                if self._sessions and not session.id:
+                    await self._open_session(session)
         if not self._sessions:
             return None
-        self._seq += 1
-        ticket = _Ticket(self._session, self._seq)
-        self._open.add(ticket)
+        session.seq += 1
+        ticket = _Ticket(session.id, session.seq)
+        session.unanswered.add(ticket)
         return ticket
 
-    async def _open_session(self) -> None:
+    async def _open_session(self, session: _Session) -> None:
         try:
-            opened = await self.read(_SESSION_PATH, None, _Session)
+            opened = await self.read(_SESSION_PATH, None, _Opened)
         except RefusedError as error:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
             self._sessions = False
             return
-        self._session, self._seq = opened.session, 0
+        session.id = opened.session
+        session.seq = 0
 
 
 def _check_outcome(error: RefusedError) -> None:

@@ -151,7 +151,7 @@ class Grant:
 
         If the cluster does not answer, the grant ends when the TTL of its lease has passed.
         """
-        if self.given_up:
+        if self.given_up or self._lease.inherited:
             return
         self.given_up = True
         self._watching.cancel()
@@ -165,10 +165,10 @@ class Grant:
                 with suppress(CoordinationError):
                     await asyncio.shield(background.cleanup(releasing, f"release {self.key!r}"))
         finally:
-            revoking = background.cleanup(self._lease.give_up(), f"revoke {self._lease.id:x}")
+            revoking = self._lease.abandon()
         # Without `also`, only the end of the lease releases the lock, so wait until the lease is revoked.
         if held and not also:
-            await asyncio.shield(revoking)
+            await asyncio.wait([revoking])
 
     async def write(self, request: PutRequest, *, once: bool = False) -> None:
         """Write a key if the grant is still valid. Raises LockLostError, NotReachedError and OutcomeUnknownError.

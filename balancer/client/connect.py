@@ -14,6 +14,7 @@ from functools import cache
 from ipaddress import ip_address
 from typing import Any, Final, TypeVar
 
+from balancer.client.resolver import Address, resolve
 from balancer.client.tls import Tls
 from balancer.transport.api.http_client import address_of, reason_of
 
@@ -29,7 +30,6 @@ P = TypeVar("P", bound=asyncio.Protocol)
 OpenSocket = Callable[[], Awaitable[socket.socket]]
 """A function that opens a connection and returns its socket. It may raise OSError."""
 
-_Address = tuple[Any, ...]  # an address in the form of the socket module
 # The TLS settings that are used if the caller gives none. These settings trust the authorities of the system. All
 # connectors share one such object, because loading these authorities takes 20 ms.
 _usual_tls = cache(Tls)
@@ -62,7 +62,7 @@ class Connector:
         self._open_socket = open_socket
         self.host, self.port, self._socket_path = ("", 0, "") if open_socket else address_of(url, https=True)
         self._tls = (tls or _usual_tls()) if url.startswith("https:") else None
-        self._avoided: deque[_Address] = deque(maxlen=_AVOIDED_MAX)
+        self._avoided: tuple[Address, ...] = ()  # immutable, because loops in several threads may read it
         self.addresses = 1
         """The number of addresses that the last DNS lookup returned."""
 
@@ -78,8 +78,7 @@ class Connector:
             options = {"ssl": self._tls.context(), "server_hostname": self._tls.server_name or self.host}
         if _is_ip(self.host):
             return (await loop.create_connection(protocol, self.host, self.port, **options))[1]
-        found = await loop.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
-        places = {address: family for family, _, _, _, address in found}
+        places = await resolve(self.host, self.port)
         self.addresses = len(places)
         address, connected = await self._first(places)
         try:
@@ -89,17 +88,16 @@ class Connector:
             connected.close()
             raise
 
-    def avoid(self, address: _Address) -> None:
+    def avoid(self, address: Address) -> None:
         """From now on, try this address last, because it did not answer."""
-        if address in self._avoided:
-            self._avoided.remove(address)
-        self._avoided.append(address)
+        others = [other for other in self._avoided if other != address]
+        self._avoided = (*others, address)[-_AVOIDED_MAX:]
 
-    async def _first(self, places: Mapping[_Address, int]) -> tuple[_Address, socket.socket]:
+    async def _first(self, places: Mapping[Address, int]) -> tuple[Address, socket.socket]:
         """Return the first socket that connects, and its address. Raises OSError if all attempts fail."""
         avoided = {address: number for number, address in enumerate(self._avoided)}
         waiting = deque(sorted(places, key=lambda address: avoided.get(address, -1)))
-        attempts: dict[asyncio.Task[socket.socket], _Address] = {}
+        attempts: dict[asyncio.Task[socket.socket], Address] = {}
         error = OSError("the name has no address")
         try:
             while waiting or attempts:
@@ -150,11 +148,11 @@ async def _over(sock: socket.socket, protocol: Callable[[], P]) -> P:
         raise
 
 
-async def connected_socket(family: int, address: _Address | str) -> socket.socket:
+async def connected_socket(family: int, address: Address | str) -> socket.socket:
     made = socket.socket(family, socket.SOCK_STREAM)
     try:
         made.setblocking(False)
-        if family != socket.AF_UNIX:
+        if family in (socket.AF_INET, socket.AF_INET6):
             made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         await asyncio.get_running_loop().sock_connect(made, address)
     except BaseException:

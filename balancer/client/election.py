@@ -1,15 +1,21 @@
 """Elections: at most one client leads at a time, and every client can read the current leader."""
 
-from contextlib import suppress
-from typing import Self
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Self, TypeVar
 
 from balancer.client.acquire import Acquisition
 from balancer.client.claim import Grant, oldest, queue_name
-from balancer.client.errors import CompactedError, NotReachedError
+from balancer.client.errors import ClosedError, CompactedError, CoordinationError, NotReachedError
+from balancer.client.holder import own_identity, printable
 from balancer.client.kv import RANGE, Text, get_prefix, put, to_bytes
-from balancer.client.lease import Context, Lease
+from balancer.client.lease import Context, Lease, log
+from balancer.client.retries import Retries, is_transient
 from balancer.client.watch import Watch, create_request
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
+
+T = TypeVar("T")
 
 
 class Leadership(Grant):
@@ -26,6 +32,8 @@ class Leadership(Grant):
 
 class Campaign(Acquisition[Leadership]):
     """An acquisition of a leadership: `async with election.campaign("node-1") as leadership: ...`."""
+
+    _KIND = "leadership"
 
     def __init__(
         self,
@@ -47,12 +55,47 @@ class Campaign(Acquisition[Leadership]):
         return Leadership(self._context, self._lease, key, token)
 
 
+class Candidacy:
+    """Decides for `run` of both clients whether another campaign follows. Each attempt runs in `attempt`."""
+
+    def __init__(self, name: bytes, value: Text | None) -> None:
+        self.value = own_identity() if value is None else value
+        self.pause = 0.0
+        """Seconds to wait before the next attempt."""
+        self._subject = f"the candidate for {printable(name)}"
+        self._retries = Retries(self._subject)
+
+    def elected(self) -> None:
+        self._retries.succeeded()
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Suppress the errors of a loss or an outage."""
+        try:
+            yield
+        except ClosedError:
+            raise
+        except Exception as error:
+            if cause := _transient_cause(error):
+                self.pause = self._retries.failed(cause)
+                return
+            log.warning("%s gives up: %r", self._subject, error)  # the exception of a task may never be read
+            raise
+
+
+def _transient_cause(error: Exception) -> CoordinationError | None:
+    if isinstance(error, ExceptionGroup):  # from a task group in the leader's function
+        causes = [_transient_cause(each) for each in error.exceptions]
+        return causes[0] if all(causes) else None
+    return error if isinstance(error, CoordinationError) and is_transient(error) else None
+
+
 class Election:
     """One election, identified by its name."""
 
     def __init__(self, context: Context, name: Text) -> None:
         self._context = context
-        self._name = queue_name(name)
+        self.name = queue_name(name)
 
     def campaign(
         self,
@@ -70,14 +113,36 @@ class Election:
         `rejoin=False`, it gets LeaseLostError instead.
         """
         lease = Lease(self._context, ttl, margin)
-        return Campaign(self._context, self._name, lease, value, timeout=timeout, rejoin=rejoin)
+        return Campaign(self._context, self.name, lease, value, timeout=timeout, rejoin=rejoin)
+
+    async def run(
+        self,
+        function: Callable[[Leadership], Awaitable[T]],
+        *,
+        value: Text | None = None,
+        ttl: float = 10.0,
+        margin: float | None = None,
+    ) -> T:
+        """Call `function` whenever this client leads. At a loss, cancel it and campaign again.
+
+        Outages do not end this call. It ends when `function` returns as leader, or raises an error of another cause.
+        By default, `value` names this host and process.
+        """
+        candidacy = Candidacy(self.name, value)
+        while True:
+            with candidacy.attempt():
+                campaign = self.campaign(candidacy.value, ttl=ttl, margin=margin)
+                async with campaign as leadership, leadership.while_held():
+                    candidacy.elected()
+                    return await function(leadership)
+            await asyncio.sleep(candidacy.pause)
 
     async def leader(self) -> KeyValue | None:
         """Return the key of the leader, or None if there is no leader. Raises NotReachedError and RefusedError.
 
         The value of this key is what the leader published. Its create_revision is the fencing token.
         """
-        answer = await self._context.calls.read(RANGE, oldest(self._name + b"/"), RangeResponse)
+        answer = await self._context.calls.read(RANGE, oldest(self.name + b"/"), RangeResponse)
         return answer.kvs[0] if answer.kvs else None
 
     def observe(self) -> "Observation":
@@ -85,7 +150,7 @@ class Election:
 
         The iteration begins with the current leader, and continues with each new leader or new value.
         """
-        return Observation(self._context, self._name + b"/")
+        return Observation(self._context, self.name + b"/")
 
 
 class Observation:

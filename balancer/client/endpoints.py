@@ -95,7 +95,8 @@ class Endpoints:
 
     @property
     def current(self) -> Server:
-        return self.servers[self._current]
+        servers = self.servers  # `learn` may shorten the list in another thread
+        return servers[self._current % len(servers)]
 
     def server(self, url: str) -> Server:
         """Create a server for `url` without adding it to the list. Raises HttpClientError if the URL is not valid."""

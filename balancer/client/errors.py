@@ -1,5 +1,6 @@
 """The exceptions of the client. Each message states whether a change was applied, and what the caller can do."""
 
+from balancer.client.holder import Holder
 from balancer.cluster.store.errors import Code as Code
 from balancer.cluster.store.errors import CoordinationError as CoordinationError
 
@@ -102,7 +103,11 @@ class LockLostError(LeaseLostError):
 
 
 class NotAcquiredError(CoordinationError):
-    """Another client held the lock or the leadership for the whole timeout. Our key does not stay in the queue."""
+    """Another client held the lock or the leadership for the whole timeout. Our key does not stay in the queue.
 
-    def __init__(self, message: str) -> None:
+    `holder` is None if it is not known, or has just released the lock.
+    """
+
+    def __init__(self, message: str, holder: Holder | None = None) -> None:
         super().__init__(Code.DEADLINE_EXCEEDED, message)
+        self.holder = holder

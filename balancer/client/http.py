@@ -6,18 +6,21 @@ never used again.
 """
 
 import asyncio
+import os
+import socket
 import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any, cast
+from weakref import WeakSet
 
 import httptools
 
 from balancer.client.connect import Connector, OpenSocket, reason
+from balancer.client.loop_local import LoopLocal, after_fork, this_process
 from balancer.client.tls import Tls
 from balancer.transport.api.http_client import BODY_MAX, HEAD_MAX, HttpClientError, Response, host_field, request_head
-from balancer.transport.tls.contexts import hold_unread
 
 # The client stops reading from the socket if the caller has more than this many unread bytes. TCP then makes the server
 # wait.
@@ -54,6 +57,7 @@ class _Connection(asyncio.Protocol):
     """One connection, with one exchange at a time."""
 
     def __init__(self) -> None:
+        self._process = this_process()
         self.idle_since = 0.0
         self.peer: Any = None
         self.status = 0
@@ -76,7 +80,10 @@ class _Connection(asyncio.Protocol):
         # uvloop's transports do not inherit from asyncio.Transport
         self._transport = cast("asyncio.Transport", transport)
         self.peer = transport.get_extra_info("peername")
-        hold_unread(transport)
+        _connections.add(self)
+        # With a larger buffer for TLS, uvloop drops the last bytes of a server that closes while reading is paused.
+        if hasattr(transport, "set_read_buffer_limits"):
+            transport.set_read_buffer_limits(high=1, low=0)
 
     def data_received(self, data: bytes) -> None:
         if self._answered:
@@ -180,8 +187,20 @@ class _Connection(asyncio.Protocol):
 
     def abort(self) -> None:
         self._closed = True
-        if self._transport is not None:
+        # A child shares the selector of its parent, and would remove the parent's connection from it.
+        if self._transport is not None and self._process == this_process():
             self._transport.abort()
+
+    def disown(self) -> None:
+        """Drop a forked child's copy of the socket, which would keep the connection open after the parent's end."""
+        if self._closed or self._transport is None or self._transport.is_closing():
+            return
+        self._closed = True
+        inherited = self._transport.get_extra_info("socket")
+        if inherited is not None and inherited.fileno() >= 0:
+            # The transport still owns the descriptor's number, so the number must stay taken.
+            with socket.socket(socket.AF_UNIX) as placeholder:
+                os.dup2(placeholder.fileno(), inherited.fileno(), inheritable=False)
 
     async def _wait(self) -> None:
         self._changed.clear()
@@ -191,6 +210,55 @@ class _Connection(asyncio.Protocol):
         self._error = self._error or why
         self.abort()
         self._changed.set()
+
+
+_connections: WeakSet[_Connection] = WeakSet()
+
+
+def _disown_connections() -> None:
+    for connection in _connections:
+        connection.disown()
+
+
+after_fork(_disown_connections)
+
+
+class _Pool:
+    """The connections of one event loop to one server."""
+
+    def __init__(self) -> None:
+        self.idle: list[_Connection] = []
+        self.in_use: set[_Connection] = set()
+
+    def take(self) -> _Connection | None:
+        now = asyncio.get_running_loop().time()
+        while self.idle:
+            connection = self.idle.pop()
+            if connection.usable and now - connection.idle_since < _IDLE_SECONDS:
+                return connection
+            connection.abort()
+        return None
+
+    def give_back(self, connection: _Connection, *, reuse: bool) -> None:
+        self.in_use.discard(connection)
+        if not reuse or not connection.usable or len(self.idle) >= _IDLE_MAX:
+            connection.abort()
+            return
+        connection.idle_since = asyncio.get_running_loop().time()
+        self.idle.append(connection)
+
+    def close_idle(self) -> None:
+        while self.idle:
+            self.idle.pop().abort()
+
+    def close(self) -> None:
+        self.close_idle()
+        for connection in [*self.in_use]:
+            connection.abort()
+
+    async def aclose(self) -> None:
+        self.close()
+        await asyncio.sleep(0)  # a transport closes its socket in the next turn of the loop
 
 
 class Lines:
@@ -229,20 +297,20 @@ class Lines:
 class Server:
     """One server and the connections to it. If `connect` is given, it opens the connections, and `url` is only a name.
 
-    The object keeps at most 16 idle connections, each for at most 30 s. The number of connections in use is not
+    Each event loop keeps at most 16 idle connections, each for at most 30 s. The number of connections in use is not
     limited.
     """
 
     def __init__(self, url: str, tls: Tls | None = None, connect: OpenSocket | None = None) -> None:
         self.url = url
         self._connector = Connector(url, tls, connect)
-        self._idle: list[_Connection] = []
-        self._in_use: set[_Connection] = set()
+        self._pool = LoopLocal(_Pool, _Pool.aclose)
         self._closed = False
 
     @property
     def connections(self) -> int:
-        return len(self._idle) + len(self._in_use)
+        pool = self._pool.peek()
+        return len(pool.idle) + len(pool.in_use) if pool else 0
 
     @property
     def addresses(self) -> int:
@@ -273,15 +341,14 @@ class Server:
     def retire(self) -> None:
         """Start no new exchanges. Exchanges in progress continue."""
         self._closed = True
-        for connection in self._idle:
-            connection.abort()
-        self._idle.clear()
+        if pool := self._pool.peek():
+            pool.close_idle()
 
     def close(self) -> None:
-        """Close all connections. Exchanges in progress fail."""
-        self.retire()
-        for connection in [*self._in_use]:
-            connection.abort()
+        """Close all connections of this event loop. Exchanges in progress fail."""
+        self._closed = True
+        if pool := self._pool.peek():
+            pool.close()
 
     @asynccontextmanager
     async def _exchange(
@@ -291,8 +358,9 @@ class Server:
         until = asyncio.get_running_loop().time() + timeout
         host = host_field(self._connector.host, self._connector.port)
         request = request_head(method, path, host, _HEADERS + headers, len(body)) + body
-        connection = self._take() or await self._connect(min(timeout, _CONNECT_SECONDS))
-        self._in_use.add(connection)
+        pool = self._pool.get()
+        connection = pool.take() or await self._connect(min(timeout, _CONNECT_SECONDS))
+        pool.in_use.add(connection)
         try:
             connection.send(request)
             async with _within(until, self.url, timeout):
@@ -302,24 +370,7 @@ class Server:
             self._connector.avoid(connection.peer)
             raise
         finally:
-            self._in_use.discard(connection)
-            self._give_back(connection)
-
-    def _take(self) -> _Connection | None:
-        now = asyncio.get_running_loop().time()
-        while self._idle:
-            connection = self._idle.pop()
-            if connection.usable and now - connection.idle_since < _IDLE_SECONDS:
-                return connection
-            connection.abort()
-        return None
-
-    def _give_back(self, connection: _Connection) -> None:
-        if not connection.usable or self._closed or len(self._idle) >= _IDLE_MAX:
-            connection.abort()
-            return
-        connection.idle_since = asyncio.get_running_loop().time()
-        self._idle.append(connection)
+            pool.give_back(connection, reuse=not self._closed)
 
     async def _connect(self, timeout: float) -> _Connection:
         if self._closed:

@@ -1,7 +1,7 @@
 """Keys and values: reads, writes, and transactions with their comparisons."""
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import msgspec
 
@@ -16,6 +16,7 @@ from balancer.cluster.store.requests import (
     RangeRequest,
     RequestOp,
     TxnRequest,
+    is_read_only,
 )
 from balancer.cluster.store.responses import (
     CompactionResponse,
@@ -25,10 +26,6 @@ from balancer.cluster.store.responses import (
     RangeResponse,
     TxnResponse,
 )
-from balancer.cluster.store.transactions import is_read_only
-
-if TYPE_CHECKING:
-    from balancer.client.lease import Lease
 
 Text = str | bytes
 """A key or a value. Text is sent as UTF-8."""
@@ -37,6 +34,13 @@ Operation = RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest
 """The operations that a transaction can contain."""
 
 RANGE, PUT, DELETE, TXN = "/v3/kv/range", "/v3/kv/put", "/v3/kv/deleterange", "/v3/kv/txn"
+
+
+class AnyLease(Protocol):
+    """A lease of the asyncio client or of the blocking one."""
+
+    @property
+    def id(self) -> int: ...
 
 
 def to_bytes(text: Text) -> bytes:
@@ -105,7 +109,7 @@ def get_prefix(prefix: Text) -> RangeRequest:
     return RangeRequest(*prefix_range(prefix))
 
 
-def put(key: Text, value: Text, *, lease: "Lease | int" = 0) -> PutRequest:
+def put(key: Text, value: Text, *, lease: AnyLease | int = 0) -> PutRequest:
     """Build the operation that writes one key. With a lease, the key is deleted when the lease ends."""
     return PutRequest(to_bytes(key), to_bytes(value), lease if isinstance(lease, int) else lease.id)
 
@@ -184,7 +188,7 @@ class Keys:
         """Read keys. `request` can use all options of etcd's API."""
         return await self._calls.read(RANGE, request, RangeResponse)
 
-    async def put(self, key: Text, value: Text, *, lease: "Lease | int" = 0, prev_kv: bool = False) -> PutResponse:
+    async def put(self, key: Text, value: Text, *, lease: AnyLease | int = 0, prev_kv: bool = False) -> PutResponse:
         """Write one key. With a lease, the key is deleted when the lease ends."""
         number = lease if isinstance(lease, int) else lease.id
         request = PutRequest(to_bytes(key), to_bytes(value), number, prev_kv)

@@ -12,26 +12,30 @@ A lease that was treated as lost stays lost, even if the cluster renews it later
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from functools import partial
 from math import ceil
 from random import Random
 from typing import NamedTuple, Self
 
-from balancer.client.background import Background
+from balancer.client.background import LAST_TRY, Background
 from balancer.client.calls import Calls
 from balancer.client.errors import ClosedError, LeaseLostError, OutcomeUnknownError, RefusedError
 from balancer.client.json import StreamItem, decoded
+from balancer.client.loop_local import Process, running_loop, this_process
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.requests import LeaseGrantRequest, LeaseRevokeRequest
 from balancer.cluster.store.responses import LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse
+
+log = logging.getLogger("balancer.client")
 
 MARGIN_LEAST = 0.5
 MARGIN_SHARE = 0.1
 """The margin is this share of the TTL, but at least MARGIN_LEAST seconds."""
 
 _RENEWALS = 3  # a lease is renewed this many times per TTL
-_LAST_TRY = 1.0  # the timeout in seconds for revoking a lease that is already lost
 _RETRY_SHARE = 20  # a failed renewal is repeated after 1/20 of the TTL
 _ANSWER_MAX = 1.0
 """A working member answers a renewal within this many seconds.
@@ -55,10 +59,12 @@ class Lease:
     """A lease that the client renews: `async with client.lease(10) as lease: ...`, or `start` and `revoke`.
 
     `lost` is set when the lease has ended or may have ended. A call of `revoke` does not set it. `why` has the reason.
-    Code that blocks the event loop must check `held`, because `held` reads the clock.
+    Code that blocks the event loop must check `held`, because `held` reads the clock. Any thread may read it.
+
+    All processes that give the same `shared_id` renew one lease together, and none of them revokes it.
     """
 
-    def __init__(self, context: Context, ttl: float, margin: float | None = None) -> None:
+    def __init__(self, context: Context, ttl: float, margin: float | None = None, *, shared_id: int = 0) -> None:
         if ttl <= 0:
             raise ValueError(f"the TTL must be more than 0 seconds, not {ttl:g}")
         if margin is not None and not 0 < margin < ttl:
@@ -67,6 +73,11 @@ class Lease:
         self.id = 0
         self.lost = asyncio.Event()
         self.why = ""
+        self.subject = ""
+        """What ends with the lease, for the warning at its loss."""
+        self._shared_id = shared_id
+        self._process: Process | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._ttl_asked = ttl
         self._margin_asked = margin
         self._context = context
@@ -84,12 +95,19 @@ class Lease:
         return max(MARGIN_LEAST, self.ttl * MARGIN_SHARE)
 
     @property
+    def inherited(self) -> bool:
+        """Whether the lease belongs to a parent of this process. A child neither holds nor revokes it."""
+        return self._process is not None and self._process != this_process()
+
+    @property
     def held(self) -> bool:
         """Whether the lease is valid now: granted, and neither lost nor revoked."""
-        if self._ended or not self.id:
+        if self._ended or not self._deadline or self.inherited:
             return False
-        if self._context.clock() >= self._deadline:
-            self.lose("it was not renewed in time")
+        if self.why or self._context.clock() >= self._deadline:
+            self.why = self.why or "it was not renewed in time"
+            if running_loop() is self._loop:  # another thread leaves this to the timer
+                self.lose(self.why)
             return False
         return True
 
@@ -110,7 +128,9 @@ class Lease:
             raise RuntimeError(
                 "a lease, lock or campaign can be used only once: create a new one for each `async with`"
             )
-        self.id = self._context.rng.getrandbits(62) + 1
+        self._process = this_process()
+        self._loop = asyncio.get_running_loop()
+        self.id = self._shared_id or self._context.rng.getrandbits(62) + 1
         granting = self._context.background.cleanup(self._grant(timeout), f"grant {self.id:x}")
         try:
             await asyncio.shield(granting)
@@ -127,7 +147,7 @@ class Lease:
 
     def another(self) -> "Lease":
         """Return a new lease with the same settings."""
-        return Lease(self._context, self._ttl_asked, self._margin_asked)
+        return Lease(self._context, self._ttl_asked, self._margin_asked, shared_id=self._shared_id)
 
     async def exists(self) -> bool:
         """Ask the cluster whether the lease still exists. Raises NotReachedError and RefusedError."""
@@ -138,8 +158,17 @@ class Lease:
 
         After a NotReachedError or an OutcomeUnknownError, the lease ends when its TTL has passed.
         """
+        if self.inherited:
+            return
         self.retire()
-        await asyncio.shield(self._context.background.cleanup(self._revoke(quiet=False), f"revoke {self.id:x}"))
+        revoke = partial(self._revoke, quiet=False)
+        await asyncio.shield(self._context.background.revocation(revoke, f"revoke {self.id:x}"))
+
+    def abandon(self) -> "asyncio.Task[None]":
+        """Revoke the lease in a background task, which raises no errors of the cluster."""
+        self.retire()
+        timeout = LAST_TRY if self.lost.is_set() else None  # after a loss, the cluster may be unreachable
+        return self._context.background.revocation(partial(self._revoke, timeout=timeout), f"revoke {self.id:x}")
 
     def lose(self, why: str) -> None:
         """Treat the lease as lost. Only the first reason is kept."""
@@ -150,6 +179,13 @@ class Lease:
         self.lost.set()
         for on_loss in [*self._watchers]:
             on_loss()
+        log.warning("%s was lost: %s", self.subject or f"the lease {self.id:x}", why)
+
+    def on_loss(self, callback: Callable[[], None]) -> None:
+        """Call `callback` at least once when the lease is lost. Any thread may call this."""
+        self._watchers.append(callback)
+        if self.lost.is_set():
+            callback()
 
     @asynccontextmanager
     async def while_held(self) -> AsyncIterator[None]:
@@ -181,11 +217,11 @@ class Lease:
 
     async def give_up(self) -> None:
         """Revoke the lease if possible. If the cluster does not answer, the lease ends with its TTL. Never raises."""
-        if self.lost.is_set():  # the cluster may be unreachable, so revoke in the background
-            self._context.background.cleanup(self._revoke(timeout=_LAST_TRY), f"revoke {self.id:x}")
+        if self.inherited:
             return
-        with suppress(CoordinationError):
-            await self.revoke()
+        revoking = self.abandon()
+        if not self.lost.is_set():
+            await asyncio.wait([revoking])
 
     async def _grant(self, timeout: float | None) -> None:
         began = self._context.clock()
@@ -196,11 +232,18 @@ class Lease:
         except OutcomeUnknownError as error:  # if the lease was created, it has no keys yet
             raise error.harmless() from None
         except RefusedError as error:
-            # FAILED_PRECONDITION means that a lease with this id exists. That lease must come from an earlier attempt
-            # of this client, because no other client uses the same random id. Its TTL began after `began`.
-            if error.code is not Code.FAILED_PRECONDITION or not error.doubtful:
+            exists = error.code is Code.FAILED_PRECONDITION
+            if exists and self._shared_id:
+                await self._join()
+            # A lease with our random id must come from an earlier attempt of this call. Its TTL began after `began`.
+            elif not exists or not error.doubtful:
                 raise
         self._extend(began)
+
+    async def _join(self) -> None:
+        """Renew a lease that another process was granted, because its remaining time is unknown."""
+        if not await self.exists():
+            raise LeaseLostError("the shared lease has just ended")
 
     def _extend(self, began: float) -> None:
         """Move the deadline of the lease. The cluster has renewed the lease at the time `began` or later."""
@@ -244,7 +287,8 @@ class Lease:
 
     async def _keep_alive(self) -> int:
         """Renew the lease and return its TTL; 0 means that the lease no longer exists."""
-        calls, left = self._context.calls, self.remaining
+        calls = self._context.calls
+        left = self.remaining if self._deadline else calls.endpoints.timeout
         patience = left / 2 if left > 2 * _ANSWER_MAX else left
         item = await calls.read("/v3/lease/keepalive", LeaseRevokeRequest(self.id), StreamItem, timeout=patience)
         if item.error is not None:
@@ -260,6 +304,8 @@ class Lease:
         await self._revoke()
 
     async def _revoke(self, *, quiet: bool = True, timeout: float | None = None) -> None:
+        if self._shared_id:
+            return
         try:
             request = LeaseRevokeRequest(self.id)
             await self._context.calls.repeat("/v3/lease/revoke", request, LeaseRevokeResponse, timeout=timeout)
@@ -271,6 +317,8 @@ class Lease:
     def retire(self) -> None:
         """Stop renewing the lease and treat it as not held. It ends after its TTL, unless it is revoked."""
         self._ended = True
+        if self._loop is not running_loop():
+            return  # the timer and the task belong to another loop, and end when they next run
         if self._timer is not None:
             self._timer.cancel()
         if self._renewing is not None and self._renewing is not asyncio.current_task():

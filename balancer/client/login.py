@@ -12,6 +12,7 @@ import msgspec
 
 from balancer.client.errors import RefusedError
 from balancer.client.json import decoded, encoded
+from balancer.client.loop_local import LoopLocal
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.refusals import INVALID_TOKEN, LOGIN_FAILED, USER_EMPTY, USERS_NOT_ENABLED
 
@@ -55,7 +56,7 @@ class Login:
         self.user = user
         self._password = password
         self._clock = clock
-        self._busy = asyncio.Lock()
+        self._busy = LoopLocal(asyncio.Lock)
         self._refused: _Refused | None = None
         # True after the first log-in; from then on, an empty `_token` means that the cluster has no users
         self._known = False
@@ -63,7 +64,7 @@ class Login:
 
     async def token(self, ask: Ask, old: str | None = None) -> str:
         """Return a token other than `old`, or "" if the cluster has no users."""
-        async with self._busy:  # calls that need a token at the same time share one log-in
+        async with self._busy.get():  # calls that need a token at the same time share one log-in
             if not self._known or self._token == old:
                 self._token = await self._log_in(ask)
                 self._known = True

@@ -8,8 +8,8 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from balancer.config.model import PoolTls
-from balancer.transport.tls.contexts import client_context
+from balancer.transport.tls.key_pairs import Files, UnusableFileError, content, load_pair
+from balancer.transport.tls.x509 import certificate_blocks
 
 
 class Tls:
@@ -33,7 +33,9 @@ class Tls:
         if (cert is None) != (key is None):
             raise ValueError("a certificate needs its key, and a key its certificate: give both or neither")
         self.server_name = server_name
-        self._settings = PoolTls(ca=ca, cert=cert, key=key)
+        self._ca = ca
+        self._cert = cert
+        self._key = key
         self._paths = [path for path in (ca, cert, key) if path is not None]
         self._read = read
         self._files: dict[str, bytes] = {}
@@ -47,14 +49,39 @@ class Tls:
         try:
             files = {path: self._content(path) for path in self._paths}
             if self._context is None or files != self._files:
-                self._context, self._files = client_context(self._settings, files), files
+                self._context, self._files = self._new_context(files), files
         except ValueError:
             if self._context is None:
                 raise
         return self._context
+
+    def _new_context(self, files: Files) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")  # forward secrecy and authenticated encryption
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        context.set_alpn_protocols(["http/1.1"])
+        if self._ca is None:
+            context.load_default_certs()
+        else:
+            _trust(context, self._ca, files)
+        if self._cert is not None and self._key is not None:
+            load_pair(context, self._cert, self._key, files)
+        return context
 
     def _content(self, path: str) -> bytes:
         try:
             return self._read(path)
         except OSError as error:
             raise ValueError(f"{path}: {error.strerror or error}") from None
+
+
+def _trust(context: ssl.SSLContext, path: str, files: Files) -> None:
+    """Trust the authorities in a file, which need not be roots."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    blocks = certificate_blocks(content(path, files, "CERTIFICATE"))
+    try:
+        context.load_verify_locations(cadata=b"".join(block for block, _ in blocks).decode("ascii"))
+    except (ssl.SSLError, ValueError) as error:
+        reason = getattr(error, "reason", None) or error
+        raise UnusableFileError(path, f"is no usable PEM file of authorities: {reason}") from error

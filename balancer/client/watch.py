@@ -22,8 +22,7 @@ from balancer.client.kv import RANGE
 from balancer.client.watch_stream import ELSEWHERE, BrokenError, WatchStream
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import RangeRequest, WatchCreateRequest, WatchFilter
-from balancer.cluster.store.responses import Event, RangeResponse, ResponseHeader
-from balancer.cluster.store.revision_log import JUMP_LEAST
+from balancer.cluster.store.responses import JUMP_LEAST, Event, RangeResponse, ResponseHeader
 
 IDLE = 10.0
 """Seconds of silence after which the watch checks whether the member still serves."""

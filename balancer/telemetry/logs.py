@@ -184,6 +184,7 @@ def configure(level: str, fmt: Format, stream: TextIO, **constants: str | int) -
         cache_logger_on_first_use=False,
     )
     logging.basicConfig(handlers=[_LibraryHandler()], level=logging.WARNING, force=True)
+    logging.getLogger("balancer.client").setLevel(logging.ERROR)  # the daemon has its own events for lost leases
 
 
 def _report_recovery(lost: int) -> None:

@@ -20,7 +20,7 @@ from balancer.cluster.peers.frames import ADDRESS_MAX
 from balancer.cluster.store import requests, requests_of_users, responses, responses_of_users
 from balancer.cluster.store.command import Caller, RegisterSessionResponse
 from balancer.cluster.store.errors import Code, CoordinationError
-from balancer.cluster.store.transactions import is_read_only
+from balancer.cluster.store.requests import is_read_only
 
 # The lock and election services keep these codes, because clients use them to decide whether to try again. All other
 # codes become UNKNOWN, as in etcd. In etcd, these two services call the other services as clients, and pass on only the

@@ -39,9 +39,10 @@ from balancer.cluster.store.refusals import (
     TOO_MANY_REQUESTS,
     USER_EMPTY,
 )
+from balancer.cluster.store.requests import is_read_only
 from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.state_machine import StateMachine
-from balancer.cluster.store.transactions import is_read_only, is_serializable
+from balancer.cluster.store.transactions import is_serializable
 from balancer.cluster.store.tree.tree import BUILT_IN
 from balancer.cluster.store.users import MEMBER_USER, OWN_USER
 from balancer.cluster.store.watch_index import prefix_end

@@ -33,3 +33,11 @@ class CoordinationError(BalancerError):
         super().__init__(message)
         self.code = code
         self.message = message
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """By default, pickle would call the class with `args`, but each subclass has its own parameters."""
+        return _without_init, (type(self), self.args), vars(self)
+
+
+def _without_init(kind: type[CoordinationError], args: tuple[object, ...]) -> CoordinationError:
+    return kind.__new__(kind, *args)

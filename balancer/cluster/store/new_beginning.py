@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from balancer.cluster.store.key_space import EVERYTHING_ON, KeySpace
 from balancer.cluster.store.leases import Leases
-from balancer.cluster.store.responses import KeyValue
-from balancer.cluster.store.revision_log import JUMP_LEAST, RevisionLog
+from balancer.cluster.store.responses import JUMP_LEAST, KeyValue
+from balancer.cluster.store.revision_log import RevisionLog
 from balancer.cluster.store.sessions import CLIENTS_FROM, Sessions
 from balancer.cluster.store.state_machine import StateMachine
 

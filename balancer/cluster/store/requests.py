@@ -105,6 +105,14 @@ EMPTY_WRITE = TxnRequest(success=(RequestOp(request_txn=TxnRequest()),))
 """A transaction that goes through the log, also in etcd, but needs no permission and leaves the revision as it is."""
 
 
+def is_read_only(request: TxnRequest) -> bool:
+    """Whether a transaction only reads ranges, and so needs no entry in the log.
+
+    As in etcd, the result is False if the transaction contains a nested transaction.
+    """
+    return all(operation.request_range is not None for operation in (*request.success, *request.failure))
+
+
 class CompactionRequest(msgspec.Struct, frozen=True, tag="compact", omit_defaults=True):
     revision: int = 0
     physical: bool = False

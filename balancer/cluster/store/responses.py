@@ -6,6 +6,12 @@ import msgspec
 
 from balancer.cluster.store.requests import LeaderKey
 
+JUMP_LEAST = 1_000_000_000
+"""If a cluster is restored from a backup, its revisions jump ahead by at least this number (new_beginning.py).
+
+etcd's documentation recommends the same number for restores of etcd.
+"""
+
 
 class ResponseHeader(msgspec.Struct, frozen=True, omit_defaults=True):
     """The state machine sets only `revision`, which is the store's revision. The service adds the other fields."""

@@ -11,11 +11,6 @@ Changes = tuple[KeyValue, ...] | LargeChanges
 FIRST = 2
 """The first revision that changes something. An empty store is at revision 1."""
 
-JUMP_LEAST = 1_000_000_000
-"""If a cluster is restored from a backup, its revisions jump ahead by at least this number (new_beginning.py).
-
-etcd's documentation recommends the same number for restores of etcd.
-"""
 
 _TRIM = 1024
 

@@ -367,7 +367,7 @@ class StateMachine:
         return ranges.answer(self.space, request)
 
     def read_txn(self, request: TxnRequest) -> TxnResponse:
-        """Execute a read-only transaction (`transactions.is_read_only`) without the log."""
+        """Execute a read-only transaction (`requests.is_read_only`) without the log."""
         checks.check_txn(request)
         chosen = transactions.decide(self.space, self.leases, request)
         return self._executed(chosen)

@@ -148,14 +148,6 @@ def delete_range(space: KeySpace, request: DeleteRangeRequest) -> DeleteRangeRes
     return DeleteRangeResponse(header, deleted, gone if request.prev_kv else ())  # type: ignore[arg-type]
 
 
-def is_read_only(request: TxnRequest) -> bool:
-    """Whether a transaction only reads ranges, and so needs no entry in the log.
-
-    As in etcd, the result is False if the transaction contains a nested transaction.
-    """
-    return all(operation.request_range is not None for operation in (*request.success, *request.failure))
-
-
 def is_serializable(request: TxnRequest) -> bool:
     """Whether any member may answer a read-only transaction from its own state.
 

@@ -29,8 +29,7 @@ from balancer.cluster.storage.backup_file import Backup, BackupDamagedError
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.store.refusals import UNKNOWN_SESSION
 from balancer.cluster.store.requests import RangeRequest
-from balancer.cluster.store.responses import KeyValue
-from balancer.cluster.store.revision_log import JUMP_LEAST
+from balancer.cluster.store.responses import JUMP_LEAST, KeyValue
 from tests.support.cluster.coordination_own import Own
 from tests.support.cluster.engines import chosen_engine, with_engine
 from tests.support.daemons.daemon import Daemon, wait_until

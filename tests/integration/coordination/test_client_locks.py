@@ -42,7 +42,7 @@ def run(url: str) -> Callable[[Scenario], None]:
 
 async def settled(client: Coordination) -> None:
     """Wait until the client has finished all cleanups in the background."""
-    while client._background._cleanups:
+    while client._background._tasks.get().cleanups:
         await asyncio.sleep(0.005)
 
 
@@ -127,7 +127,7 @@ def test_the_fencing_token_and_the_guard_use_the_create_revision_of_the_lock_key
 
 @pytest.mark.parametrize("seed", range(2))
 def test_a_cancelled_acquisition_leaves_nothing_behind(run: Callable[[Scenario], None], seed: int) -> None:
-    """The cancellation comes at a random moment, while the lock is free or another client holds it."""
+    """The cancellation comes at a random moment, while the lock is free or the same task or thread already holds it."""
     rng = random.Random(seed)
 
     async def scenario(client: Coordination) -> None:

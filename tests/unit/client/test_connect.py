@@ -26,12 +26,10 @@ def resolve(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     """Return `to(*ports)`: after this call, every name has the address 127.0.0.1 with these ports, in this order."""
 
     def to(*ports: int) -> None:
-        found = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port)) for port in ports]
+        async def addresses(*_: Any) -> dict[Any, int]:
+            return {("127.0.0.1", port): socket.AF_INET for port in ports}
 
-        async def getaddrinfo(*_: Any, **__: Any) -> list[Any]:
-            return found
-
-        monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", getaddrinfo)
+        monkeypatch.setattr("balancer.client.connect.resolve", addresses)
 
     return to
 

@@ -76,7 +76,7 @@ def test_a_connection_that_the_server_ended_is_not_used_again() -> None:
         await server.exchange("/a", b"{}", timeout=5)
         await gateway.__aexit__(None, None, None)
         async with asyncio.timeout(5):
-            while server._idle[0].usable:
+            while server._pool.get().idle[0].usable:
                 await asyncio.sleep(0)
         with pytest.raises(ExchangeError, match="refused") as caught:
             await server.exchange("/a", b"{}", timeout=5)
@@ -300,7 +300,7 @@ def test_an_unread_stream_makes_the_server_wait(monkeypatch: pytest.MonkeyPatch)
         listening = await asyncio.start_server(connected, "127.0.0.1", 0)
         server = Server(f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}")
         async with server.stream("/", b"{}", timeout=5) as (_, lines):
-            connection = next(iter(server._in_use))
+            connection = next(iter(server._pool.get().in_use))
             async with asyncio.timeout(5):
                 while not connection._paused:
                     await asyncio.sleep(0)

@@ -13,8 +13,9 @@ from balancer.cluster.store.requests import (
     RangeRequest,
     RequestOp,
     TxnRequest,
+    is_read_only,
 )
-from balancer.cluster.store.transactions import is_read_only, is_serializable
+from balancer.cluster.store.transactions import is_serializable
 from tests.unit.cluster.store.machine import Machine, copy_of, op_delete, op_put, op_range, op_txn, refusal
 
 DUPLICATE = (Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")

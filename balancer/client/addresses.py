@@ -1,0 +1,22 @@
+"""The forms in which a user gives the addresses of a cluster."""
+
+import os
+import re
+from collections.abc import Sequence
+from typing import Final
+
+ENDPOINTS: Final = "BALANCER_ENDPOINTS"
+DEFAULT: Final = "127.0.0.1:2379"
+
+_HOST_AND_PORT: Final = re.compile(r"(?!unix:)[^/]+:\d+/?")
+
+
+def urls_of(endpoints: Sequence[str] | str | None, *, tls: bool) -> list[str]:
+    """Return one URL for each address. None means the addresses in the environment. `tls` decides a missing scheme."""
+    if endpoints is None:
+        endpoints = os.environ.get(ENDPOINTS) or DEFAULT
+    if isinstance(endpoints, str):
+        endpoints = endpoints.split(",")
+    scheme = "https" if tls else "http"
+    addresses = [address.strip() for address in endpoints if address.strip()]
+    return [f"{scheme}://{address}" if _HOST_AND_PORT.fullmatch(address) else address for address in addresses]

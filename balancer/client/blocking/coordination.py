@@ -1,0 +1,158 @@
+"""The blocking client. The asyncio client documents its parameters, results and errors."""
+
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from balancer.client.blocking.election import Election
+from balancer.client.blocking.lease import Lease, Registration
+from balancer.client.blocking.lock import Grant, Lock
+from balancer.client.blocking.portal import Portal
+from balancer.client.blocking.stream import Stream, Watch
+from balancer.client.coordination import TIMEOUT
+from balancer.client.coordination import Coordination as AsyncCoordination
+from balancer.client.kv import Text
+from balancer.client.tls import Tls
+from balancer.client.watch import IDLE
+from balancer.cluster.store.requests import WatchFilter
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _blocking(
+    method: Callable[Concatenate[AsyncCoordination, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate["Coordination", P], T]:
+    @wraps(method)
+    def call(self: "Coordination", /, *args: Any, **options: Any) -> T:
+        args = tuple(map(_evaluated, args))
+        options = {name: _evaluated(value) for name, value in options.items()}
+        return self._portal.call(partial(method, self._client, *args, **options))
+
+    return call
+
+
+def _evaluated(argument: object) -> object:
+    """Run a generator in its caller's thread. In the loop's thread, it could delay renewals."""
+    return tuple(argument) if isinstance(argument, Iterator) else argument
+
+
+class Coordination:
+    """A client of one cluster. Threads and greenlets may share it, and it works after a fork."""
+
+    def __init__(
+        self,
+        endpoints: Sequence[str] | str | None = None,
+        *,
+        timeout: float = TIMEOUT,
+        exactly_once: bool = True,
+        user: str = "",
+        password: str | Callable[[], str] = "",
+        tls: Tls | None = None,
+    ) -> None:
+        self._client = AsyncCoordination(
+            endpoints, timeout=timeout, exactly_once=exactly_once, user=user, password=password, tls=tls
+        )
+        self._portal = Portal(self._client)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self, grace: float | None = None) -> None:
+        """Release all that this process holds through the client. Holders see a loss, and waiters get ClosedError."""
+        self._portal.close(grace)
+
+    def lease(self, ttl: float, *, margin: float | None = None) -> Lease:
+        return Lease(self._portal, self._client.lease(ttl, margin=margin))
+
+    def lock(
+        self,
+        name: Text,
+        *,
+        ttl: float = 10.0,
+        timeout: float | None = None,
+        margin: float | None = None,
+        delay: float = 0.0,
+    ) -> Lock:
+        create = partial(self._client.lock, name, ttl=ttl, timeout=timeout, margin=margin, delay=delay)
+        return Lock(self._portal, create, Grant)
+
+    def election(self, name: Text) -> Election:
+        return Election(self._portal, self._client.election(name))
+
+    def register(self, key: Text, value: Text | Mapping[str, object], *, ttl: float = 10.0) -> Registration:
+        return Registration(self._portal, self._client.register(key, value, ttl=ttl))
+
+    def watch(
+        self,
+        key: Text,
+        *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        prev_kv: bool = False,
+        filters: Iterable[WatchFilter] = (),
+        idle: float = IDLE,
+        resume: bool = True,
+    ) -> Watch:
+        watch = self._client.watch(
+            key,
+            prefix=prefix,
+            start_revision=start_revision,
+            prev_kv=prev_kv,
+            filters=filters,
+            idle=idle,
+            resume=resume,
+        )
+        return Watch(self._portal, watch)
+
+    def backup(self) -> Iterator[bytes]:
+        with Stream(self._portal, aclosing(self._client.backup())) as pieces:
+            yield from pieces
+
+    flush = _blocking(AsyncCoordination.flush)
+
+    get = _blocking(AsyncCoordination.get)
+    get_prefix = _blocking(AsyncCoordination.get_prefix)
+    range = _blocking(AsyncCoordination.range)
+    put = _blocking(AsyncCoordination.put)
+    delete = _blocking(AsyncCoordination.delete)
+    delete_prefix = _blocking(AsyncCoordination.delete_prefix)
+    txn = _blocking(AsyncCoordination.txn)
+    compact = _blocking(AsyncCoordination.compact)
+
+    members = _blocking(AsyncCoordination.members)
+    sync = _blocking(AsyncCoordination.sync)
+    status = _blocking(AsyncCoordination.status)
+    status_at = _blocking(AsyncCoordination.status_at)
+    peer_states = _blocking(AsyncCoordination.peer_states)
+    store_usage = _blocking(AsyncCoordination.store_usage)
+    store_usage_at = _blocking(AsyncCoordination.store_usage_at)
+    zookeeper_sessions = _blocking(AsyncCoordination.zookeeper_sessions)
+    try_write = _blocking(AsyncCoordination.try_write)
+    outdated = _blocking(AsyncCoordination.outdated)
+    programs = _blocking(AsyncCoordination.programs)
+    add_member = _blocking(AsyncCoordination.add_member)
+    remove_member = _blocking(AsyncCoordination.remove_member)
+    promote_member = _blocking(AsyncCoordination.promote_member)
+    transfer_leadership = _blocking(AsyncCoordination.transfer_leadership)
+
+    users = _blocking(AsyncCoordination.users)
+    roles_of = _blocking(AsyncCoordination.roles_of)
+    add_user = _blocking(AsyncCoordination.add_user)
+    delete_user = _blocking(AsyncCoordination.delete_user)
+    set_password = _blocking(AsyncCoordination.set_password)
+    grant_role = _blocking(AsyncCoordination.grant_role)
+    revoke_role = _blocking(AsyncCoordination.revoke_role)
+    roles = _blocking(AsyncCoordination.roles)
+    permissions_of = _blocking(AsyncCoordination.permissions_of)
+    add_role = _blocking(AsyncCoordination.add_role)
+    delete_role = _blocking(AsyncCoordination.delete_role)
+    grant_permission = _blocking(AsyncCoordination.grant_permission)
+    revoke_permission = _blocking(AsyncCoordination.revoke_permission)
+    auth_status = _blocking(AsyncCoordination.auth_status)
+    enable_auth = _blocking(AsyncCoordination.enable_auth)
+    disable_auth = _blocking(AsyncCoordination.disable_auth)

@@ -1,0 +1,90 @@
+"""The thread that runs the event loop of all blocking clients. Each process starts its own, at its first call.
+
+Invariant: callers take no lock. So a fork or a signal handler in the middle of a call causes no deadlock.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
+
+from balancer.client.errors import ClosedError
+from balancer.client.loop_local import Process, running_loop, this_process
+from balancer.client.threads import ThreadEvent, start_thread
+
+T = TypeVar("T")
+Work = Callable[[], Coroutine[Any, Any, T]]
+
+_loops: dict[Process, asyncio.AbstractEventLoop] = {}
+_tasks: set[asyncio.Task[Any]] = set()  # a loop refers to its tasks only weakly
+
+
+class Call(Generic[T]):
+    """A coroutine function that runs in the thread. Raises OSError if the thread cannot start."""
+
+    def __init__(self, work: Work[T]) -> None:
+        self._work = work
+        self._process = this_process()
+        self._loop = _loops.get(self._process) or _start_loop()
+        self._done = ThreadEvent()
+        self._task: asyncio.Task[T] | None = None
+
+    def start(self) -> None:
+        self._loop.call_soon_threadsafe(self._create_task)
+
+    def run(self) -> T:
+        """Start the work and wait for its result. If the wait is interrupted, the work goes on."""
+        self.start()
+        if running_loop() is self._loop:
+            raise RuntimeError("a password function or log handler cannot wait for the client that calls it")
+        self._done.wait()
+        if self._process != this_process() or self._task is None or not self._task.done():
+            raise RuntimeError("the call has no result, because the process has forked or is ending")
+        if self._task.cancelled():
+            raise ClosedError
+        return self._task.result()
+
+    async def cancel(self) -> None:
+        """Cancel the work, and wait for its end. Only the thread calls this."""
+        if self._task is not None and self._process == this_process():
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def _create_task(self) -> None:
+        self._task = self._loop.create_task(self._work())
+        _tasks.add(self._task)
+        self._task.add_done_callback(_tasks.discard)
+        self._task.add_done_callback(lambda _: self._done.set())
+
+
+def is_running() -> bool:
+    """Whether this process has the thread. Without it, no blocking client has anything to clean up."""
+    return not sys.is_finalizing() and this_process() in _loops
+
+
+def _start_loop() -> asyncio.AbstractEventLoop:
+    process = this_process()
+    started = ThreadEvent()
+    failure = OSError("the process has forked or is ending")
+
+    def serve() -> None:
+        nonlocal failure
+        try:
+            loop = asyncio.SelectorEventLoop()  # made here, because gevent binds sockets to their thread
+            winner = _loops.setdefault(process, loop)  # several callers may start a thread at once
+        except OSError as error:
+            failure = error
+            return
+        finally:
+            started.set()
+        while winner is loop:
+            with suppress(SystemExit, KeyboardInterrupt):  # from a password function; its caller gets it too
+                loop.run_forever()
+        loop.close()
+
+    start_thread(serve)
+    started.wait()
+    if this_process() not in _loops:
+        raise failure
+    return _loops[this_process()]

@@ -1,0 +1,109 @@
+"""State that belongs to one event loop of one process, as a thread-local belongs to one thread.
+
+Connections, sessions and tasks are such state. So one client works in several event loops, and after a fork.
+
+Invariant: a forked child never uses or closes a value of its parent.
+"""
+
+import asyncio
+import os
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Generic, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
+
+T = TypeVar("T")
+
+
+class Process(NamedTuple):
+    """A process. Ids are reused, and a server in C may fork without Python's hooks, so neither field is enough."""
+
+    pid: int
+    forks: int
+
+
+class LoopLocal(Generic[T]):
+    """One value for each event loop. `create` makes it at its first use, and `close` gets it when the loop ends."""
+
+    def __init__(self, create: Callable[[], T], close: Callable[[T], Awaitable[None]] | None = None) -> None:
+        self._create = create
+        self.close = close
+
+    def get(self) -> T:
+        values = _scope_of(asyncio.get_running_loop()).values
+        value: T | None = values.get(self)
+        if value is None:
+            value = values[self] = self._create()
+        return value
+
+    def peek(self) -> T | None:
+        """Return the value if a loop runs and has one."""
+        scope: _Scope | None = getattr(running_loop(), __name__, None)
+        if scope is None or scope.process != this_process():
+            return None
+        return scope.values.get(self)
+
+
+class _Scope:
+    """All values of one event loop."""
+
+    def __init__(self) -> None:
+        self.process = this_process()
+        self.values: WeakKeyDictionary[LoopLocal[Any], Any] = WeakKeyDictionary()
+        # asyncio has no hook for the end of a loop, but `asyncio.run` closes the generators that have started.
+        self._lifetime = self._close_at_end()
+        if sys.get_asyncgen_hooks().firstiter is not None:
+            with suppress(StopIteration):
+                self._lifetime.asend(None).send(None)
+
+    async def _close_at_end(self) -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            while self.values and self.process == this_process():  # closing one value may create another
+                local, value = next(self.values.items())
+                if local.close is not None:
+                    await local.close(value)
+                del self.values[local]
+
+
+_forks = 0
+_scopes: WeakSet[_Scope] = WeakSet()
+_inherited: list[_Scope] = []  # kept, because a garbage collection would run the `finally` blocks of the parent's tasks
+
+
+def this_process() -> Process:
+    return Process(os.getpid(), _forks)
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def after_fork(hook: Callable[[], None]) -> None:
+    """Call `hook` in each forked child."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=hook)
+
+
+def _scope_of(loop: asyncio.AbstractEventLoop) -> _Scope:
+    # The loop owns its scope. Values refer to their loop, so even a weak table would keep each loop alive.
+    scope: _Scope | None = getattr(loop, __name__, None)
+    if scope is None or scope.process != this_process():
+        scope = _Scope()
+        setattr(loop, __name__, scope)
+        _scopes.add(scope)
+    return scope
+
+
+def _begin_child() -> None:
+    global _forks
+    _forks += 1
+    _inherited[:] = _scopes
+
+
+after_fork(_begin_child)

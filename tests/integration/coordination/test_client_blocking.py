@@ -1,0 +1,185 @@
+"""The blocking client: its calls, threads, interruptions and losses."""
+
+import gc
+import inspect
+import os
+import signal
+import socket
+import weakref
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from queue import Queue
+
+import pytest
+
+from balancer.client import ClosedError, Coordination, EventType, LockLostError, NotAcquiredError, blocking, put
+from tests.support.daemons.daemon import wait_until
+from tests.support.daemons.queries import PATIENCE
+
+
+@pytest.fixture
+def threads() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor(8) as executor:
+        yield executor
+
+
+@pytest.fixture
+def client(url: str, threads: ThreadPoolExecutor) -> Iterator[blocking.Coordination]:
+    """It closes before `threads`, which ends their waits."""
+    with blocking.Coordination(url, timeout=PATIENCE) as client:
+        client.delete_prefix("")
+        yield client
+
+
+def wait_for_queue(client: blocking.Coordination, length: int) -> None:
+    assert wait_until(lambda: client.get_prefix("l/").count == length, PATIENCE)
+
+
+def test_both_clients_have_the_same_calls() -> None:
+    def calls(kind: type) -> dict[str, dict[str, object]]:
+        public = {name: inspect.signature(call) for name, call in inspect.getmembers(kind) if not name.startswith("_")}
+        return {name: {each.name: each.default for each in call.parameters.values()} for name, call in public.items()}
+
+    assert calls(blocking.Coordination) == calls(Coordination)
+    assert calls(blocking.Election) == calls(type(Coordination().election("e")))
+
+
+def test_a_watch_sees_a_key_end_with_its_lease(client: blocking.Coordination) -> None:
+    with client.watch("k") as watch:
+        with pytest.raises(TimeoutError):
+            watch.next(timeout=0.01)
+        with client.lease(60) as lease:
+            client.put("k", "v", lease=lease)
+        assert [next(watch).type, next(watch).type] == [EventType.PUT, EventType.DELETE]
+    with pytest.raises(RuntimeError, match="only inside its `with` block"):
+        next(watch)
+
+
+def test_a_lock_is_renewed_while_its_holder_blocks(client: blocking.Coordination) -> None:
+    with client.lock("l", ttl=5) as grant:
+        first_deadline = grant.lease._lease._deadline
+        assert wait_until(lambda: grant.lease._lease._deadline > first_deadline, PATIENCE)
+        assert client.txn([grant.guard], then=[put("k", "v")]).succeeded
+    assert not grant.held
+
+
+def test_threads_that_share_a_lock_take_turns(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
+    lock = client.lock("l")
+
+    @lock
+    def add(number: int) -> int:
+        lock.grant.write(put("sum", str(int(client.get("sum").value) + number)))
+        return lock.grant.token
+
+    client.put("sum", "0")
+    assert len(set(threads.map(add, range(16)))) == 16
+    assert client.get("sum").value == b"120"
+    assert lock.holder() is None
+
+
+def test_another_thread_learns_the_holder_and_cannot_release(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    lock = client.lock("l")
+    grant = lock.acquire()
+    with pytest.raises(NotAcquiredError, match=f"in process {os.getpid()} on ") as refused:
+        threads.submit(lock.acquire, timeout=0).result()
+    holder = lock.holder()
+    assert (holder.host, holder.pid, holder.token) == (socket.gethostname(), os.getpid(), grant.token)
+    assert refused.value.holder == holder
+    with pytest.raises(RuntimeError, match="this thread has not acquired l"):
+        threads.submit(lock.release).result()
+    lock.release()
+
+
+def test_a_block_may_end_in_another_thread(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
+    def dependency() -> Iterator[None]:
+        with client.lock("l"):
+            yield
+
+    steps = dependency()
+    threads.submit(next, steps).result()
+    assert list(steps) == []
+    assert client.lock("l").holder() is None
+
+
+def test_a_nested_lock_says_that_it_waits_for_itself(
+    client: blocking.Coordination, caplog: pytest.LogCaptureFixture
+) -> None:
+    with client.lock("l"), pytest.raises(NotAcquiredError, match="not re-entrant"):
+        client.lock("l", timeout=0.05).acquire()
+    assert "the lock l waits for itself" in caplog.text
+
+
+def test_a_decorator_refuses_functions_that_would_run_without_the_lock() -> None:
+    async def coroutine() -> None: ...
+
+    def generator() -> Iterator[None]:
+        yield
+
+    for function in (coroutine, generator):
+        with pytest.raises(TypeError):
+            blocking.Coordination().lock("l")(function)
+
+
+def test_a_loss_is_told_logged_and_raised(client: blocking.Coordination, caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(LockLostError), client.lock("l") as grant:
+        client.delete(grant.key)
+        assert grant.lost.wait(PATIENCE)
+        assert not grant.held
+    assert "the lock l was lost: its key was deleted" in caplog.messages
+
+
+def test_an_interrupted_waiter_leaves_the_queue(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
+    def interrupt() -> None:
+        wait_for_queue(client, 2)
+        os.kill(os.getpid(), signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    try:
+        with client.lock("l"):
+            with pytest.raises(KeyboardInterrupt):
+                threads.submit(interrupt)
+                client.lock("l", ttl=600).acquire()
+            wait_for_queue(client, 1)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+def test_closing_ends_holders_and_waiters(url: str, client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
+    with blocking.Coordination(url) as other:
+        lock = other.lock("l", ttl=600)
+        grant = lock.acquire()
+        waiter = threads.submit(lock.acquire)
+        wait_for_queue(client, 2)
+    assert isinstance(waiter.exception(PATIENCE), ClosedError)
+    assert grant.lost.is_set()
+    with pytest.raises(LockLostError, match="its client was closed"):
+        lock.release()
+    wait_for_queue(client, 0)
+
+
+def test_a_forgotten_client_is_closed_unless_it_holds_something(url: str) -> None:
+    idle, holding = blocking.Coordination(url), blocking.Coordination(url)
+    idle.get("k")
+    holding.lock("l").acquire()
+    background, portal = idle._client._background, weakref.ref(holding._portal)
+    del idle, holding
+    gc.collect()
+    assert wait_until(lambda: background.closed, PATIENCE)
+    portal().close(None)
+
+
+def test_a_deposed_leader_is_told_and_leads_again(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
+    terms: Queue[blocking.Leadership] = Queue()
+
+    def lead(leadership: blocking.Leadership) -> None:
+        terms.put(leadership)
+        leadership.lost.wait()
+
+    running = threads.submit(client.election("l").run, lead)
+    first = terms.get(timeout=PATIENCE)
+    client.delete(first.key)
+    assert terms.get(timeout=PATIENCE).token > first.token
+    client.close()
+    assert isinstance(running.exception(PATIENCE), ClosedError)
