@@ -127,7 +127,7 @@ def test_the_fencing_token_and_the_guard_use_the_create_revision_of_the_lock_key
 
 @pytest.mark.parametrize("seed", range(2))
 def test_a_cancelled_acquisition_leaves_nothing_behind(run: Callable[[Scenario], None], seed: int) -> None:
-    """The cancellation comes at a random moment, while the lock is free or the same task or thread already holds it."""
+    """The cancellation comes at a random moment, while the lock is free or another client holds it."""
     rng = random.Random(seed)
 
     async def scenario(client: Coordination) -> None:
@@ -168,7 +168,7 @@ def test_a_client_that_does_not_wait_gets_only_a_free_lock(run: Callable[[Scenar
             async with client.lock("l", ttl=5, timeout=0) as grant:
                 assert grant.token > revision
                 revision = grant.token
-                with pytest.raises(NotAcquiredError, match="l is not free: another client holds it"):
+                with pytest.raises(NotAcquiredError, match="l is not free: the same task or thread already holds it"):
                     async with client.lock("l", ttl=5, timeout=0):
                         raise AssertionError
                 with pytest.raises(NotAcquiredError):

@@ -574,9 +574,10 @@ def test_the_documented_loop_registers_again_after_its_lease_was_lost(etcd: Etcd
             registering.kill()
 
 
-def test_the_documented_python_example_works(etcd: Etcd, project: Path) -> None:
+@pytest.mark.parametrize("number", [1, 2], ids=["blocking", "asyncio"])
+def test_the_documented_python_example_works(etcd: Etcd, project: Path, number: int) -> None:
     text = (project / "docs/reference/client.md").read_text(encoding="utf-8")
-    example = text.partition("```python\n")[2].partition("```")[0]
+    example = text.split("```python\n")[number].partition("```")[0]
     assert '["http://10.0.0.1:2379", "http://10.0.0.2:2379"]' in example
     code = example.replace('["http://10.0.0.1:2379", "http://10.0.0.2:2379"]', repr(etcd.urls))
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=PATIENCE, check=True)

@@ -288,7 +288,7 @@ def test_the_documented_examples_of_registrations_work(three: Three, language: s
     with named("a") as origin:
         (text,) = blocks(language)
         places = {"http://127.0.0.1:2379": first, "http://10.0.0.1:2379": first, "http://10.0.0.2:2379": second}
-        quick = {'"TTL": 10': '"TTL": 2', "sleep 3": "sleep 0.5", "lease(10)": "lease(2)"}
+        quick = {'"TTL": 10': '"TTL": 2', "sleep 3": "sleep 0.5", "ttl=10": "ttl=2"}
         for written, meant in {**places, **quick, "10.0.0.5:8080": f"127.0.0.1:{origin.port}"}.items():
             text = text.replace(written, meant)
         bin_folder = Path(sys.executable).parent

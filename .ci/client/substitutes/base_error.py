@@ -1,0 +1,5 @@
+"""The base class of our exceptions, without the daemon's table of outcomes."""
+
+
+class BalancerError(Exception):
+    pass
