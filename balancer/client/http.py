@@ -18,7 +18,7 @@ from weakref import WeakSet
 import httptools
 
 from balancer.client.connect import Connector, OpenSocket, reason
-from balancer.client.loop_local import LoopLocal, after_fork, this_process
+from balancer.client.loop_local import LoopLocal, at_fork, this_process
 from balancer.client.tls import Tls
 from balancer.transport.api.http_client import BODY_MAX, HEAD_MAX, HttpClientError, Response, host_field, request_head
 
@@ -220,7 +220,7 @@ def _disown_connections() -> None:
         connection.disown()
 
 
-after_fork(_disown_connections)
+at_fork(after_in_child=_disown_connections)
 
 
 class _Pool:

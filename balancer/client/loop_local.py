@@ -84,10 +84,10 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def after_fork(hook: Callable[[], None]) -> None:
-    """Call `hook` in each forked child."""
+def at_fork(**hooks: Callable[[], None]) -> None:
+    """Call `os.register_at_fork` on systems that can fork."""
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=hook)
+        os.register_at_fork(**hooks)
 
 
 def _scope_of(loop: asyncio.AbstractEventLoop) -> _Scope:
@@ -106,4 +106,4 @@ def _begin_child() -> None:
     _inherited[:] = _scopes
 
 
-after_fork(_begin_child)
+at_fork(after_in_child=_begin_child)

@@ -6,9 +6,11 @@ import multiprocessing
 import os
 import socket
 import sys
+import threading
+import time
 from contextlib import suppress
 
-from balancer.client import Coordination, Grant, blocking
+from balancer.client import Coordination, Grant, blocking, resolver
 
 URL = sys.argv[1]
 client = blocking.Coordination(URL)
@@ -62,6 +64,26 @@ async def fork_in_a_loop() -> None:
         assert (await async_client.txn([grant.guard])).succeeded
 
 
+def fork_during_a_lookup() -> None:
+    looking_up = threading.Event()
+
+    def getaddrinfo(*_: object, **__: object) -> list[object]:
+        looking_up.set()
+        while not resolver._fork_gate._lock.locked():
+            time.sleep(0.001)
+        looking_up.clear()
+        return []
+
+    socket.getaddrinfo = getaddrinfo
+    resolver._SETUP_SECONDS = 100.0
+    threading.Thread(target=lambda: asyncio.run(resolver.resolve("localhost", 1)), daemon=True).start()
+    looking_up.wait()
+    if os.fork() == 0:
+        os._exit(looking_up.is_set())
+    assert os.wait()[1] == 0
+
+
 if __name__ == "__main__":
     fork_in_blocking_code()
     asyncio.run(fork_in_a_loop())
+    fork_during_a_lookup()
