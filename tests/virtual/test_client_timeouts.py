@@ -100,6 +100,24 @@ def test_a_client_can_stop_its_upload_when_the_response_begins(virtual: VirtualD
     assert (answer.body, answer.field("connection")) == (b"aa", "close")
 
 
+@pytest.mark.parametrize(
+    ("framing", "per_second", "seconds"),
+    [("Content-Length: 800000", 8000, 130), ("Content-Length: 800000", 1, 30), ("Transfer-Encoding: chunked", 8000, 30)],
+)
+def test_only_a_steady_upload_of_known_length_outlasts_its_answer_for_long(
+    virtual: VirtualDaemon, backend: Backend, framing: str, per_second: int, seconds: int
+) -> None:
+    backend.reply = HOLD
+    client = virtual.connect().send(request("/", framing, method="POST") + b"1\r\na\r\n")
+    backend.take().answer(Reply(403))
+    assert client.response().status == 403
+    began = virtual.now
+    while virtual.metric("balancer_downstream_connections", listener="web") and virtual.now < began + 200:
+        client.send(bytes(per_second))
+        virtual.advance(1)
+    assert virtual.now - began == pytest.approx(seconds, abs=2)
+
+
 def test_a_client_that_stops_reading_is_disconnected(virtual: VirtualDaemon, backend: Backend) -> None:
     backend.reply = Reply(body=BIG)
     client = virtual.connect().send(request())

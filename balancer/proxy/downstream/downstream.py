@@ -64,9 +64,10 @@ END_POLL: Final = 1.0  # seconds between two checks whether the client has close
 REQUESTS_PER_TURN: Final = 32
 EMPTY_LINES: Final = 4  # allowed before a request line (RFC 9112 section 2.2)
 # After our last answer, we read and drop what the client still sends, because a reset could destroy the answer. We
-# limit how long we do this, but not how many bytes we drop, because dropped bytes need no memory. nginx does the same.
+# limit how long we do this, but not how many bytes we drop, because dropped bytes need no memory.
 LINGER_SECONDS: Final = 5.0  # seconds without a byte from the client
-LINGER_UPLOAD: Final = 30.0  # seconds in total
+LINGER_UPLOAD: Final = 30.0  # seconds in total, unless an upload extends them
+LINGER_RATE: Final = 4096  # bytes of an upload that earn one more second; a poor mobile link sends more per second
 FIRST_FLIGHT: Final = 14_600  # bytes that TCP sends without waiting for the client (RFC 6928)
 LAST_CHANCE: Final = 2.0  # seconds to wait for one more request, if the last response had no `Connection: close`
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -88,6 +89,7 @@ class Downstream(ClientConnection):
         "_body",
         "_chunked",
         "_empty_lines",
+        "_linger_bytes",
         "_linger_until",
         "_partial",
         "closes",
@@ -113,6 +115,7 @@ class Downstream(ClientConnection):
         self._ahead = b""
         self._partial: PartialRequest | None = None
         self.head_from = self._linger_until = 0.0
+        self._linger_bytes = 0  # how many more bytes can extend `_linger_until`
 
     # Called by asyncio.
 
@@ -146,11 +149,18 @@ class Downstream(ClientConnection):
             self.bytes_in += len(data)
             self.exchange.tunnel.from_client(data)
         else:
-            now = monotonic()
-            if now >= self._linger_until:
-                self._abort()
-            elif self._stalled_size < 0:
-                self._watch_until(min(now + LINGER_SECONDS, self._linger_until))
+            self._discard(len(data))
+
+    def _discard(self, size: int) -> None:
+        """A steady upload may reach its Content-Length. After a reset, browsers would send the request again."""
+        now = monotonic()
+        if self._linger_bytes > 0 and not self.server.closing:
+            self._linger_bytes -= size
+            self._linger_until = min(self._linger_until + size / LINGER_RATE, now + LINGER_UPLOAD)
+        if now >= self._linger_until:
+            self._abort()
+        elif self._stalled_size < 0:
+            self._watch_until(min(now + LINGER_SECONDS, self._linger_until))
 
     def splice_input(self) -> bool:
         exchange, body = self.exchange, self._body
@@ -560,6 +570,8 @@ class Downstream(ClientConnection):
         if self.trusted:
             self.server.clients.leave(self)
         exchange, spare = self.exchange, self.server.spare_exchanges
+        if unread and exchange is not None:
+            self._linger_bytes = exchange.head.length
         complete = not unread and self._stalled_size < 0 and len(spare) < SPARE_EXCHANGES
         complete = complete and not self.listener.outdated  # otherwise the old generation would stay in memory
         if complete and exchange is not None and not exchange.in_parts and len(exchange.head.raw) <= KEPT_HEAD:

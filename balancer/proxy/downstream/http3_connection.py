@@ -50,7 +50,7 @@ MOST_FULL: Final = 10.0  # further seconds that a GOAWAY waits for a client at `
 
 
 class Http3Connection(Http2Connection):
-    __slots__ = ("_pause_due", "_quic", "_send_soon", "_unacknowledged")
+    __slots__ = ("_discarded", "_pause_due", "_quic", "_send_soon", "_unacknowledged")
 
     def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
         super().__init__(server, listener)
@@ -59,6 +59,7 @@ class Http3Connection(Http2Connection):
         self._quic = transport.quic
         self._send_soon = transport.send_soon
         self._unacknowledged = 0  # bytes, at the last deadline after the final GOAWAY
+        self._discarded = 0  # likewise
 
     def _open(self, transport: asyncio.BaseTransport) -> None:
         self._attach(transport)
@@ -131,7 +132,7 @@ class Http3Connection(Http2Connection):
     # The end.
 
     def on_deadline(self, now: float) -> None:
-        quic, timeouts = self._quic, self.listener.timeouts
+        quic = self._quic
         if self._state == ANNOUNCED:
             if now < self._next_step and self._has_news():
                 self._watch_until(now + READ_ON)
@@ -140,13 +141,7 @@ class Http3Connection(Http2Connection):
         elif self._streams or self._later or quic.unsent or self._state in (LEAVING, SETTLING):  # with own timers
             self._watch_until(now + self._idle_seconds())
         elif self._state == ENDED:
-            before, self._unacknowledged = self._unacknowledged, quic.unacknowledged
-            if self._unacknowledged not in (0, before):
-                self._watch_until(now + timeouts.send)
-                return
-            if self._unacknowledged:
-                self._count_end(CLIENT_STALLED)
-            self.transport.abort()
+            self._judge_lingering(now)
         elif self.requests and not quic.in_head:
             self._announce(now)
         elif not self._reads_first(now):
@@ -154,6 +149,20 @@ class Http3Connection(Http2Connection):
             self._end(now)
             if quic.in_head and not quic.unacknowledged:
                 self.transport.abort()  # QUIC would wait for this stream
+
+    def _judge_lingering(self, now: float) -> None:
+        """Wait while the client makes progress. If we cut an upload that has its answer, Chromium sends it again."""
+        quic = self._quic
+        is_reading = quic.unacknowledged not in (0, self._unacknowledged)
+        is_uploading = quic.discarded != self._discarded and self._refusal is None
+        self._unacknowledged = quic.unacknowledged
+        self._discarded = quic.discarded
+        if is_reading or is_uploading:
+            self._watch_until(now + self.listener.timeouts.send)
+            return
+        if quic.unacknowledged:
+            self._count_end(CLIENT_STALLED)
+        self.transport.abort()
 
     @property
     def _greatest_age(self) -> float:

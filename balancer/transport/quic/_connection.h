@@ -249,7 +249,7 @@ static PyTypeObject ConnectionType = {
     .tp_members = (PyMemberDef[]){
         MEMBER(server_name, T_OBJECT), MEMBER(cipher, T_STRING), MEMBER(resumed, T_BOOL), MEMBER(completed, T_LONGLONG),
         MEMBER(last, T_LONGLONG), MEMBER(idle, T_LONGLONG), MEMBER(fault, T_INT), MEMBER(over, T_BOOL),
-        {"unsent", T_PYSSIZET, offsetof(Connection, queued), READONLY, NULL}, {0}},
+        MEMBER(discarded, T_PYSSIZET), {"unsent", T_PYSSIZET, offsetof(Connection, queued), READONLY, NULL}, {0}},
 };
 #undef METHOD
 #undef COMPUTED

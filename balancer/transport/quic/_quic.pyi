@@ -44,6 +44,9 @@ class Connection:
     def unread(self) -> int:
         """`unsent` and `unacknowledged` of all connections of this process. HTTP/2 has its own count."""
     @property
+    def discarded(self) -> int:
+        """The bytes of uploads that arrived after the end of their responses. Only the client ends such an upload."""
+    @property
     def completed(self) -> int: ...
     @property
     def last(self) -> int: ...

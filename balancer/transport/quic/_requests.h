@@ -81,10 +81,13 @@ static int on_trailers(nghttp3_conn *http, int64_t id, int complete, void *data,
     return http_result(self);
 }
 
+/* After an early response, the rest of the upload is discarded. RFC 9114 section 4.1 allows STOP_SENDING instead. But
+ * Chromium reads a response only after its last write, and that frame leaves its pending write unfinished for ever. */
 static int on_content(nghttp3_conn *http, int64_t id, const uint8_t *content, size_t size, void *data, void *own) {
     Connection *self = data;
     Stream *stream = own;
-    if (stream->ended) { /* some clients read the response only after they have sent everything */
+    if (stream->ended) {
+        self->discarded += size;
         refill_stream(self, stream, size);
     } else if (append(&stream->body, content, size)) {
         python_failed(self);

@@ -103,6 +103,7 @@ typedef struct {
     size_t heads;      /* heads that have begun, and are not complete */
     size_t head_bytes; /* their bytes so far */
     size_t held;       /* bytes of requests that Python has not taken */
+    size_t discarded;  /* bytes of requests that came after their responses */
     size_t owed;       /* credit that the client has used, and not got back */
     size_t kept, queued;
     char moved;

@@ -109,12 +109,9 @@ static void note_malformed(Connection *self, Stream *stream) {
     }
 }
 
-/* Does what had to wait until the client has the response, because clients drop what arrives after a reset. */
+/* Resets a failing stream once the client has its content, because clients drop what arrives after a reset. */
 static void settle(Connection *self, Stream *stream) {
-    if (stream->kept || stream->written == 0 || stream->acked < stream->written)
-        return;
-    if (stream->failing)
+    int delivered = !stream->kept && stream->written > 0 && stream->acked >= stream->written;
+    if (stream->failing && delivered)
         reset_stream(self, stream, NGHTTP3_H3_INTERNAL_ERROR);
-    else if (stream->finished && !stream->complete) /* the rest of the request is not needed (RFC 9114 section 4.1) */
-        check_quic(self, ngtcp2_conn_shutdown_stream_read(self->quic, 0, stream->id, NGHTTP3_H3_NO_ERROR));
 }

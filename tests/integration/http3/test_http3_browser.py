@@ -21,6 +21,7 @@ ECHO = """new Promise((resolve, reject) => {
     socket.onmessage = (event) => resolve(event.data);
     socket.onerror = reject;
 })"""
+UPLOAD = """fetch("/socket", {method: "POST", body: new Blob([new Uint8Array(8e6)])}).then((answer) => answer.status)"""
 
 
 def test_a_browser_switches_to_http3_and_back(tmp_path: Path) -> None:
@@ -33,13 +34,15 @@ def test_a_browser_switches_to_http3_and_back(tmp_path: Path) -> None:
         file = configuration(origin, 2)
         file["routes"] = [
             {"name": "site", "match": {"path_prefix": "/site"}, "files": str(site.parent)},
-            {"name": "socket", "match": {"path": "/socket"}, "pool": "echo"},
+            {"name": "socket", "match": {"path": "/socket"}, "pool": "echo", "max_body": "1KiB"},
             {"name": "all", "respond": {"body": "hello"}},
         ]
         with Daemon(file, tmp_path) as daemon, browser_at(daemon) as page:
             page.open("/site/")
             assert page.run("loaded") == FILES
             assert page.run(PROTOCOLS) == ["h3"] * (FILES + 1)
+            assert (page.run(UPLOAD), protocol_of(page)) == (413, "h3")
+            assert "413" in page.failures.pop()
             assert page.run(ECHO) == "hello"  # over TCP
             cleared = listener(headers={"response": {"set": {"Alt-Svc": "clear"}}})
             for web, protocol in ((cleared, "h2"), (listener(), "h3"), (listener(http3="off"), "h2")):

@@ -108,8 +108,6 @@ def test_the_end_of_a_response_outlasts_a_full_congestion_window(
     site.pump()
     client.wait(lambda: response.complete and site.connection.unread == 0)
     assert response.body == b"all"
-    if uploading:
-        client.wait(lambda: response.stopped == h3.NO_ERROR)
 
 
 def test_a_stream_without_content_holds_up_no_other(site: QuicSite, client: Http3Client) -> None:
@@ -151,10 +149,13 @@ def test_an_upload_waits_until_it_is_taken_and_stops_no_other_request(site: Quic
     assert site.connection.trailers(1) == b"sum: 7\r\n"
 
 
-def test_an_early_response_arrives_and_then_stops_the_upload(client: Http3Client) -> None:
-    response = client.responses[client.begin("/50000", "PUT", last=False)]
-    client.wait(lambda: response.stopped)
-    assert (response.stopped, response.complete, response.body) == (h3.NO_ERROR, True, pattern(50_000))
+def test_an_early_response_arrives_and_the_upload_is_discarded(site: QuicSite, client: Http3Client) -> None:
+    stream = client.begin("/50000", "PUT", last=False)
+    response = client.response(stream)
+    client.send(stream, bytes(1_200_000))  # more than the credit of the connection
+    client.wait(lambda: site.connection.discarded == 1_200_000)
+    assert (response.stopped, response.complete, response.body) == (None, True, pattern(50_000))
+    assert not site.seen(DATA)
 
 
 def test_a_broken_response_is_delivered_before_its_reset(site: QuicSite, client: Http3Client) -> None:
