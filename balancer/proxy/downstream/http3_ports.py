@@ -1,7 +1,10 @@
 """The UDP sockets on which one worker serves HTTP/3, with the certificates and limits of their listeners.
 
-A released port begins no further handshakes, and closes after its last connection. Invariant: each handshake asks for
-the listener's newest plan. So a reload that demands client certificates leaves no way around them.
+A released port begins no further handshakes, and closes after its last connection. If HTTP/3 was switched off, it
+refuses them, and stays a little longer: Firefox reconnects over QUIC, and would wait 30 s for a silent port.
+
+Invariant: each handshake asks for the listener's newest plan. So a reload that demands client certificates leaves no
+way around them.
 """
 
 import asyncio
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
     from balancer.transport.quic._quic import Certificates, Connection
 
 LOOK_EVERY: Final = 0.05  # seconds between two looks at a released port
+REFUSING_SECONDS: Final = 5.0  # after the last connection; enough for its client to reconnect, also with lost packets
 IDLE_MARGIN: Final = 5.0  # seconds by which QUIC's silent timeout comes after ours, which tell the client
 _RESULTS: Final = {  # the label for each field of `Counters`
     "accepted": "completed",
@@ -74,6 +78,7 @@ class Http3Port:
             self._tickets = tickets
             self._quic.set_ticket_secret(tickets + self._listener.encode())
         plan = self._plan()
+        self._quic.refuse(plan is None)
         if plan is not None and plan.http3 is not None:
             timeouts = plan.timeouts
             limits = Limits(
@@ -100,6 +105,8 @@ class Http3Port:
         self._quic.accept(False)
         while self.is_greeting or self._quic.counters().connections:
             await asyncio.sleep(LOOK_EVERY)
+        if self._plan() is None and self._quic.counters().accepted:
+            await asyncio.sleep(REFUSING_SECONDS)
 
     def close(self) -> None:
         self.count()

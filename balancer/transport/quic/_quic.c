@@ -112,6 +112,11 @@ static PyObject *Server_accept(Server *self, PyObject *accepting) {
     Py_RETURN_NONE;
 }
 
+static PyObject *Server_refuse(Server *self, PyObject *refusing) {
+    self->refusing = refusing == Py_True;
+    Py_RETURN_NONE;
+}
+
 /* Begins a call that runs the libraries. `choose` must not make another one. */
 static int enter(Server *self) {
     if (self->busy || self->choose == NULL) {
@@ -237,9 +242,9 @@ static PyTypeObject ServerType = {
     .tp_new = Server_new,
     .tp_dealloc = (destructor)Server_dealloc,
     .tp_methods = (PyMethodDef[]){
-        METHOD(configure, METH_O), METHOD(set_ticket_key, METH_O), METHOD(accept, METH_O), METHOD(receive, METH_NOARGS),
-        METHOD(send, METH_NOARGS), METHOD(events, METH_NOARGS), METHOD(counters, METH_NOARGS),
-        METHOD(close, METH_NOARGS), {0}},
+        METHOD(configure, METH_O), METHOD(set_ticket_key, METH_O), METHOD(accept, METH_O), METHOD(refuse, METH_O),
+        METHOD(receive, METH_NOARGS), METHOD(send, METH_NOARGS), METHOD(events, METH_NOARGS),
+        METHOD(counters, METH_NOARGS), METHOD(close, METH_NOARGS), {0}},
     .tp_members = (PyMemberDef[]){{"blocked", T_BOOL, offsetof(Server, udp.out.blocked), READONLY, NULL}, {0}},
 };
 

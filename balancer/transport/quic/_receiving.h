@@ -99,6 +99,10 @@ static int proved_handshakes(Server *server, const Address *client) {
 
 /* Returns -1 with an exception. */
 static int begin_handshake(Server *server, Packet *packet, const ngtcp2_pkt_hd *header) {
+    if (server->refusing)
+        refuse_handshake(server, packet, header, NGTCP2_CONNECTION_REFUSED);
+    if (server->refusing || !server->accepting)
+        return 0;
     const Limits *limits = &server->limits;
     ngtcp2_cid original;
     int proved = header->tokenlen && header->token[0] == NGTCP2_CRYPTO_TOKEN_MAGIC_RETRY;
@@ -148,7 +152,7 @@ static int route_packet(Server *server, Packet *packet) {
         read_packet(known, packet);
     else if (ours && !is_long)
         send_stateless_reset(server, packet, ids.dcid);
-    else if (!ours && is_long && server->accepting && ngtcp2_accept(&header, packet->bytes, packet->size) == 0)
+    else if (!ours && is_long && ngtcp2_accept(&header, packet->bytes, packet->size) == 0)
         return begin_handshake(server, packet, &header);
     return 0;
 }

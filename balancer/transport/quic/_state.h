@@ -65,7 +65,7 @@ typedef struct {
     Link proved;      /* open handshakes that began with a valid Retry token */
     Limits limits;
     uint8_t prefix[PREFIX_BYTES], secret[SECRET_BYTES], ticket_key[TICKET_KEY_BYTES];
-    char accepting, busy;
+    char accepting, refusing, busy;
     uint64_t now, handshakes;
     uint64_t accepted, failed_handshakes, timed_out_handshakes, dropped_handshakes, retries, version_negotiations,
         stateless_resets, migrations;

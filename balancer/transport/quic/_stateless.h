@@ -48,18 +48,22 @@ static void send_retry(Server *server, Packet *cause, const ngtcp2_pkt_hd *heade
                                          (size_t)size));
 }
 
+static void refuse_handshake(Server *server, Packet *cause, const ngtcp2_pkt_hd *header, uint64_t code) {
+    uint8_t packet[PACKET];
+    send_alone(&server->udp, &cause->ends, packet,
+               ngtcp2_crypto_write_connection_close(packet, sizeof packet, header->version, &header->scid, &header->dcid,
+                                                    code, NULL, 0));
+}
+
 /* Finds the id that the client used before the Retry. With a bad token, this refuses the client and returns -1, since
  * a client accepts no second Retry. */
 static int verify_retry(Server *server, Packet *cause, const ngtcp2_pkt_hd *header, ngtcp2_cid *original) {
-    uint8_t packet[PACKET];
     const Address *client = &cause->ends.remote;
     if (ngtcp2_crypto_verify_retry_token(original, header->token, header->tokenlen, server->secret, SECRET_BYTES,
                                          header->version, &client->any, address_size(client), &header->dcid, TOKEN_LIFE,
                                          server->now) == 0)
         return 0;
     server->failed_handshakes++;
-    send_alone(&server->udp, &cause->ends, packet,
-               ngtcp2_crypto_write_connection_close(packet, sizeof packet, header->version, &header->scid, &header->dcid,
-                                                    NGTCP2_INVALID_TOKEN, NULL, 0));
+    refuse_handshake(server, cause, header, NGTCP2_INVALID_TOKEN);
     return -1;
 }

@@ -126,6 +126,10 @@ class QuicServer:
         """Begin new handshakes, or ignore them, so that their clients try again. Open handshakes still complete."""
         self._server.accept(accepting)
 
+    def refuse(self, refusing: bool) -> None:
+        """Answer new handshakes with CONNECTION_REFUSED, so that their clients use TCP. This overrides `accept`."""
+        self._server.refuse(refusing)
+
     def counters(self) -> Counters:
         return Counters(*self._server.counters())
 

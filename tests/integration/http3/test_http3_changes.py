@@ -23,6 +23,7 @@ from tests.support.origins.echo_origin import running_origins
 
 pytestmark = [needs_http3, pytest.mark.timeout(300)]
 PATIENT = {"body_idle": "5m", "keepalive_idle": "5m"}
+CONNECTION_REFUSED = 2
 WITHOUT_HTTP3 = "461462e"
 # The first successor dies when its workers serve. They keep their sockets for some seconds, and `sleep` for longer.
 DIES_LATE = """
@@ -97,6 +98,8 @@ def test_reloads_fail_no_request(file: dict[str, Any], tmp_path: Path) -> None:
             reload(daemon, off)
             assert announced(daemon) is None
             clients[0].wait(lambda: clients[0].goaways)
+            with connect(daemon) as late:
+                assert late.closed == CONNECTION_REFUSED
             reload(daemon, file)
             with uploading(daemon):
                 reload(daemon, off)
