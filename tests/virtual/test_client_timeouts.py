@@ -102,7 +102,11 @@ def test_a_client_can_stop_its_upload_when_the_response_begins(virtual: VirtualD
 
 @pytest.mark.parametrize(
     ("framing", "per_second", "seconds"),
-    [("Content-Length: 800000", 8000, 130), ("Content-Length: 800000", 1, 30), ("Transfer-Encoding: chunked", 8000, 30)],
+    [
+        ("Content-Length: 800000", 8000, 130),
+        ("Content-Length: 800000", 1, 30),
+        ("Transfer-Encoding: chunked", 8000, 30),
+    ],
 )
 def test_only_a_steady_upload_of_known_length_outlasts_its_answer_for_long(
     virtual: VirtualDaemon, backend: Backend, framing: str, per_second: int, seconds: int

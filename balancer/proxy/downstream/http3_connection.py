@@ -11,6 +11,12 @@ receives for all its connections. The client's address can change. And the end h
 At a GOAWAY, Chromium fails the requests that it is about to send, and those that wait for a free stream. So the GOAWAY
 waits, within bounds, for a pause in which the client has streams to spare. Clients of gRPC get it at once.
 
+We cannot see the client's queue. A client that works one off seems to have streams to spare, because our credit and its
+requests are on their way. So a request with many streams open begins a *burst*, which only a long pause ends.
+
+After a GOAWAY, Firefox 153 holds back all new requests until the connection has closed (its bug 2050384). So it gets no
+GOAWAY during a long stream, for which the connection would stay open anyway.
+
 Invariant: `peer` is an address at which the client has proved to receive packets.
 """
 
@@ -34,6 +40,7 @@ from balancer.proxy.downstream.http2_connection import (
     SETTLING_SECONDS,
     Http2Connection,
 )
+from balancer.proxy.downstream.http2_stream import Http2Stream
 from balancer.proxy.downstream.http3_transport import Http3Transport
 from balancer.proxy.downstream.refused_requests import record_fault
 from balancer.proxy.downstream.request_turns import Event
@@ -46,16 +53,20 @@ if TYPE_CHECKING:
     from balancer.proxy.downstream.connection_server import ConnectionServer
     from balancer.proxy.exchange.listener_plan import ListenerPlan
 
-MOST_FULL: Final = 10.0  # further seconds that a GOAWAY waits for a client at `max_streams`
+MOST_FULL: Final = 10.0  # further seconds that a GOAWAY waits for a client at `max_streams`, or in a burst
+BURST_SHARE: Final = 0.25  # of `max_streams`; a slow browser with a long queue often has less than half of them open
+BURST_PAUSE: Final = 2.0  # seconds after which a burst is over; a busy device may stop its browser for part of them
+LONG_STREAM: Final = 2.0  # seconds; an older stream is probably a download, a long poll or an event stream
 
 
 class Http3Connection(Http2Connection):
-    __slots__ = ("_discarded", "_pause_due", "_quic", "_send_soon", "_unacknowledged")
+    __slots__ = ("_burst_until", "_discarded", "_pause_due", "_quic", "_send_soon", "_unacknowledged")
 
     def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
         super().__init__(server, listener)
         self._minor = 3
         self._pause_due = math.inf  # when LEAVING ends for a client that does not pause
+        self._burst_until = 0.0  # until then, the client may have requests in its queue
         self._quic = transport.quic
         self._send_soon = transport.send_soon
         self._unacknowledged = 0  # bytes, at the last deadline after the final GOAWAY
@@ -85,6 +96,8 @@ class Http3Connection(Http2Connection):
         if self._quic.idle >= CHECK_EVERY and self._is_flood(of_streams):
             return
         if of_streams:
+            if self._quic.open_streams > BURST_SHARE * self._max_streams:
+                self._burst_until = monotonic() + BURST_PAUSE
             self._serve(self._in_turn(of_streams))
             self._send_soon()
         elif self._quic.in_head and not self._streams:
@@ -183,33 +196,44 @@ class Http3Connection(Http2Connection):
             self._look_later(math.inf)
 
     @property
-    def _open_streams(self) -> int:
-        """A stream counts for `max_streams` until the client has its whole response."""
-        return len({*self._streams, *self._later, *(number for _, _, number in self._quic.waiting())})
-
-    @property
     def _activity(self) -> tuple[int, int, int]:
         """Changes with each request, and with each response, which may cause another request."""
-        return self._quic.last, self._quic.completed, self._open_streams
+        return self._quic.last, self._quic.completed, self._quic.open_streams
 
-    def _look_later(self, latest: float) -> None:
-        self.server.loop.call_later(SETTLING_SECONDS, self._look_for_pause, self._activity, latest)
+    def _look_later(self, latest: float, seconds: float = SETTLING_SECONDS) -> None:
+        self.server.loop.call_later(seconds, self._look_for_pause, self._activity, latest)
 
     def _look_for_pause(self, activity: tuple[int, int, int], latest: float) -> None:
-        """From `latest` on, a spare stream is enough. It is infinite until SETTLING, which happens only once."""
+        """From `latest` on, the GOAWAY needs no pause. It is infinite until SETTLING, which happens only once."""
         if self._state not in (LEAVING, SETTLING):
             return
         now = monotonic()
-        is_full = self._open_streams >= self._max_streams
-        if now >= self._pause_due + MOST_FULL or (not is_full and (activity == self._activity or now >= latest)):
+        blocking = self._blocking_stream()
+        if blocking is not None and now - blocking.began >= LONG_STREAM:
+            self._release_waiting()
+            self._pause_due = now + MOST_FULL  # the next long poll has time to show itself
+            self._look_later(math.inf, LONG_STREAM)
+            return
+        is_silent = activity == self._activity
+        is_full = self._quic.open_streams >= self._max_streams
+        in_burst = is_full or now < self._burst_until
+        is_due = (is_silent and blocking is None) or now >= latest
+        if (is_due and not in_burst) or now >= self._pause_due + MOST_FULL:
             self._announce(now)
             return
-        if is_full:
+        if in_burst and (is_full or not is_silent or self._quic.unacknowledged):
+            self._burst_until = now + BURST_PAUSE
+        if is_full or now >= latest + BURST_PAUSE:
             self._release_waiting()
-            latest = max(latest, now + MOST_PRESSED)
         elif latest == math.inf and now >= self._pause_due and not self._later:
-            self._state, latest = SETTLING, now + MOST_PRESSED
+            self._state = SETTLING
+            latest = now + MOST_PRESSED
         self._look_later(latest)
+
+    def _blocking_stream(self) -> Http2Stream | None:
+        """Return the oldest stream if the client is Firefox, whose next connection would wait for it."""
+        oldest = next(iter(self._streams.values()), None)
+        return oldest if oldest is not None and b" Firefox/" in oldest.head.raw else None
 
     def _release_waiting(self) -> None:
         if self._state == SETTLING:

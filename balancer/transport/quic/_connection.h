@@ -229,6 +229,7 @@ static PyObject *address_tuple(const Address *address) {
 static PyObject *Connection_peer(Connection *self, void *none) { return address_tuple(&self->ends.remote); }
 static PyObject *Connection_local(Connection *self, void *none) { return address_tuple(&self->ends.local); }
 static PyObject *Connection_in_head(Connection *self, void *none) { return PyBool_FromLong(self->heads > 0); }
+static PyObject *Connection_open_streams(Connection *self, void *none) { return PyLong_FromLongLong(self->highest - self->closed); }
 static PyObject *Connection_unread(Connection *self, void *none) { return PyLong_FromSize_t(unread); }
 static PyObject *Connection_unacknowledged(Connection *self, void *none) { return PyLong_FromSize_t(unacknowledged(self)); }
 
@@ -245,7 +246,8 @@ static PyTypeObject ConnectionType = {
         METHOD(credit, METH_O), METHOD(stalled, METH_NOARGS), METHOD(waiting, METH_NOARGS), METHOD(counts, METH_NOARGS),
         METHOD(announce_end, METH_NOARGS), METHOD(end, METH_NOARGS), METHOD(close, METH_VARARGS), {0}},
     .tp_getset = (PyGetSetDef[]){
-        COMPUTED(peer), COMPUTED(local), COMPUTED(in_head), COMPUTED(unread), COMPUTED(unacknowledged), {0}},
+        COMPUTED(peer), COMPUTED(local), COMPUTED(in_head), COMPUTED(unread), COMPUTED(unacknowledged),
+        COMPUTED(open_streams), {0}},
     .tp_members = (PyMemberDef[]){
         MEMBER(server_name, T_OBJECT), MEMBER(cipher, T_STRING), MEMBER(resumed, T_BOOL), MEMBER(completed, T_LONGLONG),
         MEMBER(last, T_LONGLONG), MEMBER(idle, T_LONGLONG), MEMBER(fault, T_INT), MEMBER(over, T_BOOL),

@@ -47,6 +47,9 @@ class Connection:
     def discarded(self) -> int:
         """The bytes of uploads that arrived after the end of their responses. Only the client ends such an upload."""
     @property
+    def open_streams(self) -> int:
+        """A stream counts for `max_streams` until its upload has ended, and the client has its whole response."""
+    @property
     def completed(self) -> int: ...
     @property
     def last(self) -> int: ...
