@@ -122,7 +122,9 @@ static int on_stream_data(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_
     int last = (flags & NGTCP2_STREAM_DATA_FLAG_FIN) != 0;
     if (!is_request(id))
         read_unidirectional(self, stream, bytes, size, last);
-    else if (!stream->shut && !stream->complete)
+    else if (stream->ended)
+        discard_request(self, stream, size);
+    else if (!stream->complete)
         read_request(self, stream, bytes, size, last);
     self->owed += size;
     refill_connection(self);

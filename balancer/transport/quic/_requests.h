@@ -81,15 +81,10 @@ static int on_trailers(nghttp3_conn *http, int64_t id, int complete, void *data,
     return http_result(self);
 }
 
-/* After an early response, the rest of the upload is discarded. RFC 9114 section 4.1 allows STOP_SENDING instead. But
- * Chromium reads a response only after its last write, and that frame leaves its pending write unfinished for ever. */
 static int on_content(nghttp3_conn *http, int64_t id, const uint8_t *content, size_t size, void *data, void *own) {
     Connection *self = data;
     Stream *stream = own;
-    if (stream->ended) {
-        self->discarded += size;
-        refill_stream(self, stream, size);
-    } else if (append(&stream->body, content, size)) {
+    if (append(&stream->body, content, size)) {
         python_failed(self);
     } else {
         uploads += size;
@@ -113,6 +108,16 @@ static int on_refused(nghttp3_conn *http, int64_t id, uint64_t code, void *data,
         note_malformed(data, stream);
     reset_stream(data, stream, code);
     return http_result(data);
+}
+
+/* Drops the rest of an upload after its response. RFC 9114 section 4.1 allows STOP_SENDING instead. But Chromium reads a
+ * response only after its last write, and that frame leaves its pending write unfinished for ever.
+ *
+ * nghttp3 must not see the rest: libcurl ends it short of its Content-Length, which would end the connection. */
+static void discard_request(Connection *self, Stream *stream, size_t size) {
+    drop_head(self, stream); /* trailer fields may have begun */
+    self->discarded += size;
+    refill_stream(self, stream, size);
 }
 
 static void read_request(Connection *self, Stream *stream, const uint8_t *bytes, size_t size, int last) {

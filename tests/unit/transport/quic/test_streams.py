@@ -150,10 +150,11 @@ def test_an_upload_waits_until_it_is_taken_and_stops_no_other_request(site: Quic
 
 
 def test_an_early_response_arrives_and_the_upload_is_discarded(site: QuicSite, client: Http3Client) -> None:
-    stream = client.begin("/50000", "PUT", last=False)
+    stream = client.begin("/50000", "PUT", [(b"content-length", b"9000000")], last=False)
     response = client.response(stream)
-    client.send(stream, bytes(1_200_000))  # more than the credit of the connection
-    client.wait(lambda: site.connection.discarded == 1_200_000)
+    client.send(stream, bytes(1_200_000))  # more than the credit of the connection, but less than announced
+    client.wait(lambda: site.connection.discarded > 1_200_000)
+    assert client.request("/1").complete
     assert (response.stopped, response.complete, response.body) == (None, True, pattern(50_000))
     assert not site.seen(DATA)
 
