@@ -101,9 +101,6 @@ class ResponseEncoding:
                 return False
             send_whole(exchange, response, content, trailers)
             return True
-        stream = exchange.attempt.stream
-        if stream is not None and stream.failure:  # the client gets only the head
-            return False
         encoded = EncodedBody(exchange, response)
         exchange.accept_body(head, encoded, monotonic())
         encoded.begin(content)

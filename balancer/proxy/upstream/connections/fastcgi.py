@@ -76,14 +76,17 @@ class FastCgiUpstream(Upstream):
         parts: list[bytes] = []
         try:
             ended = self._read(data, parts)
-            output = b"".join(parts)
+        except ProtocolError as error:
+            self._break_off(receiver, b"".join(parts), error)
+        else:
+            self._report(receiver, b"".join(parts), ended=ended)
+
+    def _report(self, receiver: ResponseReceiver, output: bytes, *, ended: bool) -> None:
+        try:
             found = None if self.state == IN_BODY else self._head.feed(output, ended=ended)
         except ProtocolError as error:
             self._log_errors()
-            if self.state == IN_BODY:
-                self._break_off(receiver, b"".join(parts), error.detail)
-            else:
-                self.fail(error.outcome, error.detail)
+            self.fail(error.outcome, error.detail)
             return
         if output:
             self._may_be_stale = False
@@ -113,14 +116,13 @@ class FastCgiUpstream(Upstream):
         if not last:
             self._check_length(ended=ended)
 
-    def _break_off(self, receiver: ResponseReceiver, output: bytes, detail: str) -> None:
+    def _break_off(self, receiver: ResponseReceiver, output: bytes, error: ProtocolError) -> None:
         """Report the `output` before an invalid record as if it had been read alone."""
-        content, last = self._content(output, ended=False)
-        if last:
-            receiver.on_end(content, b"")
-        else:
-            receiver.on_data(content)
-            self.fail(BAD_RESPONSE_BODY, detail)
+        self._log_errors()
+        self.failure = error.detail
+        self._report(receiver, output, ended=False)
+        if self.state != ANSWERED:
+            self.fail(BAD_RESPONSE_BODY if self.state == IN_BODY else error.outcome, error.detail)
 
     def _content(self, output: bytes, *, ended: bool) -> tuple[bytes, bool]:
         """Return the part of `output` that belongs to the body, and whether the body is complete."""

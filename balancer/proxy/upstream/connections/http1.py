@@ -174,7 +174,7 @@ class Http1Upstream(Upstream):
             content, end = body.feed(data, start)
         except ProtocolError as error:
             self.failure = str(error)
-            receiver.on_head(head, b"", False, b"")
+            receiver.on_head(head, body.before_error, False, b"")
             self.fail(error.outcome, error.detail)
             return
         if end < 0:

@@ -46,11 +46,16 @@ def test_other_connections_get_a_turn_after_a_full_read_of_a_script() -> None:
 @pytest.mark.parametrize(
     ("field", "is_whole"), [(b"A: b", False), (b"Content-Length: 5", False), (b"Content-Length: 4", True)]
 )
-def test_the_client_gets_the_output_that_is_read_with_a_fault(field: bytes, is_whole: bool, fault: bytes) -> None:
+@pytest.mark.parametrize("with_head", [False, True])
+def test_the_client_gets_the_output_that_is_read_with_a_fault(
+    field: bytes, is_whole: bool, fault: bytes, with_head: bool
+) -> None:
     async def story(proxy: Proxy) -> None:
         client, upstream = await ask(proxy)
-        upstream.data_received(stream(STDOUT, field + b"\r\n\r\nab"))
-        upstream.data_received(stream(STDOUT, b"cd") + fault + stream(STDOUT, b"e"))
+        head = stream(STDOUT, field + b"\r\n\r\nab")
+        rest = stream(STDOUT, b"cd") + fault + stream(STDOUT, b"e")
+        for data in [head + rest] if with_head else [head, rest]:
+            upstream.data_received(data)
         assert (client.content, client.ended, client.aborted) == (b"abcd", is_whole, not is_whole)
         assert upstream.closed
 
