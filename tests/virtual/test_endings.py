@@ -35,6 +35,7 @@ def test_the_last_data_of_a_tunnel_waits_for_the_backend(
     assert client.head().status == 101
     client.send(MESSAGE).reset()
     virtual.advance(pause)
+    assert virtual.metric("balancer_backend_in_flight") == waits
     data, how = served.rest()
     assert (data == MESSAGE and how == "fin") == waits
 

@@ -81,10 +81,12 @@ class Tunnel(ResponseReceiver):
             self._client.send_body(content)
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
-        if not self._ended and self._client.end_sending():
-            self._half_closed("backend", HALF_CLOSED_IDLE)
-        else:  # both sides have ended, or the client only notices the end if we close the connection
+        if self._ended:
             self._stream.close_tunnel()
+        elif self._client.end_sending():
+            self._half_closed("backend", HALF_CLOSED_IDLE)
+        else:  # the client only notices the end if we close the connection
+            self.end(TUNNEL_CLOSED)
 
     def _half_closed(self, side: str, idle: float) -> None:
         self._ended = side

@@ -3,7 +3,8 @@
     enter -> ask -> [heard -> answered] -> settle -> leave
 
 From `enter` to `leave`, an attempt counts as in flight. From `ask` to `settle`, its backend is being tested. For a
-request, both spans are the same. A UDP session stays in flight, and tests its backend only at times.
+request, both spans are the same. A UDP session stays in flight, and tests its backend only at times. A tunnel
+stays in flight until its last data has arrived.
 
 Invariant: apart from `PoolState.claim` and `release`, only this class changes the counts of requests in flight. Only it
 tells the strategy, the limiter, the list of waiters and `judge` about an attempt.

@@ -861,9 +861,21 @@ class Attempt(ResponseReceiver):
             self.forget()
 
     def end_tunnel(self, outcome: Outcome, now: float) -> None:
-        """The client decides how long a tunnel lasts, so the attempt's latency is only the time until it opened."""
+        """The client decides how long a tunnel lasts, so the attempt's latency is only the time until it opened.
+
+        The tunnel stays in flight until the backend has its last data, because a drain must wait for that.
+        """
+        stream = self.stream
         self._release(now)
         self.started = now - self.first_byte_s
+        account = self._account
+        if stream is not None and account.running:
+            leave = partial(_leave_after_flush, account, self._pool, outcome, self.first_byte_s)
+            if stream.call_after_flush(leave):
+                self.latency = self.first_byte_s
+                account.settle(outcome, TUNNEL, self.latency, self.first_byte_s, now)
+                self._account = Account(self._context.reports)  # this object may serve another request meanwhile
+                return
         self.end(outcome, TUNNEL, now)
 
     def set_first_byte(self, seconds: float) -> None:
@@ -1260,3 +1272,10 @@ class Attempt(ResponseReceiver):
         queue, self._to_wake = self._to_wake, None
         if queue is not None:
             queue.wake(now)
+
+
+def _leave_after_flush(account: Account, pool: PoolPlan, outcome: Outcome, latency: float) -> None:
+    now = monotonic()
+    account.leave(outcome, latency, latency, now)
+    if pool.queue is not None and pool.queue.is_busy(now):
+        pool.queue.wake(now)

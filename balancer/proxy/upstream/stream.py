@@ -21,6 +21,7 @@ Both are classes and no Protocols, because compiled code calls the methods of cl
 
 import asyncio
 import math
+from collections.abc import Callable
 from typing import Final
 
 from balancer.clock import monotonic
@@ -184,6 +185,12 @@ class BackendStream(Watched):
     def reset_tunnel(self, now: float) -> None:
         """Like `release`, but the backend gets a reset behind the data."""
         self.abort()
+
+    def call_after_flush(self, callback: Callable[[], None]) -> bool:
+        """Call `callback` when the last data of a released tunnel has arrived or is lost. Return False and never call
+        it if no data is under way.
+        """
+        return False
 
     def fail(self, outcome: Outcome, detail: str = "", status: int = 0) -> None:
         """End the stream with `on_error`, unless it has ended. For implementations."""

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from balancer.transport.sockets.socket_state import RESET, hung_up, unsent
+from balancer.transport.sockets.socket_state import RESET, has_error, unsent
 from balancer.transport.sockets.transports import allow_half_close
 
 # Seconds between two checks, doubled each time. No event says that the peer has acknowledged everything.
@@ -18,9 +18,11 @@ _LONGEST_PAUSE: Final = 0.25
 
 
 def end_after_delivery(
-    transport: asyncio.Transport, on_lost: Callable[[Exception | None], None], *, reset: bool
+    transport: asyncio.Transport, on_lost: Callable[[Exception | None], None], *, reset: bool, confirm: bool = False
 ) -> bool:
     """Take the transport from its protocol, and end it behind its data. The caller limits the time, with `abort`.
+
+    After the peer's FIN, the kernel can send the rest alone. With `confirm`, `on_lost` still waits for the delivery.
 
     Return False and do neither if no data is under way, or if it is a transport of the event loop with TLS.
     """
@@ -29,7 +31,7 @@ def end_after_delivery(
     allow_half_close(transport)
     if not transport.can_write_eof():
         return False
-    transport.set_protocol(_Lingering(transport, on_lost, reset=reset))
+    transport.set_protocol(_Lingering(transport, on_lost, reset=reset, confirm=confirm))
     transport.resume_reading()
     if not reset:
         transport.write_eof()
@@ -37,22 +39,21 @@ def end_after_delivery(
 
 
 class _Lingering(asyncio.Protocol):
-    __slots__ = ("_on_lost", "_peer_ended", "_reset", "_timer", "_transport")
+    __slots__ = ("_confirm", "_on_lost", "_reset", "_timer", "_transport")
 
     needs_last_input = False
 
     def __init__(
-        self, transport: asyncio.Transport, on_lost: Callable[[Exception | None], None], *, reset: bool
+        self, transport: asyncio.Transport, on_lost: Callable[[Exception | None], None], *, reset: bool, confirm: bool
     ) -> None:
         self._transport = transport
         self._on_lost = on_lost
         self._reset = reset
-        self._peer_ended = False
+        self._confirm = confirm
         self._check_after(_FIRST_PAUSE)
 
     def eof_received(self) -> bool:
-        self._peer_ended = True
-        return self._reset  # a close is safe now, because no input can follow
+        return self._reset or self._confirm  # a close is safe now, because no input can follow
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._timer.cancel()
@@ -70,7 +71,7 @@ class _Lingering(asyncio.Protocol):
             if self._reset and sock is not None:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
             transport.abort()
-        elif self._peer_ended and sock is not None and hung_up(sock.fileno(), half_close=True):
+        elif sock is not None and has_error(sock.fileno()):
             transport.close()  # behind a FIN, a transport does not report a reset
         else:
             self._check_after(min(2 * pause, _LONGEST_PAUSE))

@@ -50,6 +50,15 @@ def hung_up(fd: int, *, half_close: bool) -> bool:
         _poll.unregister(fd)
 
 
+def has_error(fd: int) -> bool:
+    """Whether the connection has an error, such as a reset, that no read or write has reported yet."""
+    _poll.register(fd, 0)
+    try:
+        return any(events & select.POLLERR for _, events in _poll.poll(0))
+    finally:
+        _poll.unregister(fd)
+
+
 def descriptor_of(transport: asyncio.BaseTransport) -> int:
     """Return -1 if the socket is closed. With uvloop's TLS, it is gone one turn before `connection_lost`."""
     sock = transport.get_extra_info("socket")

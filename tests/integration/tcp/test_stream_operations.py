@@ -1,7 +1,9 @@
 """Pools work for TCP listeners as for HTTP: limits, queues, drains, ejection, reloads and the end of the daemon."""
 
+import fcntl
 import http.client
 import json
+import termios
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -10,6 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.support.daemons.queries import in_flight
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import Origin, Scene, Talk, eventually, ok, request
 from tests.support.origins.stream_origin import StreamOrigin, stream_origin
@@ -59,6 +62,10 @@ def greeted(client: Talk, origin: StreamOrigin) -> Talk:
     return backend
 
 
+def is_acknowledged(talk: Talk) -> bool:
+    return not any(fcntl.ioctl(talk.sock, termios.TIOCOUTQ, bytes(4)))
+
+
 def test_a_connection_waits_for_a_full_backend(scene: Scene, origins: list[StreamOrigin]) -> None:
     with scene.connect("one") as first, scene.connect("one") as second:
         backend = greeted(first, origins[0])
@@ -84,6 +91,38 @@ def test_a_reset_behind_a_fin_frees_the_place_at_a_silent_backend(
             assert backend.rest() == (b"", "fin")
             first.reset()
             greeted(second, origins[0]).close()
+
+
+@pytest.mark.parametrize("reads", [True, False], ids=["backend reads", "backend resets"])
+@pytest.mark.parametrize("end", ["reset", "client's FIN first", "backend's FIN first"])
+def test_an_ended_connection_is_in_flight_until_the_backend_has_its_data(
+    scene: Scene, origins: list[StreamOrigin], end: str, reads: bool
+) -> None:
+    message = bytes(400_000)  # more than the backend's socket takes, and less than ours
+    assert eventually(lambda: in_flight(scene.daemon) == 0)
+    with scene.connect("one") as client, greeted(client, origins[0]) as backend:
+        if end == "backend's FIN first":
+            backend.finish()
+            assert client.rest() == (b"", "fin")
+        client.send(message)
+        if end != "reset":
+            client.finish()
+        assert eventually(lambda: is_acknowledged(client))
+        if end == "reset":
+            client.reset()
+        if end == "client's FIN first":
+            backend.finish()
+            assert eventually(lambda: is_acknowledged(backend))
+        else:
+            assert eventually(lambda: scene.metric("balancer_downstream_connections", listener="one") == 0)
+        assert in_flight(scene.daemon) == 1
+        with scene.connect("one") as queued:
+            if reads:
+                assert backend.rest()[0] == message
+            else:
+                backend.reset()
+            greeted(queued, origins[0]).close()
+    assert eventually(lambda: in_flight(scene.daemon) == 0)
 
 
 def test_new_connections_avoid_a_drained_backend(scene: Scene, origins: list[StreamOrigin]) -> None:

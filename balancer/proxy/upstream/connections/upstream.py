@@ -12,6 +12,7 @@ import math
 import re
 import socket
 import ssl
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
@@ -78,6 +79,7 @@ class Upstream(BackendStream):
     __slots__ = (
         "_got_fin",
         "_may_be_stale",
+        "_on_flushed",
         "_persists",
         "_request_ended",
         "_salvage",
@@ -118,6 +120,7 @@ class Upstream(BackendStream):
         self._salvage: Salvage | None = None
         self._small = False  # the transport reads small parts
         self._unflushed = 0  # the last data of a tunnel that the backend had not read at the last check
+        self._on_flushed: Callable[[], None] | None = None
 
     # Called by asyncio.
 
@@ -149,7 +152,8 @@ class Upstream(BackendStream):
             if not self._got_fin:  # the same FIN is reported again when reading resumes
                 self._got_fin = True
                 receiver.on_end(b"", b"")
-            return not self.closed and not self.transport.is_closing() and self.can_half_close()
+            has_more = not self.closed or self._unflushed > 0
+            return has_more and not self.transport.is_closing() and self.can_half_close()
         return False
 
     def _end_at_fin(self, receiver: ResponseReceiver) -> None:
@@ -164,6 +168,7 @@ class Upstream(BackendStream):
         self._wheel.forget(self)
         if self.receiver is None:
             self.connections.drop(self)
+            self._end_flush()
         elif self.state != ANSWERED:
             outcome, detail = self._loss(exc)
             self.fail(outcome, detail)
@@ -283,7 +288,8 @@ class Upstream(BackendStream):
         return self.transport.can_write_eof()
 
     def close_tunnel(self) -> None:
-        self.transport.close()
+        if not end_after_delivery(self.transport, self.connection_lost, reset=False, confirm=True):
+            self.transport.close()
 
     def unsent(self) -> int:
         return unsent(self.transport)
@@ -355,9 +361,22 @@ class Upstream(BackendStream):
             self.connections.flushing[self] = None
             self._unflushed = unsent(self.transport)
             self.deadline = now + (FLUSH_SECONDS if self._unflushed else CLOSE_SECONDS)
-            if not end_after_delivery(self.transport, self.connection_lost, reset=reset):
+            if not end_after_delivery(self.transport, self.connection_lost, reset=reset, confirm=True):
                 self.transport.close()
             self._wheel.watch(self)
+
+    def call_after_flush(self, callback: Callable[[], None]) -> bool:
+        if not self._unflushed:
+            return False
+        self._on_flushed = callback
+        return True
+
+    def _end_flush(self) -> None:
+        callback = self._on_flushed
+        self._on_flushed = None
+        self._unflushed = 0
+        if callback is not None:
+            callback()
 
     def _check_flush(self, now: float) -> None:
         left = unsent(self.transport)
