@@ -134,8 +134,8 @@ CLIENT_FLOODS = _kind(
     "For 6 s, one client has sent at least 100 requests per second and 80 % of the requests of a listener. Each "
     "worker counts separately. The worker must also have seen another client at this listener in the last minute, so "
     "that a benchmark alone is not reported.",
-    "Limit the client with `rate_limits` of the listener, or block it with `deny`. If it is a proxy, add it to "
-    "`trusted_proxies`. Then run `balancer reload`.",
+    "Limit the client with `rate_limits` of the listener, or block it with `deny`, unless many users share its "
+    "address. If it is a proxy, add it to `trusted_proxies`. Then run `balancer reload`.",
 )
 DESCRIPTORS_SHORT = _kind(
     "descriptors_short",

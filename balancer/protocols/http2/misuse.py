@@ -55,11 +55,11 @@ class Allowance(NamedTuple):
 # These frames cost only processor time. A client that sends 100 of them per second uses about 0.2 % of a core.
 FRAMES: Final = Allowance(1000, 100, FRAME_FLOOD, "too many frames without a request or content")
 # With such resets, a client starts more work at backends than `max_streams` allows (CVE-2023-44487). A flood has tens
-# of thousands per second. A program that races calls and cancels the losers has some hundred, and those of several
-# seconds arrive at once after a stall of the network or the worker.
-RESETS: Final = Allowance(500, 250, RESET_FLOOD, "the client resets too many of its requests")
+# of thousands per second. A browser that scrolls through a grid of 30 images cancels up to 1,800, for some seconds.
+# After a stall of the network or the worker, even patient resets arrive together with their requests.
+RESETS: Final = Allowance(5000, 1000, RESET_FLOOD, "the client resets too many of its requests")
 # These errors cost as much as resets by the client (CVE-2025-8671). Correct clients cause no such errors, but a proxy
-# may pass on errors of its clients.
+# may pass on errors of its clients. So each complete response allows one more.
 PROVOKED: Final = Allowance(100, 10, ERROR_FLOOD, "too many requests have errors that force us to reset them")
 
 
@@ -76,10 +76,12 @@ class Misuse:
         """Add `counts`. Return the allowance that the client has exceeded, or None."""
         seconds = now - self._at
         self._at = now
+        # Over HTTP/3, a reset can arrive without the request that would pay for its frame.
+        other_frames = counts.idle - counts.resets
         new = (
-            (FRAMES, counts.idle - FRAMES_PAID * (counts.requests + counts.parts)),
+            (FRAMES, other_frames - FRAMES_PAID * (counts.requests + counts.parts)),
             (RESETS, counts.resets - counts.responses - free_resets),
-            (PROVOKED, counts.provoked),
+            (PROVOKED, counts.provoked - counts.responses),
         )
         exceeded = None
         for place, (allowance, count) in enumerate(new):

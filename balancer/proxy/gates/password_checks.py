@@ -24,8 +24,10 @@ from balancer.routing.networks import client_identity
 
 # One thread is enough: there is usually one worker for each core, and the event loop needs the core, too.
 THREADS: Final = 1
-CHECKS_MAX: Final = 1000  # the limit for waiting checks; with bcrypt at cost 10, the last one waits about a minute
-CHECKS_PER_CLIENT: Final = 100  # the limit for waiting checks from one address, which a whole office may share
+# Waiting checks from one address. A whole office may share it, and after a restart no result is cached. With bcrypt at
+# cost 10, the last one waits about 30 s.
+CHECKS_PER_CLIENT: Final = 500
+CHECKS_MAX: Final = 10 * CHECKS_PER_CLIENT  # so that a few addresses cannot fill the queue
 RIGHT_MAX: Final = 20_000  # the limit for cached results of correct passwords; each takes about 150 bytes
 WRONG_MAX: Final = 1000  # the limit for cached results of wrong passwords; programs often keep sending an old password
 # A thread that runs Python code yields to the event loop after this many seconds. Python's default is 5 ms.

@@ -161,10 +161,10 @@ def test_a_client_with_many_useful_requests_can_send_many_frames(scene: Scene) -
 def test_rapid_resets_end_the_connection(scene: Scene, origin: Origin, neighbour: None) -> None:
     before, seen = scene.ended("web", "reset_flood"), len(origin.seen("/silent"))
     with connect(scene) as client:
-        pairs = b"".join(client.request(stream, "/silent") + reset(stream) for stream in range(1, 2001, 2))
+        pairs = b"".join(client.request(stream, "/silent") + reset(stream) for stream in range(1, 40_001, 2))
         assert client.flood(pairs, 1) == ENHANCE_YOUR_CALM
     assert scene.ended("web", "reset_flood") == before + 1
-    assert len(origin.seen("/silent")) - seen < 100, "a request that was reset at once needs no backend"
+    assert len(origin.seen("/silent")) - seen < 500, "a request that was reset at once needs no backend"
     assert eventually(lambda: scene.daemon.events("listener.flood_stopped"))
     line = scene.daemon.events("listener.flood_stopped")[-1]
     assert (line["listener"], line["client"], line["reason"]) == ("web", "127.0.0.1", "reset_flood")

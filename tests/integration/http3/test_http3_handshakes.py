@@ -1,12 +1,13 @@
 """Clients that never complete their handshakes cost bounded memory, and harm no connection."""
 
 import time
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from balancer.transport.quic.server import Limits
-from tests.support.daemons.daemon import Daemon
+from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.http3_site import connect, listener, over_tcp
 from tests.support.daemons.queries import PATIENCE, metric, resident
 from tests.support.network.quic_site import needs_http3
@@ -46,3 +47,20 @@ def test_open_handshakes_are_bounded(tmp_path: Path, count: int) -> None:
     print({number: f"{memory[number] / 2**20:.1f} MiB" for number in (0, LIMIT, count)})
     assert memory[LIMIT] - memory[0] < LIMIT * 160 * 1024
     assert memory[count] - memory[LIMIT] < 4 * 2**20
+
+
+def test_all_users_of_an_office_can_connect_at_once(tmp_path: Path) -> None:
+    """Those above the limit for one address get no answer at first, and repeat their packet."""
+    file = {"workers": 1, "listeners": {"web": listener()}, "routes": [{"name": "all", "respond": {"body": "hello"}}]}
+    with Daemon(file, tmp_path) as daemon, ExitStack() as stack:
+        clients = [stack.enter_context(closing(connect(daemon))) for _ in range(200)]
+        responses = [client.responses[client.begin()] for client in clients]
+        for client in clients:
+            client.flush()
+
+        def all_served() -> bool:
+            for client in clients:
+                client.step()
+            return all(response.body == b"hello" for response in responses)
+
+        assert wait_until(all_served, PATIENCE)

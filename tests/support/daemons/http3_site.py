@@ -63,8 +63,8 @@ def over_tcp(daemon: Daemon, to: str = "web", target: str = "/") -> http.client.
 
 
 @contextmanager
-def browser_at(daemon: Daemon) -> Iterator[Page]:
-    """A browser that has loaded `/` over TCP, and has then switched to HTTP/3.
+def browser_at(daemon: Daemon, protocol: str = "h3") -> Iterator[Page]:
+    """A browser that has loaded `/` over TCP, and now uses `protocol`.
 
     For QUIC, Chromium accepts only a public authority, unless QUIC is forced for some port of the host. So it is
     forced for a port that is never used.
@@ -76,7 +76,7 @@ def browser_at(daemon: Daemon) -> Iterator[Page]:
         page.visit(f"https://shop.test:{daemon.address('web')[1]}")
         page.open("/")
         assert page.run("performance.getEntriesByType('navigation')[0].nextHopProtocol") == "h2"
-        assert wait_until(lambda: protocol_of(page) == "h3", PATIENCE)
+        assert wait_until(lambda: protocol_of(page) == protocol, PATIENCE)
         yield page
 
 

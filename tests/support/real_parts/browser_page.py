@@ -67,6 +67,10 @@ class Page:
         tab._attach(f"{self._address.rpartition('/')[0]}/{target}")
         return tab
 
+    def bring_to_front(self) -> None:
+        """Chromium slows down the timers and requests of other tabs."""
+        self._call("Page.bringToFront")
+
     def visit(self, site: str) -> None:
         """Go to another site, such as `http://127.0.0.1:8080`. `open` then loads its pages."""
         self._site = site

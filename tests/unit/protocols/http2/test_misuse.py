@@ -104,10 +104,10 @@ def test_a_client_that_stays_above_its_limit_is_always_stopped() -> None:
             assert sent <= FRAMES.burst + FRAMES.rate * now + paid
 
 
-def cancel_calls(per_second: int, at_once: int, answer: str) -> Allowance | None:
-    """Open and cancel 1,500 calls, none of which lasts any time. Return the allowance that this exceeds."""
+def cancel_calls(per_second: int, at_once: int, answer: str, calls: int = 1500) -> Allowance | None:
+    """Open and cancel calls, none of which lasts any time. Return the allowance that this exceeds."""
     client, misuse = Client(), Misuse(0.0)
-    for done in range(0, 1500, at_once):
+    for done in range(0, calls, at_once):
         numbers = [client.request(POST, end=False) for _ in range(at_once)]
         client.talk()
         for number in numbers if answer != "none" else ():
@@ -130,10 +130,14 @@ def test_a_program_may_cancel_120_calls_a_second_before_their_response(at_once: 
 
 @pytest.mark.parametrize(("answer", "exceeded"), [("none", RESETS), ("begun", None), ("whole", None)])
 def test_only_calls_without_a_response_count_as_rapid_resets(answer: str, exceeded: Allowance | None) -> None:
-    assert cancel_calls(10_000, 10, answer) is exceeded
+    assert cancel_calls(100_000, 10, answer, RESETS.burst + 200) is exceeded
 
 
 def test_the_cancellations_of_three_seconds_may_arrive_at_once() -> None:
     client = Misuse(0.0)
     for second in range(0, 300, 3):
         assert client.judge(NOTHING._replace(resets=3 * 120), second) is None
+
+
+def test_resets_that_overtake_their_requests_are_no_flood_of_frames() -> None:
+    assert Misuse(0.0).judge(NOTHING._replace(idle=RESETS.burst, resets=RESETS.burst), 0.0) is None

@@ -124,6 +124,16 @@ def test_password_checks_alternate_between_clients_and_no_client_can_fill_the_qu
     run(story)
 
 
+def test_all_users_of_an_office_can_wait_for_their_checks() -> None:
+    """After a restart, no result is cached, and the sync clients of all users reconnect at once."""
+
+    async def story(checks: PasswordChecks) -> None:
+        found = [checks.begin(b"user%d" % number, b"ab12", b"{PLAIN}ab12", "192.0.2.1") for number in range(500)]
+        assert sum([await check for check in found if check is not None]) == len(found)
+
+    run(story)
+
+
 def test_the_number_of_remembered_results_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(password_checks, "WRONG_MAX", 3)
 
