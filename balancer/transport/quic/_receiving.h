@@ -11,6 +11,7 @@ enum { UNJUDGED = 20000 }; /* `idle` at which a connection ends, if no event has
 static int start_quic(Connection *self, const ngtcp2_pkt_hd *header, const ngtcp2_cid *original) {
     ngtcp2_settings settings;
     ngtcp2_settings_default_versioned(NGTCP2_SETTINGS_V2, &settings);
+    settings.cc_algo = NGTCP2_CC_ALGO_BBR; /* the default, CUBIC, takes each loss on a radio link for congestion */
     settings.initial_ts = self->server->now;
     settings.handshake_timeout = (uint64_t)(self->limits.handshake_seconds * SECOND);
     settings.max_tx_udp_payload_size = PACKET;
