@@ -96,7 +96,8 @@ class Http3Connection(Http2Connection):
         if self._quic.idle >= CHECK_EVERY and self._is_flood(of_streams):
             return
         if of_streams:
-            if self._quic.open_streams > BURST_SHARE * self._max_streams:
+            is_crowded = self._quic.open_streams > BURST_SHARE * self._max_streams
+            if is_crowded and self._state != SETTLING:  # there, streams pile up because we hold them back
                 self._burst_until = monotonic() + BURST_PAUSE
             self._serve(self._in_turn(of_streams))
             self._send_soon()

@@ -82,7 +82,7 @@ def test_a_client_that_never_pauses_is_held_back_only_once(connection: Leaving, 
     while not connection.announces_within(SETTLING_SECONDS):
         held = held + per_second * SETTLING_SECONDS if connection._state == SETTLING else 0
         connection.request(held)
-    assert 0 < connection.held_for <= MOST_PRESSED + BURST_PAUSE
+    assert 0 < connection.held_for <= MOST_PRESSED
     assert connection.now <= MOST_FULL
     assert held < 100
 
