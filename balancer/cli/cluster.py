@@ -13,6 +13,7 @@ _COMMANDS: Final = {
     "sessions": "balancer.cli.cluster_sessions",
     "lock": "balancer.cli.cluster_lock",
     "elect": "balancer.cli.cluster_lock",
+    "register": "balancer.cli.cluster_register",
     "kv": "balancer.cli.cluster_kv",
     "snapshot": "balancer.cli.cluster_snapshot",
     "certificates": "balancer.cli.cluster_certificates",

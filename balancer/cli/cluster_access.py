@@ -14,12 +14,10 @@ from typing import Any, Final, TypeVar
 import click
 
 from balancer.client import TIMEOUT, Coordination
+from balancer.client.addresses import DEFAULT, ENDPOINTS
 from balancer.client.tls import Tls
 from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.tls.x509 import read_certificates
-
-ENDPOINTS: Final = "BALANCER_ENDPOINTS"
-DEFAULT: Final = "127.0.0.1:2379"
 
 _SETTINGS: Final = {
     "user": ("--user", "BALANCER_ETCD_USER", "NAME", "User name, if the cluster has users."),

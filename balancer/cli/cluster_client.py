@@ -2,21 +2,24 @@
 
 import asyncio
 import functools
+import math
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 import click
 import msgspec
 
 from balancer.cli.cluster_access import (
-    ENDPOINTS,
     access_options,
     certified_user,
     client_of,
     endpoints_option,
     given_endpoints,
 )
+from balancer.client import Coordination
+from balancer.client.addresses import ENDPOINTS
 from balancer.client.errors import NotReachedError, OutcomeUnknownError
 from balancer.client.login import WITHOUT_USER
 from balancer.cluster.store.errors import CoordinationError
@@ -41,6 +44,8 @@ NOT_REACHED = 2
 OUTCOME_UNKNOWN = 3
 
 _STATUS_SECONDS = 0.5
+_UPDATE_EVERY = 60.0  # seconds between two updates of the list of members, which may change while a lock is held
+_UPDATE_AGAIN = 1.0  # seconds until the next update if the last update has failed
 
 _USER_ADVICE: Final = {
     NO_ROOT_USER.message: "create the user root first: balancer cluster user add root",
@@ -67,6 +72,16 @@ class _NotReachedError(click.ClickException):
 
 class _OutcomeUnknownError(click.ClickException):
     exit_code = OUTCOME_UNKNOWN
+
+
+class Seconds(click.FloatRange):
+    """The TTL of a lease. click's range would accept `inf` and `nan`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        seconds: float = super().convert(value, param, ctx)
+        if not math.isfinite(seconds):
+            self.fail(f"{value} is not a number of seconds", param, ctx)
+        return seconds
 
 
 def with_client(function: Callable[..., Awaitable[int | None]]) -> Callable[..., None]:
@@ -101,6 +116,26 @@ def with_client(function: Callable[..., Awaitable[int | None]]) -> Callable[...,
         context.exit(code or 0)
 
     return command
+
+
+@asynccontextmanager
+async def updating_members(client: Coordination) -> AsyncIterator[None]:
+    """Keep the client's list of members current. Otherwise, a lease would end if the member in --endpoints died."""
+
+    async def update() -> None:
+        while True:
+            try:
+                await client.sync()
+                await asyncio.sleep(_UPDATE_EVERY)
+            except CoordinationError:
+                await asyncio.sleep(_UPDATE_AGAIN)
+
+    task = asyncio.create_task(update())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
 
 
 async def without_leader(context: click.Context) -> str:

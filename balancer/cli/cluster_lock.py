@@ -1,34 +1,32 @@
 """`balancer cluster lock` and `elect`: run a program while holding a lock or a leadership."""
 
 import asyncio
+import logging
 import os
 import socket
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from balancer.cli.cluster_access import variables_of
-from balancer.cli.cluster_client import shown, with_client, without_leader
-from balancer.cli.job.job import FAILED, Job
+from balancer.cli.cluster_client import Seconds, shown, updating_members, with_client, without_leader
+from balancer.cli.job.job import FAILED, GRACE, KEY_VARIABLE, Job
 from balancer.cli.job.signals import SignalRelay
-from balancer.client import Coordination
+from balancer.client import Coordination, Holder, KeyValue
 from balancer.client.acquire import Acquisition
 from balancer.client.claim import Grant
 from balancer.client.errors import LockLostError, NotAcquiredError, NotReachedError
 from balancer.client.lease import MARGIN_LEAST, MARGIN_SHARE
 from balancer.client.once import Once
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster.store.responses import KeyValue
 
 # Exit statuses. Where timeout(1) and env(1) have a status with the same meaning, we use their number.
 LOST = 123
 NOT_ACQUIRED = 124
 
 _REPORT_AFTER = 5.0  # after this many seconds, the command prints what it waits for
-_UPDATE_EVERY = 60.0  # seconds between two updates of the list of members, which may change while a lock is held
-_UPDATE_AGAIN = 1.0  # seconds until the next update if the last update has failed
 
 _STATUSES = """
     CMD gets the fencing token in BALANCER_FENCING_TOKEN, and the key of the lock in BALANCER_LOCK_KEY. `balancer
@@ -56,7 +54,7 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--grace",
             type=click.FloatRange(min=0),
-            default=2.0,
+            default=GRACE,
             show_default=True,
             help="Seconds that CMD gets to end after NAME was lost.",
         ),
@@ -77,7 +75,7 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
         ),
         click.option(
             "--ttl",
-            type=click.FloatRange(min=1),
+            type=Seconds(min=1),
             default=10.0,
             show_default=True,
             help="Seconds after which another client can get NAME if this process dies or is cut off.",
@@ -102,7 +100,7 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
 )
 @click.option(
     "--once",
-    type=click.FloatRange(min=1),
+    type=Seconds(min=1),
     metavar="SECONDS",
     help="Do nothing and exit with 0 if CMD has succeeded under this lock in the last SECONDS, on any machine. For "
     "cron jobs that several machines start at the same time.",
@@ -119,9 +117,9 @@ async def lock(
 ) -> int:
     margin = _margin(ttl, rest["grace"])
     acquisition = client.lock(os.fsencode(name), ttl=ttl, timeout=rest["timeout"], margin=margin, delay=delay)
-    async with _updating_members(client):
+    async with updating_members(client):
         mark = None if once is None else Once(client, os.fsencode(name), once)
-        return await _hold(acquisition, words, rest["grace"], rest["conflict"], mark)
+        return await _hold(client, acquisition, words, grace=rest["grace"], conflict=rest["conflict"], once=mark)
 
 
 @click.command(
@@ -140,8 +138,8 @@ async def elect(
     campaign = client.election(os.fsencode(name)).campaign(
         os.fsencode(known_by), ttl=ttl, timeout=rest["timeout"], margin=margin
     )
-    async with _updating_members(client):
-        return await _hold(campaign, words, rest["grace"], rest["conflict"])
+    async with updating_members(client):
+        return await _hold(client, campaign, words, grace=rest["grace"], conflict=rest["conflict"])
 
 
 def _margin(ttl: float, grace: float) -> float:
@@ -158,12 +156,19 @@ def _margin(ttl: float, grace: float) -> float:
 
 
 async def _hold(
-    acquisition: Acquisition[Any], words: tuple[str, ...], grace: float, conflict: int, once: Once | None = None
+    client: Coordination,
+    acquisition: Acquisition[Any],
+    words: tuple[str, ...],
+    *,
+    grace: float,
+    conflict: int,
+    once: Once | None = None,
 ) -> int:
+    logging.getLogger("balancer.client").setLevel(logging.ERROR)  # this command reports a loss itself
     context = click.get_current_context()
     job = Job(words, os.environ | variables_of(context), grace)
     signals = SignalRelay(job)
-    reporting = asyncio.create_task(_report_waiting(acquisition))
+    reporting = asyncio.create_task(_report_waiting(client, acquisition))
 
     async def run_job() -> int:
         async with acquisition as grant:
@@ -202,30 +207,10 @@ async def _mark(once: Once, grant: Grant) -> None:
         click.echo(f"the command succeeded, but another machine may run it again: {error}", err=True)
 
 
-@asynccontextmanager
-async def _updating_members(client: Coordination) -> AsyncIterator[None]:
-    """Keep the client's list of members current. Otherwise, the lock would end if the member in --endpoints died."""
-
-    async def update() -> None:
-        while True:
-            try:
-                await client.sync()
-                await asyncio.sleep(_UPDATE_EVERY)
-            except CoordinationError:
-                await asyncio.sleep(_UPDATE_AGAIN)
-
-    task = asyncio.create_task(update())
-    try:
-        yield
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
-
-
-async def _report_waiting(acquisition: Acquisition[Any]) -> None:
+async def _report_waiting(client: Coordination, acquisition: Acquisition[Any]) -> None:
     """If the command waits for a long time, print the reason.
 
-    It prints one line about the client before us in the queue, and one line whenever the cluster stops answering.
+    It prints one line about the holder, and one line whenever the cluster stops answering.
     """
     reported: object = None
     while True:
@@ -237,14 +222,20 @@ async def _report_waiting(acquisition: Acquisition[Any]) -> None:
             )
             reported = cause
         elif cause is None and acquisition.ahead is not None and reported is None:
-            _report_key(acquisition, acquisition.ahead)
-            reported = acquisition.ahead
+            with suppress(CoordinationError):  # the next round asks again
+                first = await client.election(acquisition.name).leader()
+                if first is not None:
+                    click.echo(f"waiting for {_describe_holder(acquisition.name, first)}", err=True)
+                    reported = first
 
 
-def _report_key(acquisition: Acquisition[Any], before: KeyValue) -> None:
-    text = f"waiting for {shown(before.key)}"
-    queue, _, place = before.key.rpartition(b"/")
-    if queue != acquisition.name or place != b"%x" % before.lease:
-        name = shown(acquisition.name)
-        text += f", which is not the key of a lock: any key below {name}/ blocks the lock until it is deleted"
-    click.echo(text, err=True)
+def _describe_holder(name: bytes, first: KeyValue) -> str:
+    if first.key != b"%b/%x" % (name, first.lease):
+        rule = f"any key below {shown(name)}/ blocks the lock until it is deleted"
+        return f"{shown(first.key)}, which is not the key of a lock: {rule}"
+    holder = Holder.of(first)
+    if os.fsdecode(first.key) == os.environ.get(KEY_VARIABLE):
+        return f"{holder}, under which this command itself runs: a lock is not re-entrant"
+    if first.value and not holder.host:  # what a leader announces; by default, `elect` writes HOST:PID
+        return f"{shown(first.value):.200} ({shown(first.key)})"
+    return str(holder)

@@ -22,6 +22,7 @@ FAILED = 125
 NOT_RUNNABLE = 126
 NOT_FOUND = 127
 
+GRACE = 2.0
 _MIN_UPDATE_INTERVAL = 0.01  # seconds between two deadlines for the reaper
 
 
@@ -37,7 +38,7 @@ class Job:
     Raises JobError if the program is missing, so that nobody waits for a lock in vain.
     """
 
-    def __init__(self, words: Sequence[str], environ: Mapping[str, str], grace: float) -> None:
+    def __init__(self, words: Sequence[str], environ: Mapping[str, str], grace: float = GRACE) -> None:
         if shutil.which(words[0]) is None:
             if os.path.exists(words[0]):
                 raise JobError(f"{words[0]} cannot be run", NOT_RUNNABLE)

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -105,6 +106,11 @@ def line(process: "subprocess.Popen[bytes]") -> str:
     return process.stdout.readline().decode().strip()
 
 
+def error_line(process: "subprocess.Popen[bytes]") -> str:
+    assert process.stderr is not None
+    return process.stderr.readline().decode().strip()
+
+
 def ended(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:
     """Wait for the end of a process. Returns its exit status, the rest of its output, and its errors."""
     out, err = process.communicate(timeout=PATIENCE)
@@ -177,6 +183,10 @@ def test_an_old_revision_can_be_read(etcd: Etcd) -> None:
         (["kv", "get", "a", "--endpoints", "127.0.0.1:x"], 2, "http://HOST:PORT"),
         (["members", "remove", "n7"], 1, "there is no member 'n7'; there are: n1 ("),
         (["members", "promote", "n1"], 1, "already has a vote"),
+        (["register", "/api/", "127.0.0.1:1"], 2, "the backend's name is missing"),
+        (["register", "/api/a", "unix:/a"], 2, "write host:port"),
+        (["register", "/api/a", "127.0.0.1:1", "--", "no-such-program"], 127, "does not exist"),
+        (["lock", "l", "--once", "inf", "--", "true"], 2, "inf is not a number of seconds"),
         (["lock", "l"], 2, "Missing argument '-- CMD...'"),
         (["lock", "", "--", "true"], 2, "'NAME': the name is empty"),
         (["elect", "", "--", "true"], 2, "'NAME': the name is empty"),
@@ -342,17 +352,20 @@ def test_a_lock_that_is_not_acquired_in_time_has_its_own_exit_status(etcd: Etcd)
 
 
 @pytest.mark.ci
-def test_a_command_that_waits_for_a_lock_prints_the_key_that_blocks_it(etcd: Etcd) -> None:
-    assert run(etcd, "kv", "put", "l/notes", "1").exit_code == 0
-    with started(etcd, "lock", "l", "--", "true") as first:
-        until(lambda: len(keys(etcd)) == 2)
-        with started(etcd, "lock", "l", "--timeout", "6", "--", "true") as second:
-            until(lambda: len(keys(etcd)) == 3)
-            ahead = sorted(keys(etcd), key=lambda kv: kv.create_revision)[1].key.decode()
-            told = "which is not the key of a lock: any key below l/ blocks the lock until it is deleted"
-            assert ended(second)[2].splitlines()[0] == f"waiting for {ahead}"
-        first.terminate()  # this command began to wait earlier, so it has already printed its message
-        assert ended(first)[2].splitlines()[0] == f"waiting for l/notes, {told}"
+def test_a_waiting_command_names_what_blocks_it(etcd: Etcd) -> None:
+    assert run(etcd, "kv", "put", "blocked/notes", "1").exit_code == 0
+    inner = [sys.executable, "-m", "balancer", "cluster", "lock", "l", "--", "true"]
+    with (
+        started(etcd, "lock", "blocked", "--", "true") as blocked,
+        started(etcd, "lock", "l", "--", *inner) as holding,
+        started(etcd, "elect", "e", "--", "cat") as leading,
+    ):
+        until(lambda: len(keys(etcd, "l/")) == 2 and keys(etcd, "e/"))
+        with started(etcd, "lock", "l", "--", "true") as third, started(etcd, "elect", "e", "--", "true") as candidate:
+            assert error_line(candidate).startswith(f"waiting for {socket.gethostname()}:{leading.pid} (e/")
+            assert error_line(third).startswith(f"waiting for process {holding.pid} on {socket.gethostname()} (l/")
+        assert error_line(holding).endswith("a lock is not re-entrant")
+        assert error_line(blocked).startswith("waiting for blocked/notes, which is not the key of a lock")
 
 
 @pytest.mark.ci
@@ -519,8 +532,7 @@ def test_a_background_process_keeps_the_lock_and_a_daemon_does_not(etcd: Etcd) -
     with started(etcd, "lock", "l", "--", "sh", "-c", script) as holding:
         daemon = int(line(holding))
         try:
-            assert holding.stderr is not None
-            assert holding.stderr.readline().decode().endswith(f"its processes: {line(holding)} (sleep)\n")
+            assert error_line(holding).endswith(f"its processes: {line(holding)} (sleep)")
             assert keys(etcd, "l/")
             holding.terminate()
             assert ended(holding)[0] == 7
@@ -554,24 +566,23 @@ def test_a_guarded_change_is_made_only_while_the_lock_is_held(etcd: Etcd) -> Non
 
 
 @pytest.mark.ci
-def test_the_documented_loop_registers_again_after_its_lease_was_lost(etcd: Etcd, project: Path) -> None:
-    text = (project / "docs/concepts/cluster.md").read_text(encoding="utf-8")
-    loop = text.partition("## Backends that register themselves")[2].partition("```sh\n")[2].partition("```")[0]
-    loop = loop.replace("http://127.0.0.1:2379", etcd.urls[0]).replace("sleep 3", "sleep 0.1")
-    loop = loop.replace("balancer cluster", f"{sys.executable} -m balancer cluster")
-    environ = {**os.environ, "BALANCER_ENDPOINTS": etcd.urls[0]}
-    with subprocess.Popen(["sh", "-c", loop], env=environ, stdout=subprocess.DEVNULL) as registering:
-        try:
-            until(lambda: keys(etcd, "/services/api/app-1"))
-            (first,) = keys(etcd, "/services/api/app-1")
-            assert first.lease
-            revoke(etcd, first.lease)
-            until(lambda: [kv for kv in keys(etcd, "/services/api/") if kv.lease not in (0, first.lease)])
-            registering.terminate()
-            registering.wait(PATIENCE)
-            assert keys(etcd) == ()
-        finally:
-            registering.kill()
+def test_register_restores_its_key_until_it_is_stopped(etcd: Etcd) -> None:
+    with started(etcd, "register", "/api/a", "127.0.0.1:1") as registering:
+        until(lambda: keys(etcd, "/api/"))
+        (first,) = keys(etcd, "/api/")
+        assert (first.key, first.value) == (b"/api/a", b"127.0.0.1:1")
+        revoke(etcd, first.lease)
+        until(lambda: keys(etcd, "/api/"))
+        registering.terminate()
+        assert ended(registering)[0] == 143
+    assert keys(etcd) == ()
+
+
+def test_register_keeps_its_key_while_any_process_of_the_server_runs(etcd: Etcd) -> None:
+    script = f"{sys.executable} -m balancer cluster kv get /api/a & exit 7"
+    with started(etcd, "register", "/api/a", "127.0.0.1:1", "--", "sh", "-c", script) as registering:
+        assert ended(registering)[:2] == (7, "127.0.0.1:1\n")
+    assert keys(etcd) == ()
 
 
 @pytest.mark.parametrize("number", [1, 2], ids=["blocking", "asyncio"])

@@ -27,7 +27,6 @@ from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.queries import metric
 from tests.support.daemons.scripted import Message, Origin, Talk, ok
 from tests.support.etcd.etcd_versions import require_etcd
-from tests.support.real_parts.programs import require_program
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -281,14 +280,12 @@ def blocks(language: str) -> list[str]:
 @pytest.mark.full
 @pytest.mark.parametrize("language", ["sh", "python"])
 def test_the_documented_examples_of_registrations_work(three: Three, language: str) -> None:
-    if language == "sh":
-        require_program("curl")
     daemons = [*three.daemons.values()]
     first, second, _ = urls(three)
     with named("a") as origin:
         (text,) = blocks(language)
         places = {"http://127.0.0.1:2379": first, "http://10.0.0.1:2379": first, "http://10.0.0.2:2379": second}
-        quick = {'"TTL": 10': '"TTL": 2', "sleep 3": "sleep 0.5", "ttl=10": "ttl=2"}
+        quick = {"--ttl 10": "--ttl 2", "ttl=10": "ttl=2"}
         for written, meant in {**places, **quick, "10.0.0.5:8080": f"127.0.0.1:{origin.port}"}.items():
             text = text.replace(written, meant)
         bin_folder = Path(sys.executable).parent
