@@ -46,7 +46,7 @@ _SECTIONS = {
         "coordination": ("cluster.coordination", "The cluster beside etcd, and under full load."),
         "grpc-puts": ("cluster.grpc_puts", "Writes over gRPC and their CPU time, beside etcd."),
         "engines": ("cluster.engines", "Paxos beside Raft."),
-        "zookeeper": ("cluster.zookeeper", "Handovers of a kazoo lock, beside ZooKeeper."),
+        "zookeeper": ("cluster.zookeeper", "Handovers of the blocking lock and of kazoo's, beside ZooKeeper."),
         "registration": ("cluster.registration", "How soon a backend that registers gets requests."),
         "deletions": ("cluster.deletions", "How long a large deletion delays other requests."),
         "encrypted-puts": ("cluster.encrypted_puts", "Writes per second with and without TLS."),

@@ -303,8 +303,10 @@ def _cluster(order: Order) -> Samples:
         for name, times in engines.measure_fail_overs(trios, order.rounds).items():
             samples.add("fail-over", name, *(1000 * seconds for seconds in times))
     warm_up = 1 if order.quick else zookeeper.WARM_UP_SECONDS
-    for name, rates in zookeeper.measure(order.balancer, 2 * order.rounds, _CLUSTER_SECONDS, warm_up).items():
-        samples.add("kazoo locks", name, *rates)
+    rates = zookeeper.measure(order.balancer, 2 * order.rounds, _CLUSTER_SECONDS, warm_up)
+    for row, client in (("kazoo locks", OURS), ("blocking locks", zookeeper.BLOCKING)):
+        samples.add(row, OURS, *rates[client])
+        samples.add(row, "zookeeper", *rates["zookeeper"])
     return samples
 
 
@@ -362,7 +364,7 @@ PARTS = {
     "capacity": Part(_capacity, PEERS, 3, 25, 50),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
-    "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 76, 55),
+    "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 60, 59),
     "changes": Part(_changes, (), 4, 45, 15),
     "scrape": Part(_scrape, (), 5, 6, 1),
 }

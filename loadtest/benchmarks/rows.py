@@ -136,7 +136,12 @@ CLUSTER = {
     "locks": Measure("Handovers of a lock among 8 clients", "per s", more_is_better=True),
     "fail-over": Measure("From the kill of the leader to the next write", "ms"),
 }
-ZOOKEEPER = {"kazoo locks": Measure("Handovers of a kazoo lock among 8 sessions", "per s", more_is_better=True)}
+ZOOKEEPER = {
+    "kazoo locks": Measure("Handovers of a kazoo lock among 8 sessions", "per s", more_is_better=True),
+    "blocking locks": Measure(
+        "Handovers of our blocking lock, beside kazoo at ZooKeeper", "per s", more_is_better=True
+    ),
+}
 
 
 def product_of(contestant: str) -> str:

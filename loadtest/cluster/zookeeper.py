@@ -1,10 +1,12 @@
-"""Handovers of a kazoo lock, at three balancers and at three servers of Debian's ZooKeeper. Both sync each write."""
+"""Handovers of a lock at three balancers, with kazoo and with our blocking client, beside kazoo at three servers of
+Debian's ZooKeeper. Both sync each write.
+"""
 
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 from statistics import median
 
@@ -13,8 +15,9 @@ import yaml
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 
+from balancer.client import CoordinationError, blocking
 from loadtest.cluster.coordination import CONTENDERS
-from loadtest.cluster.trio import PATIENCE, Member, free_ports, ours
+from loadtest.cluster.trio import PATIENCE, Member, Trio, free_ports, ours
 from loadtest.harness.builds import CHECKOUT
 from loadtest.harness.processes import RunError
 from loadtest.harness.proxies import OURS
@@ -24,16 +27,19 @@ from tests.support.cluster.zookeeper import JARS, word
 
 PROGRAM = "/usr/share/zookeeper/bin/zkServer.sh"
 WARM_UP_SECONDS = 20  # Java compiles the code that it runs often
+BLOCKING = "balancer, blocking client"
+
+Lock = AbstractContextManager[object]
 
 
-def _balancers(folder: Path, command: Sequence[str], ports: Sequence[int]) -> list[Member]:
-    members = ours(folder, command=command).members
-    for member, port in zip(members, ports, strict=True):
+def _balancers(folder: Path, command: Sequence[str], ports: Sequence[int]) -> Trio:
+    trio = ours(folder, command=command)
+    for member, port in zip(trio.members, ports, strict=True):
         file = member.folder / "balancer.yaml"
         config = yaml.safe_load(file.read_text())
         config["coordination"]["embedded"]["zookeeper"] = f"127.0.0.1:{port}"
         file.write_text(yaml.safe_dump(config))
-    return members
+    return trio
 
 
 def _zookeepers(folder: Path, ports: Sequence[int]) -> list[Member]:
@@ -67,25 +73,38 @@ def _leader(name: str, ports: Sequence[int]) -> str:
     raise RunError(f"{name} has no leader with two followers")
 
 
-def hand_overs(address: str, seconds: float) -> float:
-    """How often per second a lock that all contenders want gets another holder. Each has its own session."""
+@contextmanager
+def _kazoo_lock(address: str) -> Iterator[Lock]:
+    with closing(KazooClient(address)) as client:
+        try:
+            client.start(PATIENCE)
+            yield client.Lock("/bench")
+        finally:
+            client.stop()
 
-    def contend(client: KazooClient) -> int:
-        count, lock = 0, client.Lock("/bench")
+
+@contextmanager
+def _blocking_lock(address: str) -> Iterator[Lock]:
+    with blocking.Coordination(address) as client:
+        client.get("bench")  # connect before the time runs, as kazoo does
+        yield client.lock("bench")
+
+
+def hand_overs(open_lock: Callable[[str], AbstractContextManager[Lock]], address: str, seconds: float) -> float:
+    """How often per second a lock that all contenders want gets another holder. Each has its own client."""
+
+    def contend(lock: Lock) -> int:
+        count = 0
         while time.monotonic() < until:
             with lock:
                 count += time.monotonic() < until
         return count
 
     with ExitStack() as stack:
-        clients = [KazooClient(address) for _ in range(CONTENDERS)]
-        for client in clients:
-            stack.callback(client.close)
-            stack.callback(client.stop)
-            client.start(PATIENCE)
+        locks = [stack.enter_context(open_lock(address)) for _ in range(CONTENDERS)]
         until = time.monotonic() + seconds
         with ThreadPoolExecutor(CONTENDERS) as threads:
-            total = sum(threads.map(contend, clients))
+            total = sum(threads.map(contend, locks))
     if not total:
         raise RunError(f"no client of {address} got the lock within {seconds:g} s")
     return total / seconds
@@ -95,19 +114,26 @@ def measure(balancer: Sequence[str], rounds: int, seconds: float, warm_up: float
     """Return the handovers per second of each product, round by round. Raises RunError."""
     free = free_ports(6)
     ports = {OURS: free[:3], "zookeeper": free[3:]}
-    rates: dict[str, list[float]] = {name: [] for name in ports}
+    rates: dict[str, list[float]] = {name: [] for name in (BLOCKING, *ports)}
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="zookeeper-")))
-        for member in (*_balancers(folder, balancer, ports[OURS]), *_zookeepers(folder, ports["zookeeper"])):
+        trio = _balancers(folder, balancer, ports[OURS])
+        for member in (*trio.members, *_zookeepers(folder, ports["zookeeper"])):
             stack.callback(member.stop)
             member.start()
+
+        def run(name: str, duration: float) -> float:
+            if name == BLOCKING:
+                return hand_overs(_blocking_lock, f"127.0.0.1:{trio.leader().port}", duration)
+            return hand_overs(_kazoo_lock, _leader(name, ports[name]), duration)
+
         try:
-            for name in ports:
-                hand_overs(_leader(name, ports[name]), warm_up)
+            for name in rates:
+                run(name, warm_up if name == "zookeeper" else seconds)
             for number in range(rounds):
-                for name in in_turn(list(ports), number):
-                    rates[name].append(hand_overs(_leader(name, ports[name]), seconds))
-        except KazooException as error:
+                for name in in_turn(list(rates), number):
+                    rates[name].append(run(name, seconds))
+        except (KazooException, CoordinationError) as error:
             raise RunError(f"a client of {name} has failed: {error!r}") from error
     return rates
 
@@ -121,4 +147,5 @@ def main(rounds: int, seconds: int) -> None:
     rates = measure(CHECKOUT, rounds, seconds, WARM_UP_SECONDS)
     for name, each in rates.items():
         click.echo(f"{name}: median {median(each):.0f} handovers/s, from {min(each):.0f} to {max(each):.0f}")
-    click.echo(f"{OURS} / zookeeper: {shown(ratio(rates[OURS], rates['zookeeper']), 2)}")
+    for name in (BLOCKING, OURS):
+        click.echo(f"{name} / zookeeper: {shown(ratio(rates[name], rates['zookeeper']), 2)}")

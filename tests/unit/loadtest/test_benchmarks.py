@@ -118,6 +118,8 @@ def test_the_locks_beside_zookeeper_have_a_table_of_their_own() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["cluster"].samples.rows["kazoo locks"] = {"balancer": [50] * 3, "zookeeper": [100] * 3}
     assert "among 8 sessions | 50 | 100 | 0.50 [0.50 - 0.50] | **worse** |" in page(records)
+    records["cluster"].samples.rows["blocking locks"] = {"balancer": [200] * 3, "zookeeper": [100] * 3}
+    assert "beside kazoo at ZooKeeper | 200 | 100 | 2.00" in page(records)
 
 
 def test_the_page_marks_unreliable_parts() -> None:
