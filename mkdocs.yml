@@ -36,6 +36,7 @@ nav:
       - how-to/containers.md
       - how-to/kubernetes.md
       - how-to/running-a-cluster.md
+      - how-to/python-locks.md
       - how-to/etcd-and-zookeeper-programs.md
       - how-to/patroni.md
       - how-to/monitoring.md

@@ -1,0 +1,43 @@
+"""Reads what the recipes' programs have recorded, and judges it."""
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+T = TypeVar("T")
+
+
+class Sample(msgspec.Struct):
+    """What a holder saw at one moment. `holder` is unique for each acquisition."""
+
+    time: float
+    held: bool
+    token: int
+    holder: str
+    pid: int
+
+
+def records(path: Path, kind: type[T]) -> list[T]:
+    """Return the complete lines of a growing file."""
+    lines = path.read_bytes().split(b"\n")[:-1] if path.exists() else []
+    return [msgspec.json.decode(line, type=kind) for line in lines]
+
+
+def lock_violations(samples: Sequence[Sample]) -> Iterator[str]:
+    holders: dict[int, str] = {}
+    for sample in samples:
+        if holders.setdefault(sample.token, sample.holder) != sample.holder:
+            yield f"token {sample.token} was given twice"
+    held = sorted((sample for sample in samples if sample.held), key=lambda sample: sample.time)
+    for earlier, later in pairwise(held):
+        if later.token < earlier.token:
+            yield f"{later.token} was still held after {earlier.token}"
+
+
+def lost_writes(confirmed: Sequence[int], stored: int) -> list[int]:
+    """Each write increments a counter. A lost value is confirmed again later, or is missing at the end."""
+    repeated = [first for first, second in pairwise(sorted(confirmed)) if first == second]
+    return repeated + [value for value in confirmed if value > stored]

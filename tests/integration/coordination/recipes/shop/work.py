@@ -1,0 +1,50 @@
+"""The work under each lock. It records when `held` was true, and suffers the mishap that the test has ordered."""
+
+import json
+import os
+import signal
+import time
+import uuid
+from pathlib import Path
+
+from balancer_client import Leadership, blocking
+
+
+def settle(balance: int, grant: blocking.Grant) -> int:
+    _work("django", grant)
+    return balance + 1
+
+
+def export_orders(position: int, grant: blocking.Grant) -> int:
+    _work("celery", grant)
+    return position + 1
+
+
+async def send_reminders(leadership: Leadership) -> None:
+    _record("scheduler", f"{os.getpid()}-{id(leadership)}", leadership)
+
+
+def _work(lock: str, grant: blocking.Grant) -> None:
+    holder = uuid.uuid4().hex
+    _record(lock, holder, grant)
+    if _take_order(f"{lock}.kill"):
+        os.kill(os.getpid(), signal.SIGKILL)
+    if _take_order(f"{lock}.pause"):
+        os.kill(os.getpid(), signal.SIGSTOP)
+    time.sleep(grant.lease.ttl + 2 if _take_order(f"{lock}.overrun") else 0.05)
+    _record(lock, holder, grant)
+
+
+def _take_order(name: str) -> bool:
+    try:
+        Path(name).rename(f"{name}.{os.getpid()}")
+    except FileNotFoundError:
+        return False
+    return True
+
+
+def _record(lock: str, holder: str, grant: blocking.Grant | Leadership) -> None:
+    now = time.monotonic()  # read first: if `held` is true afterwards, it was true then
+    sample = {"time": now, "held": grant.held, "token": grant.token, "holder": holder, "pid": os.getpid()}
+    with open(f"{lock}.samples", "a") as file:
+        file.write(json.dumps(sample) + "\n")

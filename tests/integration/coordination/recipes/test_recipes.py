@@ -1,0 +1,128 @@
+"""The recipes of docs/how-to/python-locks.md work as printed, with real programs and only the client installed."""
+
+import os
+import re
+import shutil
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from balancer.client import blocking
+from tests.integration.coordination.recipes.deployment import GUNICORNS, PATIENCE, Deployment
+from tests.integration.coordination.recipes.faults import Faults
+from tests.integration.coordination.recipes.history import Sample, lock_violations, lost_writes
+from tests.support.cluster.coordination_etcd import Etcd
+from tests.support.cluster.coordination_own import Own
+from tests.support.network.ports import free_ports
+from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
+
+Round = Sequence[Callable[[Faults], None]]
+"""Faults that follow each other without time to recover."""
+
+SHORT_ROUND: Round = (Faults.kill_leader, Faults.reload_gunicorns, Faults.kill_holders, Faults.outage)
+OTHER_FAULTS = (
+    Faults.pause_leader,
+    Faults.pause_holders,
+    Faults.work_beyond_ttl,
+    Faults.kill_scheduler,
+    Faults.stop_scheduler,
+)
+
+
+@pytest.fixture
+def folder(project: Path, tmp_path: Path) -> Path:
+    """The application, with each block of the page that begins with a file's name."""
+    folder = tmp_path / "application"
+    shutil.copytree(Path(__file__).with_name("shop"), folder / "shop")
+    page = (project / "docs/how-to/python-locks.md").read_text(encoding="utf-8")
+    for name, text in re.findall(r"^```\w+\n# (\S+)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+        (folder / name).write_text(text, encoding="utf-8")
+    return folder
+
+
+@pytest.fixture(scope="module")
+def environ(project: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    programs = require_program(RECIPES_PYTHON).parent
+    library = tmp_path_factory.mktemp("client")
+    build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(library)]
+    subprocess.run(build, cwd=project / ".ci/client", check=True)
+    home = str(tmp_path_factory.mktemp("home"))  # gunicorn puts its control socket there
+    path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+    return {**os.environ, "PATH": path, "PYTHONPATH": str(library), "HOME": home, "XDG_RUNTIME_DIR": home}
+
+
+def play(rounds: Sequence[Round], cluster: Own | Etcd, folder: Path, environ: dict[str, str]) -> None:
+    with cluster, blocking.Coordination(cluster.urls, timeout=PATIENCE) as client:
+        with ExitStack() as stack:
+            shop = Deployment(stack, folder, environ | {"BALANCER_ENDPOINTS": ",".join(cluster.urls)})
+            shop.start()
+            faults = Faults(shop, cluster, client)
+            faults.await_recovery()
+            for steps in rounds:
+                for fault in steps:
+                    fault(faults)
+                faults.await_recovery()
+        position = client.get("export-position")
+    with closing(sqlite3.connect(folder / "shop.db")) as database:
+        (balance,) = database.execute("SELECT balance FROM shop_account").fetchone()
+    balances = [value for name in GUNICORNS for value in shop.confirmed(name)]
+    assert lost_writes(balances, balance) == []
+    assert position is not None
+    assert lost_writes(shop.confirmed("celery"), int(position.value)) == []
+    for lock in ("django", "celery", "scheduler"):
+        assert list(lock_violations(shop.samples(lock))) == [], lock
+
+
+@pytest.mark.real_part("redis-server")
+def test_the_recipes_survive_faults(folder: Path, environ: dict[str, str], tmp_path: Path) -> None:
+    play([SHORT_ROUND], Own(tmp_path, 3), folder, environ)
+
+
+@pytest.mark.full(small="test_the_recipes_survive_faults")
+@pytest.mark.real_part("redis-server")
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("kind", [Own, Etcd])
+def test_the_recipes_survive_many_faults(
+    folder: Path, environ: dict[str, str], tmp_path: Path, kind: type[Own | Etcd]
+) -> None:
+    rounds = 2 * [SHORT_ROUND, *([fault] for fault in (*SHORT_ROUND, *OTHER_FAULTS))]
+    Random(1).shuffle(rounds)
+    play(rounds, kind(tmp_path, 3), folder, environ)
+
+
+def test_the_checks_find_a_wrong_history() -> None:
+    def violations(*holds: tuple[int, str]) -> list[str]:
+        return list(lock_violations([Sample(time, True, *hold, 0) for time, hold in enumerate(holds)]))
+
+    assert violations((1, "a"), (1, "b")) == ["token 1 was given twice"]
+    assert violations((1, "a"), (2, "b"), (1, "a")) == ["1 was still held after 2"]
+    assert lost_writes([1, 2, 2, 3], stored=2) == [2, 3]
+
+
+def test_three_machines_run_the_cron_job_once(folder: Path, environ: dict[str, str], url: str) -> None:
+    setting, entry = (folder / "crontab").read_text().splitlines()
+    variables = environ | {setting.partition("=")[0]: url}
+    command = entry.split(maxsplit=5)[5]
+    (folder / "nightly.sh").write_text("echo ran >> runs\n")
+    (folder / "nightly.sh").chmod(0o755)
+    machines = [subprocess.Popen(command, shell=True, cwd=folder, env=variables) for _ in range(3)]
+    assert [machine.wait(PATIENCE) for machine in machines] == [0, 0, 0]
+    assert (folder / "runs").read_text() == "ran\n"
+
+
+def test_the_readers_own_test_passes(folder: Path, environ: dict[str, str]) -> None:
+    ports = dict(zip(("23790", "23800"), map(str, free_ports(2)), strict=True))
+    for file in (folder / "member.yaml", folder / "test.sh"):
+        file.write_text(re.sub("|".join(ports), lambda port: ports[port[0]], file.read_text()))
+    subprocess.run(["sh", "test.sh"], cwd=folder, env=environ, check=True)
+
+
+def test_mypy_accepts_the_recipes(folder: Path, environ: dict[str, str]) -> None:
+    mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", RECIPES_PYTHON]
+    subprocess.run([*mypy, "shop/views.py", "shop/api.py", "test_export.py"], cwd=folder, env=environ, check=True)
