@@ -34,7 +34,8 @@ if TYPE_CHECKING:
     from balancer.transport.quic._quic import Certificates, Connection
 
 LOOK_EVERY: Final = 0.05  # seconds between two looks at a released port
-REFUSING_SECONDS: Final = 5.0  # after the last connection; enough for its client to reconnect, also with lost packets
+SILENCE: Final = 3.0  # seconds without a packet after which a refusing port closes; a lost packet is repeated earlier
+MOST_REFUSING: Final = 60.0  # seconds after the last connection, because the port of a busy site is never silent
 IDLE_MARGIN: Final = 5.0  # seconds by which QUIC's silent timeout comes after ours, which tell the client
 _RESULTS: Final = {  # the label for each field of `Counters`
     "accepted": "completed",
@@ -106,7 +107,16 @@ class Http3Port:
         while self.is_greeting or self._quic.counters().connections:
             await asyncio.sleep(LOOK_EVERY)
         if self._plan() is None and self._quic.counters().accepted:
-            await asyncio.sleep(REFUSING_SECONDS)
+            await self._wait_for_silence()
+
+    async def _wait_for_silence(self) -> None:
+        """Firefox needs one refusal for each waiting request, and asks for about one per second."""
+        deadline = monotonic() + MOST_REFUSING
+        while monotonic() < deadline:
+            packets = self._quic.counters().packets_in
+            await asyncio.sleep(SILENCE)
+            if self._quic.counters().packets_in == packets:
+                return
 
     def close(self) -> None:
         self.count()

@@ -69,6 +69,21 @@ static PyObject *send_content(Connection *self, Stream *stream, PyObject *conten
     return PyLong_FromSize_t(stream->queued);
 }
 
+/* Tells a browser to send its next requests over TCP (RFC 7838 section 3). After an error, `fields` is freed. */
+static int clear_alt_svc(Fields *fields) {
+    nghttp3_nv *all = malloc((fields->count + 1) * sizeof *all);
+    if (all != NULL)
+        memcpy(all, fields->all, fields->count * sizeof *all);
+    free_fields(fields);
+    if (all == NULL) {
+        PyErr_NoMemory();
+        return -1;
+    }
+    all[fields->count++] = (nghttp3_nv){.name = (uint8_t *)"alt-svc", .namelen = 7, .value = (uint8_t *)"clear", .valuelen = 5};
+    fields->all = all;
+    return 0;
+}
+
 static PyObject *Connection_respond(Connection *self, PyObject *const *args, Py_ssize_t count) {
     static const nghttp3_data_reader reader = {on_content_wanted};
     if (count < 5 || count > 6 || !PyBytes_Check(args[1]) || !PyBytes_Check(args[2]) || !PyBytes_Check(args[4])
@@ -80,7 +95,7 @@ static PyObject *Connection_respond(Connection *self, PyObject *const *args, Py_
         return PyErr_Occurred() ? NULL : PyLong_FromLong(-1);
     Fields fields;
     Py_ssize_t head_size = read_response_head(&fields, args[1], count == 6 ? args[5] : NULL);
-    if (head_size < 0)
+    if (head_size < 0 || (self->server->refusing && clear_alt_svc(&fields)))
         return NULL;
     if ((stream->answered = !is_interim(&fields)))
         check_http(self, nghttp3_conn_submit_response(self->http, stream->id, fields.all, fields.count, &reader));

@@ -127,7 +127,7 @@ class QuicServer:
         self._server.accept(accepting)
 
     def refuse(self, refusing: bool) -> None:
-        """Answer new handshakes with CONNECTION_REFUSED, so that their clients use TCP. This overrides `accept`."""
+        """Send clients to TCP. Responses get `Alt-Svc: clear`, and handshakes CONNECTION_REFUSED, despite `accept`."""
         self._server.refuse(refusing)
 
     def counters(self) -> Counters:

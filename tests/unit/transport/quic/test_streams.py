@@ -168,6 +168,11 @@ def test_a_broken_response_is_delivered_before_its_reset(site: QuicSite, client:
     assert (response.reset, response.complete, response.body) == (h3.INTERNAL_ERROR, False, pattern(90_000))
 
 
+def test_a_refusing_server_sends_its_clients_to_tcp(site: QuicSite, client: Http3Client) -> None:
+    site.server.refuse(True)
+    assert client.request("/1").fields == [(b"alt-svc", b"clear")]
+
+
 def test_a_refusal_has_the_code_of_http3(site: QuicSite, client: Http3Client) -> None:
     stream = client.begin()
     site.expect(client, REQUEST)
