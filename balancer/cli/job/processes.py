@@ -5,15 +5,21 @@ and gpg leave daemons behind, which would hold a lock forever.
 """
 
 import os
+import signal
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from balancer import clock
+
+_FREEZE_TIMEOUT = 0.2  # seconds; less than the margin of a lease. A process of another user never stops.
+
 
 class Process(NamedTuple):
     pid: int
     name: str
+    running: bool
     parent: int
     group: int
     session: int
@@ -32,6 +38,23 @@ def job_processes(pinned: Container[int]) -> list[Process]:
     for process in job:
         job.extend(children.pop(process.pid, ()))
     return job
+
+
+def freeze(pinned: Container[int]) -> None:
+    """Pause the job's processes in our own group. They are signalled one by one, which would miss a new child."""
+    deadline = clock.monotonic() + _FREEZE_TIMEOUT
+    previous: list[Process] = []
+    while clock.monotonic() < deadline:
+        current = [process for process in job_processes(pinned) if process.group == os.getpgrp()]
+        if current == previous and not any(process.running for process in current):
+            return
+        send_signal(current, signal.SIGSTOP)
+        previous = current
+
+
+def thaw(processes: Sequence[Process]) -> None:
+    """Continue children first. A parent such as su(1) pauses itself if it sees a paused child."""
+    send_signal(processes[::-1], signal.SIGCONT)
 
 
 def send_signal(processes: Sequence[Process], number: int) -> None:
@@ -53,5 +76,6 @@ def _all_processes() -> Iterator[Process]:
             continue
         head, _, fields = stat.rpartition(")")
         name = head.partition("(")[2]
-        parent, group, session = map(int, fields.split()[1:4])
-        yield Process(int(pid), name, parent, group, session)
+        state, *ids = fields.split()[:4]
+        parent, group, session = map(int, ids)
+        yield Process(int(pid), name, state == "R", parent, group, session)

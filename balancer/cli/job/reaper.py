@@ -24,7 +24,7 @@ from functools import partial
 from typing import Final
 
 from balancer import clock
-from balancer.cli.job.processes import Process, job_processes, send_signal
+from balancer.cli.job.processes import Process, freeze, job_processes, send_signal, thaw
 from balancer.shell_fallback import through_shell
 
 TERMINATING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
@@ -86,9 +86,10 @@ class Reaper:
         if now >= self._deadline and not self._expired:
             self._expired = True
             self._kill_at = min(self._kill_at, now + self._grace)
+            freeze(self._pinned)
             processes = self._pin_processes()
             send_signal(processes, signal.SIGTERM)
-            send_signal(processes, signal.SIGCONT)
+            thaw(processes)
         if now >= self._kill_at:
             self._kill_at = now + _POLL  # again, for a child that was forked after the scan
             send_signal(self._pin_processes(), signal.SIGKILL)
@@ -119,14 +120,18 @@ class Reaper:
 
     def _forward(self, number: int) -> None:
         """Signal the groups of our children. A program that makes further groups, as timeout(1), forwards to them."""
-        processes = self._pin_processes() if number in TERMINATING else job_processes(self._pinned)
-        groups = {process.group for process in processes if process.parent == os.getpid()}
         own_copy = signal.sigtimedwait([number], 0)
-        if own_copy is not None and own_copy.si_code == _SI_KERNEL:
-            groups.discard(os.getpgrp())  # the terminal has signalled it, and a second Ctrl-C often means "abort"
+        from_terminal = own_copy is not None and own_copy.si_code == _SI_KERNEL
+        terminating = number in TERMINATING
+        if terminating and not from_terminal:
+            freeze(self._pinned)
+        processes = self._pin_processes() if terminating else job_processes(self._pinned)
+        groups = {process.group for process in processes if process.parent == os.getpid()}
+        if from_terminal:
+            groups.discard(os.getpgrp())  # it already has the signal, and a second Ctrl-C often means "abort"
         send_signal([process for process in processes if process.group in groups], number)
-        if number in TERMINATING:
-            send_signal(processes, signal.SIGCONT)  # a paused process handles no signal
+        if terminating:
+            thaw(processes)  # also those that others have paused: they handle no signal
 
     def _pin_processes(self) -> list[Process]:
         """Return the job's processes before a signal. One whose parent the signal ends does not become a daemon."""

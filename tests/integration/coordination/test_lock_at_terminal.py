@@ -107,3 +107,11 @@ exit(9)
         terminal.expect("terminated")
         assert terminal.screen.count("interrupted") == 1
         assert terminal.shell.wait(PATIENCE) == 9
+
+
+def test_sigterm_reaches_children_that_are_forked_meanwhile(our_lock: str) -> None:
+    script = "echo ready; for i in $(seq 100); do sleep 100 & sleep 0.001; done; wait"
+    with bash(f"exec {our_lock} sh -c '{script}'") as terminal:
+        terminal.expect("ready")
+        terminal.shell.terminate()
+        assert terminal.shell.wait(PATIENCE) == 128 + signal.SIGTERM
