@@ -15,10 +15,11 @@ from functools import partial
 from typing import Any, Final
 
 from balancer.clock import monotonic
+from balancer.proxy.files.disk.evicted_contents import EVICTED
 from balancer.proxy.files.disk.file_lookup import Fact, Found, Look, Nothing, Result, changed, without_private
 from balancer.proxy.files.disk.listing_pages import LargePages
 from balancer.proxy.files.disk.private_files import PrivateFiles
-from balancer.proxy.files.disk.stored_file import JOINED_MAX
+from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX, JOINED_MAX
 from balancer.proxy.files.disk.stubs import COPIED_MAX, Stubs
 from balancer.proxy.files.disk.threads import FileThreads
 
@@ -243,13 +244,16 @@ class FileCache:
         if isinstance(entry.result, Found):
             for file in entry.result.all_files():
                 self.threads.release(file)
+                if file.content is not None and COPIED_MAX < file.size <= IN_MEMORY_MAX:  # `LargePages` has larger ones
+                    EVICTED.add(file.content)
 
     # Freshness.
 
     def _begin_check(self) -> None:
         for entry in [entry for entry in self._all if entry.idle >= IDLE_CHECKS]:
             self._drop(entry)
-        if not self._all:
+        EVICTED.sweep()
+        if not self._all and not EVICTED.size:
             self._checking = False
             self.stubs.clear()
             return

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from balancer.proxy.files.disk import links
 from balancer.proxy.files.disk.disks import DISK, CachedDisk, Disk, Mount, Status, UncachedError
+from balancer.proxy.files.disk.evicted_contents import EVICTED
 from balancer.proxy.files.disk.known_tags import known_tag, remember_tag
 from balancer.proxy.files.disk.media_types import media_type
 from balancer.proxy.files.disk.precompressed import SUFFIXES
@@ -407,6 +408,8 @@ def _file_status(disk: Disk, path: bytes) -> Status | None:
 def _media_type(disk: Disk, path: bytes, file: StoredFile, status: Status) -> bytes:
     if file.content is not None:
         return media_type(path, file.content)
+    if status.size <= IN_MEMORY_MAX:  # the charset must not depend on whether there was room for the content
+        return media_type(path, disk.read(file.descriptor, status, status.size))
     return media_type(path, disk.read(file.descriptor, status, min(_START, status.size)), is_whole=False)
 
 
@@ -425,7 +428,7 @@ def _stored(disk: Disk, descriptor: int, status: Status, now_ns: int, coding: by
         etag = entity_tag_of_large(descriptor, size, modified // 10**9) if content is None else entity_tag(content)
         if size > _HASHED_IN_LOOP and _is_settled(status, now_ns):
             remember_tag(status, etag)
-    if content is not None:
+    if content is not None and (size <= _HASHED_IN_LOOP or not EVICTED.is_full):
         return StoredFile(len(content), modified, etag, reliable, coding, content)
     keep_freed_memory()
     return StoredFile(
