@@ -15,8 +15,9 @@ from balancer.protocols.compression.media_types import matcher
 from balancer.protocols.compression.response_fields import ResponseFields, remaining_trailers
 from balancer.protocols.http1.forwarding import Edit, remaining_lines
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
-from balancer.proxy.exchange.encoded_body import EncodedBody, send_whole
+from balancer.proxy.exchange.encoded_body import PIECE_BYTES, EncodedBody, send_whole
 from balancer.proxy.upstream.local_stream import LocalStream
+from balancer.proxy.upstream.long_responses import is_open_ended
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
@@ -34,7 +35,7 @@ class EncodedResponse:
     - `length` is the length of the body as the backend sends it, or UNKNOWN or EVENTS.
     """
 
-    __slots__ = ("_head", "_lines", "_trailers_wanted", "coding", "length")
+    __slots__ = ("__weakref__", "_head", "_lines", "_trailers_wanted", "coding", "length")
 
     def __init__(self, head: ResponseHead, lines: bytes, request: RequestHead, coding: Coding | None) -> None:
         """`head` is the backend's head, and `lines` are the field lines for the client."""
@@ -96,6 +97,8 @@ class ResponseEncoding:
             return False
         if exchange.cached is not None and _send_kept(exchange, response):
             return True
+        if not last and not _has_room(exchange, head, response):
+            return False
         if last:
             if head.length < 0 and len(content) < self._min_size:
                 return False
@@ -141,6 +144,13 @@ class ResponseEncoding:
         if events:
             response.length = EVENTS
         return response
+
+
+def _has_room(exchange: "Exchange", head: ResponseHead, response: EncodedResponse) -> bool:
+    """A short body needs no encoder. Streams of messages do not count, because they would keep the room for days."""
+    if exchange.head.minor < 2 or response.coding is None or 0 <= head.length <= PIECE_BYTES or is_open_ended(head):
+        return True
+    return exchange.server.encoding_turns.reserve_encoder(response)
 
 
 def _send_kept(exchange: "Exchange", response: EncodedResponse) -> bool:

@@ -11,11 +11,15 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Protocol
+from weakref import WeakSet
 
 TURN_BYTES = 16 * 1024  # gzip needs 0.4 ms for this number of bytes, and Brotli 0.5 ms
 # Each thread sometimes makes the event loop wait for Python's global lock. One thread is enough, because there is
 # usually one worker for each core.
 THREADS = 1
+# An encoder takes about 1 MiB, and one connection of HTTP/2 or HTTP/3 can ask for 100. Above this number, their large
+# responses are sent uncompressed, as with `maxzlibmem` of HAProxy.
+ENCODERS = 256
 
 
 class Piece(Protocol):
@@ -36,7 +40,7 @@ class Piece(Protocol):
 
 
 class EncodingTurns:
-    __slots__ = ("_busy", "_large", "_left", "_loop", "_planned", "_small", "_threads")
+    __slots__ = ("_busy", "_encoding", "_large", "_left", "_loop", "_planned", "_small", "_threads")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -46,6 +50,14 @@ class EncodingTurns:
         self._large: deque[Piece] = deque()
         self._threads: ThreadPoolExecutor | None = None
         self._busy = 0
+        self._encoding: WeakSet[object] = WeakSet()
+
+    def reserve_encoder(self, owner: object) -> bool:
+        """Whether there is room for another encoder. The reservation lasts as long as `owner` exists."""
+        if len(self._encoding) >= ENCODERS:
+            return False
+        self._encoding.add(owner)
+        return True
 
     def take(self, size: int) -> bool:
         """Whether the caller may compress `size` bytes now. If not, the caller must call `later`."""
