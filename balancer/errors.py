@@ -344,7 +344,7 @@ ERROR_FLOOD = _row(
 )
 UNREAD_FLOOD = _row(
     "unread_flood", _D, Phase.RESPONSE_BODY, 0,
-    cause="the client leaves too many responses of HTTP/2 unread",
+    cause="a client of gRPC pauses many streams for `timeouts.send`, while the worker has no room for them",
     remedy=_MISUSE,
 )
 

@@ -271,7 +271,8 @@ static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *d
     if (stream == NULL)
         return 0;
     nghttp2.session_set_stream_user_data(session, id, NULL);
-    int result = stream->reported && !stream->ended ? report_closed(self, stream, code) : 0;
+    int is_cut = !stream->ended || stream->queued;
+    int result = stream->reported && is_cut ? report_closed(self, stream, code) : 0;
     if (code == CODE_NO_ERROR && stream->answered && stream->ended && stream->queued == 0) {
         self->responses++;
         self->completed++;
@@ -298,7 +299,7 @@ static ssize_t on_send(nghttp2_session *Py_UNUSED(session), const uint8_t *bytes
 static ssize_t on_read(nghttp2_session *session, int32_t id, uint8_t *Py_UNUSED(buffer), size_t room, uint32_t *flags,
                        nghttp2_data_source *source, void *data) {
     Stream *stream = source->ptr;
-    int may_end = stream->ended && (stream->may_end || !((Session *)data)->holding);
+    int may_end = stream->ended && !stream->failing && (stream->may_end || !((Session *)data)->holding);
     if (stream->queued == 0 && !may_end) {
         stream->waiting = 1;
         return ERR_DEFERRED;
@@ -355,6 +356,13 @@ static int on_send_data(nghttp2_session *Py_UNUSED(session), nghttp2_frame *Py_U
     return 0;
 }
 
+/* libnghttp2 drops the unsent frames of a stream when its reset is submitted. So the reset has to wait for them. */
+static int reset_if_drained(Session *self, const Stream *stream) {
+    if (!stream->failing || stream->queued || stream->unsent_heads)
+        return 0;
+    return nghttp2.submit_rst_stream(engine(self), FLAG_NONE, stream->id, CODE_INTERNAL_ERROR);
+}
+
 /* Notes errors that libnghttp2 has found.
  *
  * If a response is complete, but its request is not, the client need not send the rest (RFC 9113 section 8.1). But curl
@@ -372,10 +380,16 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
         }
         return 0;
     }
-    if (!(frame->hd.flags & FLAG_END_STREAM) || (frame->hd.type != FRAME_HEADERS && frame->hd.type != FRAME_DATA))
+    if (frame->hd.type != FRAME_HEADERS && frame->hd.type != FRAME_DATA)
         return 0;
     Stream *stream = stream_of(data, frame->hd.stream_id);
-    if (stream == NULL || stream->complete || stream->missing <= LEFTOVER)
+    if (stream == NULL)
+        return 0;
+    if (!(frame->hd.flags & FLAG_END_STREAM)) {
+        stream->unsent_heads -= frame->hd.type == FRAME_HEADERS;
+        return checked(reset_if_drained(self, stream));
+    }
+    if (stream->complete || stream->missing <= LEFTOVER)
         return 0;
     if (stream->missing > INT64_MAX) { /* the length is unknown */
         stream->missing = LEFTOVER;

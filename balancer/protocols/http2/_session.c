@@ -321,6 +321,7 @@ static int finish(Session *self, Stream *stream, PyObject *trailers) {
 static int send_interim(Session *self, Stream *stream, const Fields *fields) {
     if (nghttp2.session_get_outbound_queue_size(engine(self)) > WAITING / 2)
         return 0;
+    stream->unsent_heads++;
     return nghttp2.submit_headers(engine(self), FLAG_NONE, stream->id, NULL, fields->all, fields->count, NULL);
 }
 
@@ -329,6 +330,7 @@ static int send_response(Session *self, Stream *stream, const Fields *fields) {
     nghttp2_data_provider content = {{.ptr = stream}, on_read};
     int empty = stream->ended && stream->queued == 0 && stream->ending == NULL && !self->holding;
     stream->answered = 1;
+    stream->unsent_heads++;
     return nghttp2.submit_response(engine(self), stream->id, fields->all, fields->count, empty ? NULL : &content);
 }
 
@@ -403,11 +405,22 @@ static PyObject *Session_reset(Session *self, PyObject *const *args, Py_ssize_t 
         return NULL;
     if (stream != NULL) {
         stream->ended = 1; /* Python expects no event for it */
+        stream->failing = 0;
         drop_content(self, stream);
         if (drop_request(self, stream)
             || failed(nghttp2.submit_rst_stream(engine(self), FLAG_NONE, stream->id, (uint32_t)code)))
             return NULL;
     }
+    Py_RETURN_NONE;
+}
+
+static PyObject *Session_break_off(Session *self, PyObject *number) {
+    Stream *stream = find(self, number);
+    if (stream == NULL || stream->ended)
+        return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
+    stream->failing = stream->ended = 1;
+    if (drop_request(self, stream) || failed(reset_if_drained(self, stream)))
+        return NULL;
     Py_RETURN_NONE;
 }
 
@@ -555,6 +568,7 @@ static PyMethodDef methods[] = {
     {"queued", (PyCFunction)Session_queued, METH_O, NULL},
     {"credit", (PyCFunction)Session_credit, METH_O, NULL},
     {"reset", (PyCFunction)(void (*)(void))Session_reset, METH_FASTCALL, NULL},
+    {"break_off", (PyCFunction)Session_break_off, METH_O, NULL},
     {"stalled", (PyCFunction)Session_stalled, METH_NOARGS, NULL},
     {"waiting", (PyCFunction)Session_waiting, METH_NOARGS, NULL},
     {"counts", (PyCFunction)Session_counts, METH_NOARGS, NULL},

@@ -34,6 +34,8 @@ typedef struct Stream {
     size_t queued;    /* bytes in the chunks */
     char answered;    /* the head of the response was submitted */
     char ended;       /* no more content follows */
+    char failing;     /* a reset follows when the heads and the content are sent */
+    int unsent_heads; /* with those of 1xx responses */
     char may_end;     /* the response was complete before `hold_ends`, so its end is not held back */
     char waiting;     /* libnghttp2 waits for content */
     char moved;       /* the client took content since the last call of `stalled` */

@@ -27,6 +27,7 @@ protocols.
     session.credit(stream)      returns how many bytes of a response the client allows now. For `stream` 0, this is
                                 the credit of a new stream.
     session.reset(stream, code) ends a stream at once
+    session.break_off(stream)   sends what waits of an incomplete response, and then a reset with INTERNAL_ERROR
     session.pull(most)          returns bytes for the client, not much more than `most`
     session.hold_ends(hold)     if `hold` is true, holds back the end of each response that is not complete yet. Its
                                 content is still sent.
@@ -65,7 +66,7 @@ An event is a kind, the number of a stream, and a value:
                 like that of TOO_LARGE, and then the name of the wrong field if it is known. If the head was valid, the
                 value is empty.
     DATA        there is something to take: content, or the end of the request. No more DATA follows until `take`.
-    CLOSED      the stream was closed before its response was complete. The value is the error code.
+    CLOSED      the stream was closed before all content of its response was sent. The value is the error code.
 """
 
 import struct

@@ -12,7 +12,7 @@ from balancer.cache.store.entry import Entry
 from balancer.cache.store.messages import BROKEN, COMPLETE
 from balancer.errors import CACHE_BODY_LOST, COMPLETED, Outcome
 from balancer.proxy.cache.cached_response import response_of
-from balancer.proxy.upstream.local_stream import PIECE, LocalStream
+from balancer.proxy.upstream.local_stream import LocalStream, piece_for
 
 if TYPE_CHECKING:
     from balancer.protocols.compression.codings import Coding
@@ -60,7 +60,7 @@ class EntryStream(LocalStream):
             return entry.content
         # Do not read ahead for a large body. With a slow client, the piece that was read would stay in memory for a
         # long time, even if the client gets the compressed body instead.
-        return self._read() or b"" if stop - start <= PIECE else b""
+        return self._read() or b"" if stop - start <= piece_for(self.exchange) else b""
 
     @property
     def size(self) -> int:
@@ -136,7 +136,9 @@ class EntryStream(LocalStream):
     def _read(self) -> bytes | None:
         """Return the next piece, or b"" if it has not arrived. Return None if it is lost."""
         start = self._position
-        stop = start + PIECE if self._stop < 0 else min(start + PIECE, self._stop)
+        stop = start + piece_for(self.exchange)
+        if self._stop >= 0:
+            stop = min(stop, self._stop)
         data: bytes | None
         if start < self._stored_size():
             data = self._entry.read(start, min(stop, self._stored_size()))

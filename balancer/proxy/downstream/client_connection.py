@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 # How often the progress of a slow client is checked within `timeouts.send`. So the timeout fires at most one check
 # interval late.
 STALL_CHECKS: Final = 8
+# With this high-water mark, `resume_writing` means that the kernel has everything. With 0, uvloop's TLS would pause
+# at an empty buffer.
+NO_BUFFER: Final = 1
 
 
 class ClientConnection(ClientSide):

@@ -85,8 +85,8 @@ class ConnectionServer(WorkerContext):
         self.request_turns = RequestTurns(self.loop)
         self.lost_connections: Turns[Any] = Turns(self.loop, methodcaller("lose_next"), LOST_STREAMS)
         self.compaction: Turns[Callable[[], bool]] = Turns(self.loop, call, 1, pause=COMPACT_EVERY)  # of HTTP/2
-        self.unread_responses = UnreadResponses(self.wheel, self.floods)
-        self.unread_http3 = UnreadResponses(self.wheel, self.floods)  # its extension has its own count
+        self.unread_responses = UnreadResponses()
+        self.unread_http3 = UnreadResponses()  # its extension has its own count
         self.last_accept = monotonic()
         self.downstreams: set[ClientConnection] = set()
         self.spare_streams: list[Any] = []  # of the type `Http2Stream`, each with its exchange

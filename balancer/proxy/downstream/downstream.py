@@ -30,7 +30,7 @@ from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chun
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.partial import LINE_SLACK, PartialRequest
 from balancer.protocols.http1.plain_heads import head_end
-from balancer.proxy.downstream.client_connection import ClientConnection
+from balancer.proxy.downstream.client_connection import NO_BUFFER, ClientConnection
 from balancer.proxy.downstream.handshake_failures import PROXY_HEADER
 from balancer.proxy.downstream.refused_requests import refuse
 from balancer.proxy.exchange.client_side import NO_CLIENT
@@ -38,6 +38,7 @@ from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.upstream.connections.upstream import FULL_READ
+from balancer.proxy.upstream.stream import HIGH_WATER
 from balancer.telemetry.cells import add
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.proxy_protocol import SIGNATURE
@@ -88,6 +89,7 @@ class Downstream(ClientConnection):
         "_ahead",
         "_body",
         "_chunked",
+        "_completed_at",
         "_empty_lines",
         "_linger_bytes",
         "_linger_until",
@@ -109,6 +111,7 @@ class Downstream(ClientConnection):
         self.must_close = listener.outdated  # the listener was removed, or changed between TLS and plain text
         self.closes = False
         self._chunked = False  # whether the current response is sent in chunks
+        self._completed_at = -1.0  # negative unless the rest of a complete response waits in the transport
         self.state = AWAITING_HEAD
         self._empty_lines = 0
         self._body: RequestBody | None = None
@@ -213,6 +216,8 @@ class Downstream(ClientConnection):
         if self.state == AWAITING_HEAD:
             self._watch_until(monotonic() + self._idle_seconds())
             self._go_on()
+        elif self.state == BUSY and self._completed_at >= 0.0:
+            self._response_sent()
         else:
             if self.state == LINGERING:
                 self._watch_rest()
@@ -562,6 +567,24 @@ class Downstream(ClientConnection):
         content, size = body.take_first()
         self.bytes_in += size
         return content, body.end >= 0
+
+    def defers_report(self, now: float) -> bool:
+        if self.bytes_out <= FIRST_FLIGHT or self.closed or self.transport.get_write_buffer_size() <= NO_BUFFER:
+            return False
+        assert self.exchange is not None
+        if self.exchange.uploading:  # such a client may read only after `_linger` has taken its upload
+            return False
+        self._completed_at = now
+        self.transport.set_write_buffer_limits(NO_BUFFER)
+        return True
+
+    def _response_sent(self) -> None:
+        assert self.exchange is not None
+        self.exchange.report_sent(self._completed_at)
+        self._completed_at = -1.0
+        self.transport.set_write_buffer_limits(HIGH_WATER)
+        self.resume_reading()
+        self.exchange_ended(False, monotonic())
 
     def exchange_ended(self, unread: bool, now: float) -> None:
         """Called when the response was written. `unread` means that a part of the request was not read."""

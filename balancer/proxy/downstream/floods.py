@@ -22,8 +22,11 @@ class Floods:
         self._limit = LineLimit(LINES_PER_MINUTE)
 
     def stopped(self, listener: str, client: str, outcome: Outcome, detail: str) -> None:
-        """Record that a connection or a stream of `client` was ended because of a flood."""
+        """Record that a connection of `client` was ended because of a flood."""
         self._registry.cells(metrics.TERMINATIONS, listener, outcome.source, outcome.phase, outcome.reason)[0] += 1
+        self.log(listener, client, outcome, detail)
+
+    def log(self, listener: str, client: str, outcome: Outcome, detail: str) -> None:
         unlogged = self._limit.admit((listener, client, outcome.reason), monotonic())
         if unlogged is not None:
             log.warning(

@@ -66,12 +66,12 @@ from balancer.protocols.http2.session import (
     compact_idle,
     goaway,
 )
-from balancer.proxy.downstream.client_connection import ClientConnection
+from balancer.proxy.downstream.client_connection import NO_BUFFER, ClientConnection
 from balancer.proxy.downstream.connection_server import LOST_STREAMS, SPARE_STREAMS
 from balancer.proxy.downstream.http2_stream import ENOUGH, Http2Stream
 from balancer.proxy.downstream.misdirected import check_name
 from balancer.proxy.downstream.refused_requests import record_fault, record_malformed, refuse
-from balancer.proxy.downstream.request_turns import AT_ONCE, Event, put_off
+from balancer.proxy.downstream.request_turns import AT_ONCE, Event, most_urgent, put_off
 from balancer.proxy.downstream.unread_responses import Reader, UnreadResponses
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.upstream.connections.small_reads import SMALL
@@ -149,7 +149,9 @@ class Http2Connection(ClientConnection):
         "_slow",
         "_state",
         "_streams",
+        "_unsent",
         "blocked",
+        "budget",
         "carries_calls",
         "server",
         "session",
@@ -165,8 +167,10 @@ class Http2Connection(ClientConnection):
         self._minor = 2  # see `RequestHead.minor`
         self._state = OPEN
         self._next_step = math.inf  # the time when the state changes, even if streams are still open
-        self._last_open = 0  # the last stream that was opened before we decided to close the connection
-        self._streams: dict[int, Http2Stream] = {}
+        self._last_open = 0  # the last stream that was opened before the present step of closing
+        self._streams: dict[int, Http2Stream] = {}  # those whose exchange runs
+        self._unsent: dict[int, Http2Stream] = {}  # those whose complete response waits, and is not reported yet
+        self.budget: UnreadResponses = server.unread_responses
         self.carries_calls = False  # whether the client has sent a call of gRPC (not of gRPC-Web)
         self.connection_id = next(_IDS)
         self._slow: list[Http2Stream] = []  # streams whose backend waits until the client has read more
@@ -174,7 +178,7 @@ class Http2Connection(ClientConnection):
         self._later: dict[int, Event] = {}  # requests that have not begun yet, by stream number
         self._completed = 0  # the value of `session.completed` when `serve_next` last began a request
         self._flushing = False  # whether a call of `_flush` is planned
-        self.blocked = False  # whether the transport's buffer is full
+        self.blocked = False  # whether the kernel takes no more
         self._piece = HIGH_WATER  # the maximum number of bytes to write at once
         self._misuse: Misuse | None = None  # created when there is a first sign of misuse
         self._free_resets = 0.0  # what the client has earned by waiting, since `_misuse` last judged it
@@ -214,6 +218,7 @@ class Http2Connection(ClientConnection):
 
     def _open(self, transport: asyncio.BaseTransport) -> None:
         self._attach(transport)
+        self.transport.set_write_buffer_limits(NO_BUFFER)  # responses wait in the session
         limit_unsent(self.transport, IN_KERNEL)
         limits = self.listener.limits
         http2 = self.listener.http2
@@ -243,13 +248,14 @@ class Http2Connection(ClientConnection):
             return
         if session.idle >= CHECK_EVERY and self._is_flood(events):
             return
-        if events and (self._later or len(events) > 1 or session.unsent > ENOUGH or self._state == SETTLING):
+        may_wait = bool(self._later) or self._state == SETTLING or self.budget.is_full
+        if events and (may_wait or len(events) > 1 or session.unsent > ENOUGH):
             events = self._in_turn(events)
         if events:
             self._serve(events)
         elif session.in_head and not self._streams:
             self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
-        if session.pending and not self._flushing:
+        if (session.pending or self._later) and not self._flushing:
             self._flush()
         if session.behind:
             self.transport.pause_reading()
@@ -294,6 +300,8 @@ class Http2Connection(ClientConnection):
                 self._keep(stream)
                 if not streams:
                     self._rest(monotonic())
+            elif number in self._unsent:
+                self._unsent.pop(number).cut(None)
             else:
                 _, _, begun = self._later.pop(number, (kind, number, value))
                 if kind == MALFORMED and begun:
@@ -307,9 +315,15 @@ class Http2Connection(ClientConnection):
             events = put_off(events, self._later, 0)
             self._limit_waiting()
             return events
-        if not waited and len(events) <= AT_ONCE and not turns.busy and self.session.unsent <= ENOUGH:
+        if self.budget.is_full:
+            at_once = int(not waited and self._watched_reader().may_begin())
+        elif not waited and len(events) <= AT_ONCE and not turns.busy and self.session.unsent <= ENOUGH:
             return events
-        events = put_off(events, self._later, 0 if self.behind else 1 if turns.busy else AT_ONCE)
+        elif self.behind:
+            at_once = 0
+        else:
+            at_once = 1 if turns.busy else AT_ONCE
+        events = put_off(events, self._later, at_once)
         self._limit_waiting()
         if self._later and not waited:
             turns.enter(self)
@@ -335,10 +349,16 @@ class Http2Connection(ClientConnection):
         return (session.unsent > ENOUGH or session.credit(0) < SMALL) and session.completed == self._completed
 
     def serve_next(self) -> bool:
-        """Begin one waiting request. Return whether more requests wait."""
+        """Begin one waiting request. Return whether the connection needs another turn."""
         if self._later and self._state != SETTLING:
+            if not self.budget.is_full:
+                number = next(iter(self._later))
+            elif self._watched_reader().admit(monotonic()):
+                number = most_urgent(self._later)
+            else:
+                return False
             self._completed = self.session.completed
-            event = self._later.pop(next(iter(self._later)))
+            event = self._later.pop(number)
             try:
                 self._serve([event])
             except Exception:  # abort the connection, as the event loop does when `data_received` raises
@@ -346,6 +366,12 @@ class Http2Connection(ClientConnection):
                 raise
             self.send_soon()
         return bool(self._later)
+
+    def refuse_waiting(self) -> None:
+        """The client can repeat these requests, because they have not begun."""
+        for number in self._later:
+            self.session.reset(number, REFUSED_STREAM)
+        self._later.clear()
 
     def _limit_waiting(self) -> None:
         """Refuse the newest waiting requests if the heads of all waiting requests need too much memory."""
@@ -408,7 +434,7 @@ class Http2Connection(ClientConnection):
             self._refuse(number, self._refusal, "", raw)
             self._leave(now, 0.0)
             return False
-        if self._state >= ENDED:
+        if self._state == LINGERING or (self._state == ENDED and number > self._last_open):
             self.session.reset(number, REFUSED_STREAM)
             return False
         if self._state == OPEN or self.server.closing:
@@ -428,14 +454,21 @@ class Http2Connection(ClientConnection):
             self._hold_last()
 
     def stream_ended(self, stream: Http2Stream, now: float) -> None:
+        self._keep(stream)
+        self._remove(stream.number, now)
+
+    def stream_completed(self, stream: Http2Stream, now: float) -> None:
+        """Like `stream_ended`, but `sent` or `cut` of the stream follows."""
+        self._unsent[stream.number] = stream
+        self._remove(stream.number, now)
+
+    def _remove(self, number: int, now: float) -> None:
         streams = self._streams
-        streams.pop(stream.number, None)
+        streams.pop(number, None)
         if self.closed:
-            self._keep(stream)
             return
         if now >= self._next_step:
             self._leave(now, max(LEAST_PATIENCE, AGE_SHARE * self._greatest_age))
-        self._keep(stream)
         if streams:
             if len(streams) == 1 and self._state == LEAVING:
                 self._hold_last()
@@ -480,24 +513,60 @@ class Http2Connection(ClientConnection):
             whole = len(out) < most
             if out:
                 self.transport.write(out)
+            if self._unsent and not self.blocked and not self.transport.is_closing():
+                self._report_sent()
             if whole:
                 break
             if not self.blocked:
-                self._piece = FAST_PIECE
-        if self._slow:
-            self._catch_up()
-        if not session.pending:
+                self._piece = HIGH_WATER if self.budget.is_full else FAST_PIECE
+        is_pending = session.pending
+        if is_pending or self._later or self._slow:
+            self._take_more()
+        if not is_pending:
             return
-        if session.unsent:
-            self._watch_reader()
         if session.late is not None:
             self._serve(session.take_late())
         if session.over:
             self._linger()
 
-    def _catch_up(self) -> None:
+    def leaves_at_once(self, number: int) -> bool:
+        """Whether a complete response can be reported before it is sent. With TCP, only the write shows that."""
+        return False
+
+    def _report_sent(self) -> None:
+        for number in list(self._unsent):
+            if not self.session.queued(number):
+                stream = self._unsent.pop(number)
+                stream.sent()
+                self._keep(stream)
+
+    def _cut_unsent(self, outcome: Outcome | None) -> None:
+        while self._unsent:
+            _, stream = self._unsent.popitem()
+            stream.cut(outcome)
+
+    def break_off(self, number: int) -> None:
+        """Reset a stream behind the content that waits."""
+        self.session.break_off(number)
+
+    # Clients that read slowly.
+
+    def _take_more(self) -> None:
+        """Called after sending. Go on with the requests and responses that waited for the client."""
+        if self.session.unsent or self._reader is not None:
+            self._watched_reader().update(monotonic())
+        self.catch_up()
+
+    def catch_up(self) -> None:
         slow, self._slow = self._slow, []
         self._slow += [stream for stream in slow if not stream.catch_up()]
+
+    def may_refill(self, number: int) -> bool:
+        return self._reader is None or not self._later or self._reader.may_refill(number)
+
+    @property
+    def open_responses(self) -> int:
+        return len(self._streams) + len(self._unsent)
 
     def may_pause(self, number: int) -> bool:
         """Whether the client may leave this response unread. Flow control is how a client of gRPC pauses a stream.
@@ -511,11 +580,13 @@ class Http2Connection(ClientConnection):
         stream = self._streams.get(number)
         if stream is not None:
             stream.drop(outcome)
+            return
+        if number in self._unsent:
+            self._unsent.pop(number).cut(outcome)
         else:
-            if outcome is CLIENT_STALLED:  # floods are counted where they are found
-                self._count_end(outcome)
-            self.session.reset(number, CANCEL)
-            self.send_soon()
+            self._count_end(outcome)
+        self.session.reset(number, CANCEL)
+        self.send_soon()
 
     @property
     def has_unread(self) -> bool:
@@ -542,20 +613,13 @@ class Http2Connection(ClientConnection):
         now = monotonic()
         if self._state >= PRESSED or not self._streams:
             self._watch_until(now + self._idle_seconds())
+        self._report_sent()
         self._flush()
 
-    def _watch_reader(self) -> None:
-        """Watch how fast the client reads, because it has not read everything at once."""
-        unread = self._unread_responses()
+    def _watched_reader(self) -> Reader:
         if self._reader is None:
-            self._reader = Reader(self, unread)
-        if self._reader.deadline == math.inf:
-            self._reader.wait(monotonic())
-        if self.session.unread > unread.limit:
-            unread.relieve()
-
-    def _unread_responses(self) -> UnreadResponses:
-        return self.server.unread_responses
+            self._reader = Reader(self, self.budget)
+        return self._reader
 
     # Clients that break the rules.
 
@@ -574,6 +638,7 @@ class Http2Connection(ClientConnection):
 
     def _stop_flood(self, outcome: Outcome, detail: str) -> None:
         self.server.floods.stopped(self.listener.name, self.peer, outcome, detail)
+        self._cut_unsent(outcome)
         self._give_up(ENHANCE_YOUR_CALM)
         if not self.transport.is_closing():
             self.transport.pause_reading()
@@ -581,6 +646,7 @@ class Http2Connection(ClientConnection):
 
     def _give_up(self, code: int) -> None:
         """End the connection because the client broke the rules of the protocol. Its frames are unreadable now."""
+        self._cut_unsent(None)
         self.transport.write(goaway(self.session.last, code))
         self._linger()
 
@@ -590,7 +656,7 @@ class Http2Connection(ClientConnection):
         """Called when the client has sent a FIN. Unless `half_close` allows it, the client counts as gone."""
         if self._flushing:  # a response may have ended in this turn
             self._flush()
-        under_way = self._streams or self._later
+        under_way = self._streams or self._later or self._unsent
         if under_way and self._state != LINGERING and self._serves_half_closed():
             self._end(monotonic())
             return True
@@ -622,6 +688,7 @@ class Http2Connection(ClientConnection):
         if self._streams:
             self._lose_newest(None)
             return True
+        self._cut_unsent(None)
         if self.logins is not None:
             self.logins.close()
         self.server.released(self)
@@ -647,7 +714,7 @@ class Http2Connection(ClientConnection):
             if check:
                 self._watch_until(check)
                 return
-            if not self._streams:
+            if not self.open_responses:
                 self._count_end(CLIENT_STALLED)
             self.end_now(CLIENT_STALLED)
         elif self._state == ANNOUNCED:
@@ -669,7 +736,7 @@ class Http2Connection(ClientConnection):
                 self._watch_until(self._next_step)
             else:
                 self._announce(now)
-        elif self._streams:
+        elif self._streams or self._later:
             self._watch_until(now + self.listener.timeouts.keepalive_idle)
         elif self._state == ENDED:
             if self.session.unsent:
@@ -800,13 +867,18 @@ class Http2Connection(ClientConnection):
         """
         if self._state == SETTLING:
             self._state = ANNOUNCED  # waiting requests are still served
-        while self.serve_next():
-            pass
-        self._state = ENDED
+        self._accept_no_more()
         self.session.end(NO_ERROR, last)
         if self._stalled_size < 0:
             self._watch_until(now + self._idle_seconds())
         self._flush()  # send the GOAWAY frame now, because it names the last stream that has arrived
+
+    def _accept_no_more(self) -> None:
+        """Requests that back-pressure holds are still served later."""
+        while self.serve_next():
+            pass
+        self._state = ENDED
+        self._last_open = max(self._later, default=0)
 
     def _linger(self) -> None:
         """Close the connection when the client has read all data (RFC 9112 9.6). Call this after the last write."""
@@ -851,7 +923,7 @@ class Http2Connection(ClientConnection):
 
     @property
     def exchanges(self) -> Collection[int]:
-        return self._streams
+        return {*self._streams, *self._unsent}
 
     @property
     def holds_plan(self) -> bool:
@@ -878,8 +950,7 @@ class Http2Connection(ClientConnection):
             return
         for number in self._streams:
             self.session.reset(number, INTERNAL_ERROR)
-        for number in self._later:
-            self.session.reset(number, REFUSED_STREAM)
+        self.refuse_waiting()
         cut = bool(self._streams)
         self._lose_streams(outcome)
         if self.blocked or self.transport.is_closing() or self._state == LINGERING:
@@ -887,6 +958,7 @@ class Http2Connection(ClientConnection):
         else:
             self._end(monotonic())
             self.transport.close()
+        self._cut_unsent(outcome)
 
     def under_way(self) -> Iterator[Exchange]:
         """Yield the exchange of each stream. Exchanges that end during the iteration are skipped."""

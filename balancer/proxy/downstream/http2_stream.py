@@ -4,6 +4,9 @@ A `Http2Stream` is the `ClientSide` of its exchange. Several streams of a connec
 After the response, the stream object and its exchange object wait in `ConnectionServer.spare_streams` for a request of
 any connection.
 
+The exchange ends when the session has the whole response. But it is reported only when the kernel has it, so a response
+that is cut while it waits never counts as `ok`.
+
 A request without a length is *held* until its first content or its end arrives. Some clients end a request without a
 body in a frame of its own, and many backends would refuse the empty chunked body that this would become. A call of
 gRPC is never held, because its client may wait for the backend before it sends a message.
@@ -42,6 +45,7 @@ CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 LOW_WATER: Final = HIGH_WATER // 2
 # When this many bytes wait for the client, we pause further responses, which could not be sent yet anyway.
 ENOUGH: Final = 256 * 1024
+THROTTLED_WATER: Final = SMALL // 2  # replaces HIGH_WATER while the worker holds too much: see `unread_responses`
 HOLD: Final = 0.25  # seconds; after them a held request begins, because its client may wait for the response first
 
 
@@ -53,6 +57,7 @@ class Http2Stream(ClientSide):
 
     __deletable__ = ("_connection", "exchange")
     __slots__ = (
+        "_completed_at",
         "_connection",
         "_held_at",
         "_late_at",
@@ -78,7 +83,7 @@ class Http2Stream(ClientSide):
         self._late_at = 0.0  # the last deadline that was set because the event loop was late
         self._view: ClientView | None = None
         self.held: RequestHead | None = None
-        self._held_at = 0.0
+        self._held_at = self._completed_at = 0.0
         self.exchange = Exchange(self, server)
 
     # Called by the connection.
@@ -194,6 +199,8 @@ class Http2Stream(ClientSide):
         queued = self._connection.session.queued(self.number)
         if queued > LOW_WATER or 2 * queued > self._stalled_size:
             return False
+        if self.is_throttled and (queued > THROTTLED_WATER or not self._connection.may_refill(self.number)):
+            return False
         self._stalled_size = -1
         awaits = self._upload and not self._paused
         self._watch_until(monotonic() + self.listener.timeouts.body_idle if awaits else math.inf)
@@ -221,6 +228,7 @@ class Http2Stream(ClientSide):
             exchange.fail(BODY_TIMEOUT)
 
     def drop(self, outcome: Outcome) -> None:
+        self.bytes_out -= self._connection.session.queued(self.number)
         self._connection.session.reset(self.number, CANCEL)
         self.lost(outcome)
         self._connection.stream_ended(self, monotonic())
@@ -345,6 +353,14 @@ class Http2Stream(ClientSide):
         session = self._connection.session
         return session.unsent > ENOUGH or session.credit(self.number) < SMALL
 
+    @property
+    def is_throttled(self) -> bool:
+        return self._connection.budget.is_full
+
+    @property
+    def _high_water(self) -> int:
+        return THROTTLED_WATER if self.is_throttled else HIGH_WATER
+
     def waiting_bytes(self) -> int:
         return self._connection.session.queued(self.number) + held_back(self._connection.transport)
 
@@ -377,7 +393,7 @@ class Http2Stream(ClientSide):
         self._count_out(size + len(content))
         if not last:
             self._connection.send_soon()
-            if queued > HIGH_WATER or (queued and self.behind):
+            if queued > self._high_water or (queued and self.behind):
                 self._slow_down(queued)
 
     def send_body(self, content: bytes) -> None:
@@ -386,7 +402,7 @@ class Http2Stream(ClientSide):
         self._connection.send_soon()
         if self._stalled_size >= 0:
             self._stalled_size += len(content)
-        elif queued > HIGH_WATER or (self.bytes_out == self.head_out + len(content) and self.behind):
+        elif queued > self._high_water or (self.bytes_out == self.head_out + len(content) and self.behind):
             self._slow_down(queued)
 
     def end_body(self, content: bytes, trailers: bytes) -> None:
@@ -417,18 +433,47 @@ class Http2Stream(ClientSide):
         self._count_out(len(out) + len(rest))
         self._connection.session.respond(self.number, out, rest, True, b"")
 
+    def defers_report(self, now: float) -> bool:
+        connection = self._connection
+        if self.closed or connection.leaves_at_once(self.number):
+            return False
+        self._completed_at = now
+        self._end()
+        connection.stream_completed(self, now)
+        return True
+
+    def sent(self) -> None:
+        """Called after `defers_report`, when the kernel has the whole response."""
+        self.exchange.report_sent(self._completed_at)
+        self._offer_reuse()
+
+    def cut(self, outcome: Outcome | None) -> None:
+        """Called instead of `sent`. None means that the client has left."""
+        self.bytes_out -= self._connection.session.queued(self.number)
+        self.exchange.cancel(outcome)
+        self.free()
+
     def exchange_ended(self, unread: bool, now: float) -> None:
         """Called when the response is complete. If the upload is unfinished, the session asks the client to stop it."""
         if self.closed:
             return
         connection = self._connection
-        # Do not reuse the exchange of a slow client. The next request with this exchange object would wait until the
-        # slow client has caught up.
-        if self._stalled_size < 0 and not self.exchange.in_parts and not self.listener.outdated:
-            self.reusable = True
-            del self._connection  # a stream object without a request must not keep the connection in memory
+        self._offer_reuse()
         self._end()
         connection.stream_ended(self, now)
+
+    def _offer_reuse(self) -> None:
+        """A paused attempt would let the next request wait until this client has caught up."""
+        exchange = self.exchange
+        if not exchange.attempt.slow_since and not exchange.in_parts and not self.listener.outdated:
+            self.reusable = True
+            del self._connection  # a stream object without a request must not keep the connection in memory
+
+    def reset(self) -> None:
+        if not self.closed:
+            self._connection.break_off(self.number)
+            self._end()
+            self._connection.stream_ended(self, monotonic())
 
     def abort(self) -> None:
         """Reset the stream, because its response cannot be completed."""

@@ -44,7 +44,7 @@ from balancer.proxy.downstream.http2_stream import Http2Stream
 from balancer.proxy.downstream.http3_transport import Http3Transport
 from balancer.proxy.downstream.refused_requests import record_fault
 from balancer.proxy.downstream.request_turns import Event
-from balancer.proxy.downstream.unread_responses import UnreadResponses
+from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.telemetry import metrics
 from balancer.transport.quic.server import GONE, MOVED
 
@@ -65,6 +65,7 @@ class Http3Connection(Http2Connection):
     def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
         super().__init__(server, listener)
         self._minor = 3
+        self.budget = server.unread_http3
         self._pause_due = math.inf  # when LEAVING ends for a client that does not pause
         self._burst_until = 0.0  # until then, the client may have requests in its queue
         self._quic = transport.quic
@@ -103,10 +104,9 @@ class Http3Connection(Http2Connection):
             self._send_soon()
         elif self._quic.in_head and not self._streams:
             self._watch_until(min(self.deadline, monotonic() + self.listener.timeouts.head))
-        if len(of_streams) < len(events):
-            self._catch_up()
-            if self._quic.unsent:
-                self._watch_reader()
+        if len(of_streams) < len(events) and not self._quic.over:
+            self._report_sent()
+            self._take_more()
 
     def _moved(self) -> None:
         """Judge further requests by the client's new address. Those under way keep the old one."""
@@ -137,8 +137,13 @@ class Http3Connection(Http2Connection):
         """Whether packets of any client wait."""
         return cast(Http3Transport, self.transport).has_news()
 
-    def _unread_responses(self) -> UnreadResponses:
-        return self.server.unread_http3
+    def leaves_at_once(self, number: int) -> bool:
+        """Such a response may cause no SENT event."""
+        unsent = self._quic.unsent
+        return unsent <= SMALL and unsent <= self._quic.credit(number) and not self._quic.over
+
+    def break_off(self, number: int) -> None:
+        self._quic.reset(number, INTERNAL_ERROR)
 
     def _count_full(self) -> None:
         self.server.registry.cells(metrics.HTTP3_STREAMS_FULL, self.listener.name)[0] += 1
@@ -258,9 +263,7 @@ class Http3Connection(Http2Connection):
 
     def _end(self, now: float, last: int = -1) -> None:
         self._release_waiting()
-        while self.serve_next():
-            pass
-        self._state = ENDED
+        self._accept_no_more()
         self._quic.end()
         self._watch_until(now + self._idle_seconds())
         self._send_soon()
@@ -322,4 +325,5 @@ class Http3Connection(Http2Connection):
             self._end(monotonic())
         else:
             self._lose_streams(outcome)
+            self._cut_unsent(outcome)
             self._give_up(INTERNAL_ERROR)

@@ -6,6 +6,7 @@ requests wait here, and the connections take turns.
 """
 
 import asyncio
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from balancer.protocols.http2.session import CLOSED, MALFORMED, REQUEST, TOO_LARGE
@@ -19,6 +20,8 @@ AT_ONCE: Final = 10
 PER_TURN: Final = 4  # the number of waiting requests that begin in one turn of the event loop
 # Requests from clients with unread responses begin this many seconds apart. Beginning a request takes up to 0.5 ms.
 PAUSE: Final = 0.002
+_URGENCY: Final = re.compile(rb"\r\npriority: [^\r]{0,16}?u=([0-7])")
+_USUAL_URGENCY: Final = 3  # RFC 9218 section 4.1
 
 Event = tuple[int, int, Any]
 """An event of balancer/protocols/http2/session.py. The type of its value depends on the kind of the event."""
@@ -41,6 +44,17 @@ def put_off(events: list[Event], later: dict[int, Event], at_once: int) -> list[
             begun += kind in (REQUEST, TOO_LARGE)
             now.append(event)
     return now
+
+
+def most_urgent(later: dict[int, Event]) -> int:
+    """Return the stream of the oldest among the most urgent requests. So a click overtakes the images of a gallery."""
+    _, number = min([(_urgency(head), number) for _, number, head in later.values()])
+    return number
+
+
+def _urgency(head: bytes) -> int:
+    field = _URGENCY.search(head)
+    return _USUAL_URGENCY if field is None else int(field[1])
 
 
 class RequestTurns:

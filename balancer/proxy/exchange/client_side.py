@@ -182,6 +182,11 @@ class ClientSide(Watched):
         """Whether this response would have to wait, because the client has not read other responses yet."""
         raise NotImplementedError
 
+    @property
+    def is_throttled(self) -> bool:
+        """See `ResponseReceiver.is_throttled`."""
+        return False
+
     def waiting_bytes(self) -> int:
         """Return the bytes that the client does not take yet, also those in the kernel."""
         raise NotImplementedError
@@ -209,6 +214,12 @@ class ClientSide(Watched):
     def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
         """Send a whole response of our own."""
         raise NotImplementedError
+
+    def defers_report(self, now: float) -> bool:
+        """Called when the response is complete. Return True if a part of it may still wait, and so could be cut.
+        Then `exchange_ended` is not called, and the client side later calls `Exchange.report_sent` or `cancel`.
+        """
+        return False
 
     def exchange_ended(self, unread: bool, now: float) -> None:
         """Called when the response is complete. `unread` means that a part of the request was not read."""

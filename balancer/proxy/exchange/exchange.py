@@ -394,7 +394,6 @@ class Exchange(BaseExchange):
 
     def send_reply(self, reply: "LocalReply | ReadyFile") -> None:
         """Answer with `reply`. No attempt is running."""
-        unread = self.uploading
         self.outcome = reply.outcome
         self.status = reply.status
         if reply.status >= 300 and isinstance(reply, LocalReply):
@@ -403,9 +402,9 @@ class Exchange(BaseExchange):
             if self.call is not None:
                 reply = call_errors.as_status(reply, self.call, self.head, self._reset_code())
         self.downstream.send_reply(reply)
-        now = monotonic()
-        self._finish(now)
-        self.downstream.exchange_ended(unread, now)
+        self._drop_request()
+        self.attempt.forget()
+        self.report_response(monotonic())
 
     def _reset_code(self) -> int:
         return self.attempt.reset_code if self.attempt.number else -1
@@ -477,6 +476,9 @@ class Exchange(BaseExchange):
 
     def is_behind(self) -> bool:
         return self.downstream.behind
+
+    def is_throttled(self) -> bool:
+        return self.downstream.is_throttled
 
     def waiting_bytes(self) -> int:
         return self.downstream.waiting_bytes()
@@ -631,10 +633,16 @@ class Exchange(BaseExchange):
         self.report_response(now)
 
     def report_response(self, now: float) -> None:
-        """Count and log a response that was sent completely. Its attempt has ended."""
+        """Count and log a complete response, once the kernel has all of it. Its attempt has ended."""
         self.stop_timers()
+        if self.outcome is COMPLETED and self.downstream.defers_report(now):
+            return
         report(self, now - self.started)
         self.downstream.exchange_ended(self.uploading, now)
+
+    def report_sent(self, completed_at: float) -> None:
+        """The duration leaves out the wait for the client, which says nothing about the route."""
+        report(self, completed_at - self.started)
 
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         if self.tunnel is not None:
@@ -694,9 +702,12 @@ class Exchange(BaseExchange):
             self._expectation.stop()
             self._expectation = None
 
-    def _finish(self, now: float) -> None:
+    def _drop_request(self) -> None:
         self._early = b""
-        self._relay = None
         if self._copies is not None:
             self._abandon_copies()
+
+    def _finish(self, now: float) -> None:
+        self._drop_request()
+        self._relay = None
         super()._finish(now)

@@ -16,7 +16,7 @@ from balancer.errors import UPSTREAM_TRUNCATED
 from balancer.protocols.http1.ranges import Span
 from balancer.proxy.files.disk.stored_file import IN_MEMORY_MAX
 from balancer.proxy.files.disk.threads import FileThreads
-from balancer.proxy.upstream.local_stream import PIECE, LocalStream
+from balancer.proxy.upstream.local_stream import PIECE, LocalStream, piece_for
 from balancer.transport.sockets.sendfile import Sendfile, sendfile_to
 
 if TYPE_CHECKING:
@@ -70,13 +70,16 @@ class FileStream(LocalStream):
             content = self._file.content
             if content is None and self._send_directly(start, end):
                 return
-            if (content is None or len(content) > IN_MEMORY_MAX) and start + PIECE < end:
-                self._parts.appendleft((start + PIECE, end))
-                end = start + PIECE
+            # A whole file in memory is shared among its clients. Any other part is a copy.
+            is_shared = content is not None and end - start == len(content) <= IN_MEMORY_MAX
+            stop = start + piece_for(self.receiver)
+            if not is_shared and stop < end:
+                self._parts.appendleft((stop, end))
+                end = stop
             if content is None:
                 self._read(start, end)
                 return
-            part = content[start:end]  # a slice of the whole content copies nothing
+            part = content[start:end]
         self.deliver(part)
         self.produce()
 

@@ -560,7 +560,7 @@ class Attempt(ResponseReceiver):
         stream.send_head(request, self, now, deadline)
         if not self._still_has(stream):
             return
-        if requester.is_behind():
+        if requester.is_throttled() or requester.is_behind():
             stream.read_small_parts()
         if upload is not None:
             if not upload.is_complete:
@@ -765,6 +765,9 @@ class Attempt(ResponseReceiver):
             self.stream.watch_until(deadline_after(self._idle_limit))
 
     # Slow sides.
+
+    def is_throttled(self) -> bool:
+        return self.requester.is_throttled()
 
     def waiting_bytes(self) -> int:
         return self.requester.waiting_bytes()

@@ -285,6 +285,9 @@ class Copy(Requester):
     def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:
         self._original.translate_urls(request, backend)
 
+    def is_throttled(self) -> bool:
+        return self._original.is_throttled()
+
     def is_behind(self) -> bool:
         return self._original.is_behind()
 

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from balancer.errors import UPSTREAM_TRUNCATED
 from balancer.protocols.http1.message import ResponseHead
+from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
 from balancer.transport.scheduling.timers import TimerWheel
@@ -13,6 +14,10 @@ if TYPE_CHECKING:
 
 # Bytes that are read at a time. Smaller pieces need more reads. Larger pieces need more memory for each slow client.
 PIECE: Final = 256 * 1024
+
+
+def piece_for(receiver: ResponseReceiver | None) -> int:
+    return SMALL if receiver is not None and receiver.is_throttled() else PIECE
 
 
 class LocalStream(BackendStream):

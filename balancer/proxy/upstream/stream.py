@@ -74,6 +74,10 @@ class ResponseReceiver:
         """The deadline of the stream has passed. The receiver sets a new one, or cancels the stream."""
         raise NotImplementedError
 
+    def is_throttled(self) -> bool:
+        """Whether content should come in small parts, because the worker holds too much for its clients."""
+        return False
+
     def waiting_bytes(self) -> int:
         """Return the bytes that wait for the client, also in the kernel. This takes a system call."""
         return 0

@@ -86,7 +86,7 @@ static void reset_stream(Connection *self, Stream *stream, uint64_t code) {
 
 /* The client has given up a stream. */
 static void note_cancelled(Connection *self, Stream *stream) {
-    if (stream->ended)
+    if (stream->ended && stream->queued == 0)
         return;
     stream->ended = 1;
     self->idle++;

@@ -36,6 +36,13 @@ def allow_half_close(transport: asyncio.Transport) -> None:
         allow()
 
 
+def read_single_records(transport: asyncio.Transport, single: bool) -> None:
+    """Read only about 16 KiB of TLS at a time, if the transport can do that."""
+    switch = getattr(transport, "read_single_records", None)
+    if switch is not None:
+        switch(single)
+
+
 def write_last(transport: asyncio.Transport, data: bytes) -> None:
     """Write the last data of a connection. The caller must still close it."""
     getattr(transport, "write_last", transport.write)(data)

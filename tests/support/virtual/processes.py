@@ -34,6 +34,7 @@ from balancer.daemon.workers import queue_memory, worker_main, worker_process, w
 from balancer.daemon.workers.listening_sockets import ListeningSockets, SocketPlan
 from balancer.daemon.workers.messages import Message, Start
 from balancer.daemon.workers.worker_process import WorkerProcess
+from balancer.proxy.files.disk.threads import FileThreads
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry import access_logs
 from balancer.telemetry.recent_events import RECENT, RecentEvents
@@ -108,6 +109,15 @@ class _MemoryLog:
     limit = report_losses = reopen = finish = release = close = _ignore
 
 
+def _run_file_task(work: Callable[[], object], done: Callable[[object, OSError | None], None]) -> None:
+    try:
+        result = work()
+    except OSError as error:
+        done(None, error)
+    else:
+        done(result, None)
+
+
 class Processes:
     """`names` has the addresses of each host name that exists."""
 
@@ -150,6 +160,7 @@ class Processes:
         patch.setattr(Settling, "settle", lambda _: None)
         patch.setattr(look_up, "_look_up", self._look_up)
         patch.setattr(look_up.LookUpThreads, "run", lambda _, work: loop.run_in_executor(None, work))
+        patch.setattr(FileThreads, "run", lambda _, work, done, group: loop.call_soon(_run_file_task, work, done))
         patch.setattr(farewell, "_farewells", {})  # its entry would keep the loop alive
         patch.setattr(probe, "socket", SimpleNamespace(**{**vars(socket), "socket": lambda *_: loop.new_socket()}))
         patch.setattr(loop_transports, "new_socket", lambda target: (loop.new_socket(), target[2] or target[:2]))

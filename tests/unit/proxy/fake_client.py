@@ -32,6 +32,7 @@ class FakeClient:
         self.ends = ("192.0.2.1", "50000")
         self.forwarder = Forwarder(peer=PEER, hosts=HostFields(b"http", LoopMark()), proxies=TrustedProxies())
         self.trusted = self.needs_view = self.closed = self.paused = self.behind = self.knows_refusals = False
+        self.is_throttled = False
         self.logins: LoginConnections | None = None
         self.connection_id = self.bytes_in = self.bytes_out = 0
         self.trailers = b""
@@ -100,6 +101,9 @@ class FakeClient:
         assert not self.status
         self.status = reply.status
         self.reply = reply
+
+    def defers_report(self, now: float) -> bool:
+        return False
 
     def exchange_ended(self, unread: bool, now: float) -> None:
         self.ended = True

@@ -35,7 +35,7 @@ from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, descriptor_of, readable, unsent
 from balancer.transport.sockets.splicing import ALL, splice
-from balancer.transport.sockets.transports import allow_half_close, yield_to_others
+from balancer.transport.sockets.transports import allow_half_close, read_single_records, yield_to_others
 from balancer.transport.tls.contexts import hold_unread
 
 if TYPE_CHECKING:
@@ -302,25 +302,34 @@ class Upstream(BackendStream):
     def resume(self) -> None:
         if self.paused and not self.closed and not self.transport.is_closing():
             self.paused = False
-            if self._small:
+            if self.receiver is not None and self.receiver.is_throttled():
+                self.read_small_parts()
+            elif self._small:
                 self._read_large_parts()
             self.transport.resume_reading()
 
     def read_small_parts(self) -> None:
-        """With TLS, this would make no difference, because TLS decrypts all received records at once."""
-        if not self._small and not self.closed and self.connections.tls is None:
-            self._small = True
+        if self._small or self.closed:
+            return
+        self._small = True
+        if self.connections.tls is None:
             self.transport.set_protocol(SmallReads(self))
+        else:
+            read_single_records(self.transport, True)
 
     def small_part_read(self, *, full: bool) -> None:
         """Called after each read of `SmallReads`. `full` means that it filled the buffer, so more data may wait."""
-        if self.receiver is None or (full and not self.paused):
+        if self.receiver is None or (full and not self.paused and not self.receiver.is_throttled()):
             self._read_large_parts()
 
     def _read_large_parts(self) -> None:
         self._small = False
-        if not self.closed:
+        if self.closed:
+            return
+        if self.connections.tls is None:
             self.transport.set_protocol(cast(asyncio.Protocol, self))
+        else:
+            read_single_records(self.transport, False)
 
     def has_unread(self) -> bool:
         fd = descriptor_of(self.transport)
@@ -400,6 +409,8 @@ class Upstream(BackendStream):
             return
         if self.paused:
             self.resume()
+        if self._small:
+            self._read_large_parts()
         self._may_be_stale = True
         self.idle_since = now
         self.deadline = deadline

@@ -6,6 +6,7 @@
 /* Bytes of a plain read behind a small one, so that most of a large body is left to `splice`. A head and a body of
  * 64 KiB still arrive together. */
 #define FIRST_READ (72 * 1024)
+#define SINGLE_RECORD (16 * 1024) /* bytes that complete at most one full record of TLS */
 
 /* Ends the connection when all is sent. With TLS, it also waits for the peer's close_notify or FIN: closing with unread
  * data would reset the connection, and could destroy the last response. */
@@ -97,7 +98,8 @@ static ssize_t take_early(Transport *self) {
 static int read_encrypted(Transport *self) {
     if (self->peer_closed)
         return deliver_end(self);
-    ssize_t size = self->early != NULL ? take_early(self) : receive(self, incoming.data, READ);
+    size_t most = self->single_records ? SINGLE_RECORD : READ;
+    ssize_t size = self->early != NULL ? take_early(self) : receive(self, incoming.data, most);
     if (size < 0)
         return size == NOTHING ? 0 : -1;
     if (size == 0 && !self->half_closes) {

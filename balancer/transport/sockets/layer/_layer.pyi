@@ -49,6 +49,8 @@ class Transport(asyncio.Transport):
     def pause_until_writable(self) -> None:
         """After direct output, call `pause_writing` now, and `resume_writing` when the socket takes more."""
 
+    def read_single_records(self, single: bool, /) -> None:
+        """With TLS, read 16 KiB at a time instead of 256 KiB."""
     def allow_half_close(self) -> None:
         """Let each direction of TLS end alone, as without TLS. `write_eof` sends a close_notify and a FIN, and either
         of them from the peer causes `eof_received`.

@@ -62,6 +62,7 @@ typedef struct {
     bool write_failed : 1;   /* output is dropped, and `error` follows the input that has arrived */
     bool was_cut : 1;        /* that write has taken the socket's error, so a read of 0 bytes is no FIN */
     bool half_closes : 1;    /* TLS: `allow_half_close` was called */
+    bool single_records : 1; /* TLS: see `read_single_records` */
     bool notified : 1;       /* TLS: no close_notify is left to send */
     bool peer_closed : 1;    /* TLS: nothing more will arrive */
     bool closing : 1;        /* the protocol reads and writes nothing more */

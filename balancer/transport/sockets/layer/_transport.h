@@ -107,6 +107,11 @@ static PyObject *allow_half_close(Transport *self, PyObject *Py_UNUSED(nothing))
     Py_RETURN_NONE;
 }
 
+static PyObject *read_single_records(Transport *self, PyObject *single) {
+    self->single_records = single == Py_True;
+    Py_RETURN_NONE;
+}
+
 /* The FIN travels in the packet of the last data, which saves both sides a packet. */
 static PyObject *write_last(Transport *self, PyObject *data) {
     self->fin_follows = self->ssl == NULL;
@@ -277,6 +282,7 @@ static PyMethodDef transport_methods[] = {
     METHOD("may_have_ended", may_have_ended, METH_NOARGS),
     METHOD("pause_reading", pause_reading, METH_NOARGS),
     METHOD("pause_until_writable", pause_until_writable, METH_NOARGS),
+    METHOD("read_single_records", read_single_records, METH_O),
     METHOD("resume_reading", resume_reading, METH_NOARGS),
     METHOD("set_protocol", set_protocol, METH_O),
     METHOD("set_write_buffer_limits", set_write_buffer_limits, METH_O),

@@ -203,6 +203,18 @@ def test_a_client_without_credit_is_stalled(site: QuicSite, monkeypatch: pytest.
         assert connection.unread == 0
 
 
+def test_the_cancellation_of_a_complete_response_is_reported_if_content_waits(
+    site: QuicSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with site.client(max_stream_data=1000) as client:
+        monkeypatch.setattr(client.quic, "_write_stream_limits", lambda **_: None)
+        stream = client.begin("/5000")
+        site.expect(client, SENT)
+        client.quic.stop_stream(stream, 0x10C)  # H3_REQUEST_CANCELLED
+        site.expect(client, session.CLOSED)
+        assert site.connection.unsent == 0
+
+
 @pytest.mark.parametrize("fields", [[(b"x", b"y" * 2000)], [(b"x", b"y")] * 11])
 def test_a_head_over_a_limit_is_cut(site: QuicSite, client: Http3Client, fields: h3.Fields) -> None:
     client.begin(fields=fields)

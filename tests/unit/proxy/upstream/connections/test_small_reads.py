@@ -3,13 +3,13 @@
 import asyncio
 import socket
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import uvloop
 
 from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.connections.upstream import Upstream
+from balancer.proxy.upstream.stream import ResponseReceiver
 
 SENT = b"x" * (4 * SMALL)
 
@@ -19,7 +19,7 @@ class Reader(Upstream):
 
     def __init__(self, *, pauses: bool) -> None:
         super().__init__(SimpleNamespace(tls=None, wheel=SimpleNamespace(forget=lambda _: None)), 0.0)  # type: ignore[arg-type]
-        self.receiver: Any = object()
+        self.receiver = ResponseReceiver()
         self.sizes: list[int] = []
         self.pauses = pauses
 
