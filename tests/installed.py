@@ -45,6 +45,7 @@ def install(folder: Path) -> dict[str, str]:
 def main() -> int:
     """Return the exit status of pytest."""
     with tempfile.TemporaryDirectory(prefix="balancer-installed-") as folder:
+        Path(folder).chmod(0o755)  # some daemons run as another user
         environ = install(Path(folder))
         pytest = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *(sys.argv[1:] or ("-n", "4", *WHOLE))]
         return subprocess.run(pytest, env=environ, cwd=Path(folder, "checkout")).returncode

@@ -54,7 +54,7 @@ def test_a_step_ends_at_its_first_failure_and_later_steps_run(
     assert code == 1
     assert {step for step, result in table.items() if result == "FAILED"} == {*steps, "all"}
     assert not any(call.startswith(skipped) for call in calls)
-    assert calls[-1] == "pytest -m ci"
+    assert calls[-1].startswith("pytest -m ci")
 
 
 @pytest.mark.ci

@@ -5,7 +5,6 @@ import struct
 import threading
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
@@ -26,6 +25,7 @@ from tests.support.clients.frames import (
     SETTINGS,
     frame,
 )
+from tests.support.daemons.queries import peak_memory, reset_peak_memory
 from tests.support.daemons.scripted import Message, Origin, Scene, Talk, elapsed_since, eventually, ok
 from tests.support.network.certificates import authority, issued
 
@@ -274,18 +274,12 @@ def test_thousands_of_references_to_a_large_field_take_no_more_memory_than_a_hea
         again = client.head("/own", ("a", "v" * 3000))
         head = frame(HEADERS, END_STREAM, 3, once) + frame(CONTINUATION, END_HEADERS, 3)
         bombs.append((client, head + frame(HEADERS, END_STREAM | END_HEADERS, 5, again + again[-1:] * 16_000)))
-    Path(f"/proc/{worker}/clear_refs").write_text("5", encoding="ascii")  # forgets the peak so far
+    reset_peak_memory(worker)
     before = peak_memory(worker)
     for client, bomb in bombs:
         assert client.flood(bomb, 1) == ENHANCE_YOUR_CALM
         client.close()
     assert peak_memory(worker) - before < 1024 * 1024, "ten heads may have 640 KiB, and the references stand for 480 MB"
-
-
-def peak_memory(pid: int) -> int:
-    """Return the highest number of bytes that a process has occupied."""
-    (line,) = (line for line in Path(f"/proc/{pid}/status").read_text("ascii").splitlines() if "VmHWM" in line)
-    return int(line.split()[1]) * 1024
 
 
 # Answers that wait for the client.

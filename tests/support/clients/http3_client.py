@@ -57,6 +57,10 @@ class Response:
     reset: int | None = None
     stopped: int | None = None
 
+    @property
+    def has_ended(self) -> bool:
+        return self.complete or self.reset is not None
+
     def add_fields(self, fields: list[tuple[bytes, bytes]]) -> None:
         if self.status:
             self.trailers = fields
@@ -140,7 +144,7 @@ class Http3Client:
     def response(self, stream: int) -> Response:
         """Wait for the end of the response, its reset, or the end of the connection."""
         response = self.responses[stream]
-        self.wait(lambda: response.complete or response.reset is not None or self.closed is not None)
+        self.wait(lambda: response.has_ended or self.closed is not None)
         return response
 
     def rebind(self, source: str = "") -> None:

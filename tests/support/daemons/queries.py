@@ -75,6 +75,16 @@ def resident(pid: int) -> int:
     raise AssertionError("smaps_rollup has no line Rss")
 
 
+def peak_memory(pid: int) -> int:
+    """Return the highest number of bytes that a process has occupied."""
+    (line,) = (line for line in Path(f"/proc/{pid}/status").read_text("ascii").splitlines() if "VmHWM" in line)
+    return int(line.split()[1]) * 1024
+
+
+def reset_peak_memory(pid: int) -> None:
+    Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
+
+
 def inodes_of(pid: int) -> set[str]:
     """The inodes of a process's sockets."""
     found = set()

@@ -358,9 +358,7 @@ class Scene:
         return found[0]
 
     def log(self) -> list[dict[str, Any]]:
-        """The access log so far. A reader may see a write half done: the last line counts when it has its end."""
-        text = self.log_path.read_text() if self.log_path.exists() else ""
-        return [json.loads(line) for line in text[: text.rfind("\n") + 1].splitlines()]
+        return read_access_log(self.log_path)
 
     def metric(self, family: str, **labels: str) -> float:
         return scrape(self.daemon.admin, family, **labels)
@@ -400,6 +398,12 @@ class Scene:
 
     def close(self) -> None:
         self.daemon.kill()
+
+
+def read_access_log(path: Path) -> list[dict[str, Any]]:
+    """The access log so far. A reader may see a write half done: the last line counts when it has its end."""
+    text = path.read_text() if path.exists() else ""
+    return [json.loads(line) for line in text[: text.rfind("\n") + 1].splitlines()]
 
 
 def request(target: str = "/", *fields: str, method: str = "GET", body: bytes = b"") -> bytes:

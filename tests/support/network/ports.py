@@ -25,3 +25,8 @@ def free_ports(count: int) -> list[int]:
                 found.add(port)
                 _recent.append(port)
     return sorted(found)
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -1,6 +1,5 @@
 """nginx with a configuration, and a daemon with what `balancer import` makes of it."""
 
-import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -8,7 +7,7 @@ from pathlib import Path
 
 from balancer.migration.importing import import_file
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.network.ports import free_ports
+from tests.support.network.ports import free_ports, is_listening
 from tests.support.real_parts.programs import require_program
 
 PATIENCE = 60.0
@@ -33,16 +32,8 @@ def beside_nginx(folder: Path, sites: Callable[[int], str], *, complete: bool = 
     with subprocess.Popen([nginx, "-c", str(main), "-e", str(folder / "log")]) as process:
         daemon = Daemon(made.text.replace(f":{ports[0]}", f":{ports[1]}"), folder)
         try:
-            assert wait_until(lambda: _listens(ports[0]), PATIENCE)
+            assert wait_until(lambda: is_listening(ports[0]), PATIENCE)
             yield ports[0], ports[1]
         finally:
             daemon.kill()
             process.terminate()
-
-
-def _listens(port: int) -> bool:
-    try:
-        socket.create_connection(("127.0.0.1", port), PATIENCE).close()
-    except OSError:
-        return False
-    return True

@@ -5,14 +5,13 @@ All limits of HTTP/2 keep their defaults.
 """
 
 import os
-import socket
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.daemons.daemon import READY_SECONDS, wait_until
-from tests.support.network.ports import free_ports
+from tests.support.network.ports import free_ports, is_listening
 from tests.support.real_parts.programs import require_program
 
 # Node gets each response as one buffer, as from a handler that has rendered it.
@@ -83,13 +82,8 @@ def running_server(name: str, application: int, folder: Path) -> Iterator[list[i
     environ = {**os.environ, "XDG_DATA_HOME": str(folder), "XDG_CONFIG_HOME": str(folder)}
     with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output, env=environ) as process:
         try:
-            wait_until(lambda: process.poll() is not None or all(map(_listens, ports)), READY_SECONDS)
-            assert all(map(_listens, ports)), log.read_text()
+            wait_until(lambda: process.poll() is not None or all(map(is_listening, ports)), READY_SECONDS)
+            assert all(map(is_listening, ports)), log.read_text()
             yield ports
         finally:
             process.kill()
-
-
-def _listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
