@@ -17,10 +17,10 @@ from tests.support.daemons.usual_site import SHOP, SOURCES, UsualSite, usual_sit
 
 MIB = 1024 * 1024
 WORKER_BYTES = 128 * MIB
-CONNECTION_BYTES = 256 * 1024
+CONNECTION_BYTES = 512 * 1024
 
 SILENT = {ZeroWindow: 480, UnreadSocket: 480, ZeroWindowHttp3: 40}
-SILENT_REQUESTS = 12  # of each client
+SILENT_REQUESTS = 100  # of each client
 # Files up to 1 MiB are read at once, and larger ones in parts. Neither size fits into the buffers of a socket.
 SILENT_SIZES = (1_000_000, 1_000_000, 1_000_000, 3_000_000)
 
