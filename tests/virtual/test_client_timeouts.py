@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.clients.frame_client import FrameClient, credit
-from tests.support.clients.frames import DATA, RST_STREAM
+from tests.support.clients.frames import ACK, DATA, GOAWAY, PING, RST_STREAM, frame
 from tests.support.daemons.scripted import request
 from tests.support.virtual.backends import HOLD, Backend, Reply
 from tests.support.virtual.clock import on_time
@@ -19,6 +19,7 @@ def backend(virtual: VirtualDaemon) -> Backend:
         listeners:
           web: {bind: 127.0.0.1:8080}
           h2: {bind: 127.0.0.1:8081, http2: true}
+          brief: {bind: 127.0.0.1:8083, http2: {max_streams: 1}, limits: {max_requests_per_connection: 1}}
           behind: {bind: 127.0.0.1:8082, proxy_protocol: 198.51.100.7}
         pools: {app: {backends: [10.0.0.1:80]}}
     """)
@@ -172,6 +173,21 @@ def test_a_response_that_waits_for_another_response_does_not_time_out(virtual: V
             if virtual.now - began < 3 * SEND:
                 virtual.advance(SEND / 10)
             client.send(credit(0, len(found.payload)))
+
+
+@pytest.mark.parametrize(("answers", "seconds"), [(True, 3.5), (False, 10)])
+def test_a_goaway_waits_until_a_client_with_a_queue_has_read_its_responses(
+    virtual: VirtualDaemon, answers: bool, seconds: float
+) -> None:
+    client = FrameClient(virtual.connect("brief"))
+    assert client.ask(1)[0] == 200
+    ping = client.until(PING)
+    began = virtual.now
+    virtual.advance(3)
+    if answers:
+        client.send(frame(PING, ACK, 0, ping.payload))
+    client.until(GOAWAY)
+    assert virtual.now - began == pytest.approx(seconds, abs=0.4)
 
 
 def test_clients_do_not_time_out_because_the_worker_was_paused(virtual: VirtualDaemon) -> None:

@@ -210,6 +210,8 @@ static int on_headers(Session *self, Stream *stream, int complete) {
 static int on_frame_received(nghttp2_session *Py_UNUSED(session), const nghttp2_frame *frame, void *data) {
     Session *self = data;
     uint8_t type = frame->hd.type;
+    if (type == FRAME_PING && (frame->hd.flags & FLAG_ACK))
+        self->pinging = 0;
     if (type != FRAME_HEADERS && type != FRAME_DATA && type != FRAME_RST_STREAM)
         return 0;
     self->in_head = 0;

@@ -158,6 +158,7 @@ typedef struct {
     F(int, submit_rst_stream, (nghttp2_session *, uint8_t, int32_t, uint32_t))                                          \
     F(int, submit_window_update, (nghttp2_session *, uint8_t, int32_t, int32_t))                                        \
     F(int, submit_shutdown_notice, (nghttp2_session *))                                                                 \
+    F(int, submit_ping, (nghttp2_session *, uint8_t, const uint8_t *))                                                  \
     F(int, submit_goaway, (nghttp2_session *, uint8_t, int32_t, uint32_t, const uint8_t *, size_t))                     \
     F(int32_t, session_get_last_proc_stream_id, (nghttp2_session *))
 

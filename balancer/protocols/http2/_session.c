@@ -515,6 +515,13 @@ static PyObject *Session_hold_ends(Session *self, PyObject *hold) {
     Py_RETURN_NONE;
 }
 
+static PyObject *Session_ping(Session *self, PyObject *Py_UNUSED(none)) {
+    self->pinging = !self->broken;
+    if (self->pinging && failed(nghttp2.submit_ping(engine(self), FLAG_NONE, NULL)))
+        return NULL;
+    Py_RETURN_NONE;
+}
+
 static PyObject *Session_announce_end(Session *self, PyObject *Py_UNUSED(none)) {
     self->announcing = !self->broken;
     return release_ends(self) ? NULL : Py_NewRef(Py_None);
@@ -574,6 +581,7 @@ static PyMethodDef methods[] = {
     {"counts", (PyCFunction)Session_counts, METH_NOARGS, NULL},
     {"pull", (PyCFunction)Session_pull, METH_O, NULL},
     {"hold_ends", (PyCFunction)Session_hold_ends, METH_O, NULL},
+    {"ping", (PyCFunction)Session_ping, METH_NOARGS, NULL},
     {"announce_end", (PyCFunction)Session_announce_end, METH_NOARGS, NULL},
     {"end", (PyCFunction)Session_end, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
@@ -605,6 +613,7 @@ static PyMemberDef members[] = {
     {"late", T_OBJECT, offsetof(Session, late), READONLY, NULL}, /* None if it is NULL */
     {"last", T_INT, offsetof(Session, last), READONLY, NULL},
     {"fault", T_INT, offsetof(Session, fault), READONLY, NULL},
+    {"pinging", T_BOOL, offsetof(Session, pinging), READONLY, NULL},
     {"completed", T_PYSSIZET, offsetof(Session, completed), READONLY, NULL},
     {"unsent", T_PYSSIZET, offsetof(Session, queued), READONLY, NULL},
     {"idle", T_INT, offsetof(Session, idle), READONLY, NULL},

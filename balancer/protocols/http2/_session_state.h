@@ -82,6 +82,7 @@ typedef struct {
     /* Writing. */
     size_t queued; /* bytes of all responses that wait */
     char moved;    /* the client took content since the last call of `stalled` */
+    char pinging;  /* the client has not answered our PING yet */
     Py_ssize_t completed; /* all responses that the client has taken completely */
     PyObject *out; /* bytes to send; only the first `out_size` are used. NULL if `pull` does not run */
     size_t out_size;

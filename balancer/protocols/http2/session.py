@@ -32,6 +32,7 @@ protocols.
     session.hold_ends(hold)     if `hold` is true, holds back the end of each response that is not complete yet. Its
                                 content is still sent.
     session.holds               whether `hold_ends` is delaying the end of a response whose content was sent
+    session.ping()              sends a PING, ahead of waiting content; `session.pinging` is true until its answer
     session.announce_end()      lets responses end again, and then asks the client to open no more streams here (first
                                 step of GOAWAY)
     session.end(code, last)     accepts no more streams (second step of GOAWAY). `last` is the last stream that is

@@ -22,7 +22,8 @@ The connection ends in steps (RFC 9113 section 6.8), so that no request is lost:
 
 Some clients lose requests when a GOAWAY arrives while streams are open. httpx loses all streams that the GOAWAY covers.
 Chromium loses requests that it is about to send. So we send the GOAWAY after the ends of all responses. We send it
-earlier only if some responses take long.
+earlier only if some responses take long. If Chromium reads the GOAWAY together with these ends, the requests that wait
+for a free stream hang for ever. So if the client can have such a queue, SETTLING also waits for the answer to a PING.
 
 Clients of gRPC lose nothing at a GOAWAY in two steps, but their deadlines would expire while we hold back responses. So
 their connections go from LEAVING directly to ANNOUNCED, also when they are idle.
@@ -118,6 +119,7 @@ LEAST_PATIENCE: Final = 1.0
 LULL: Final = 0.1  # after this many seconds without a new stream, assume that the client is not about to open one
 SETTLING_SECONDS: Final = 0.25  # seconds for the client to read the ends of its responses, and to open other streams
 MOST_SETTLING: Final = 1.0  # SETTLING can last up to this many seconds if the event loop is late in reading requests
+MOST_PINGING: Final = 10.0  # replaces MOST_SETTLING after a PING, which a busy browser answers only after seconds
 MOST_PRESSED: Final = 2.0  # seconds for which we hold back the ends of responses
 # Seconds between the two GOAWAY frames. This gives requests time to arrive if the client sent them before it saw the
 # first GOAWAY.
@@ -136,6 +138,7 @@ class Http2Connection(ClientConnection):
         "_counter",
         "_flushing",
         "_free_resets",
+        "_lagged",
         "_last_open",
         "_later",
         "_limit_timer",
@@ -171,6 +174,7 @@ class Http2Connection(ClientConnection):
         self._streams: dict[int, Http2Stream] = {}  # those whose exchange runs
         self._unsent: dict[int, Http2Stream] = {}  # those whose complete response waits, and is not reported yet
         self.budget: UnreadResponses = server.unread_responses
+        self._lagged = False  # whether our PING had no answer at the last call of `_settle`
         self.carries_calls = False  # whether the client has sent a call of gRPC (not of gRPC-Web)
         self.connection_id = next(_IDS)
         self._slow: list[Http2Stream] = []  # streams whose backend waits until the client has read more
@@ -849,11 +853,19 @@ class Http2Connection(ClientConnection):
         self._last_open = self.session.last
         self.session.hold_ends(False)
         self._watch_until(now + SETTLING_SECONDS)
-        self._flush()  # `_flush` comes last, because it sets a later deadline for a slow client
+        self._flush()  # this sets a later deadline for a slow client
+        if self.requests >= self._max_streams:
+            self._next_step = now + MOST_PINGING
+            self.session.ping()  # after `_flush`, or it would overtake the ends
+            self._flush()
 
     def _settle(self, now: float) -> None:
         """Decide what happens to the requests that have arrived since `_begin_to_settle`."""
-        if now < self._next_step and (self.session.behind or self._has_news()):
+        is_lagging = self._lagged or self.session.pinging  # after a late answer, the client needs its moment too
+        self._lagged = self.session.pinging
+        if now < self._next_step and is_lagging:
+            self._watch_until(now + SETTLING_SECONDS)
+        elif now < self._next_step and (self.session.behind or self._has_news()):
             self._watch_until(now + READ_ON)
         elif self._drop_waiting():
             self._end(now, self._last_open)
