@@ -123,6 +123,23 @@ def test_only_a_steady_upload_of_known_length_outlasts_its_answer_for_long(
     assert virtual.now - began == pytest.approx(seconds, abs=2)
 
 
+def test_an_answered_upload_keeps_its_http2_connection_until_it_stalls(
+    virtual: VirtualDaemon, backend: Backend
+) -> None:
+    backend.reply = HOLD
+    client = FrameClient(virtual.connect("h2"))
+    client.send(client.request(1, "/", ("content-length", "800000"), method="POST")).upload(1, b"a")
+    backend.take().answer(Reply(403))
+    assert client.answer(1)[0] == 403
+    for _ in range(20):
+        virtual.advance(SEND / 2)
+        client.upload(1, bytes(1000))
+    assert virtual.metric("balancer_downstream_connections", listener="h2") == 1
+    client.until(GOAWAY)
+    virtual.advance(2 * SEND + 1)
+    assert virtual.metric("balancer_downstream_connections", listener="h2") == 0
+
+
 def test_a_client_that_stops_reading_is_disconnected(virtual: VirtualDaemon, backend: Backend) -> None:
     backend.reply = Reply(body=BIG)
     client = virtual.connect().send(request())

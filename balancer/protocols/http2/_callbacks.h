@@ -247,6 +247,8 @@ static int on_data(nghttp2_session *session, uint8_t Py_UNUSED(flags), int32_t i
     }
     if (stream != NULL)
         stream->missing -= size;
+    if (stream != NULL && stream->ended)
+        self->discarded += size;
     if (stream == NULL || stream->ended) /* the response is complete, so the rest of the request is dropped */
         return stream == NULL ? 0 : checked(refill_stream(self, stream));
     size_t needed = stream->body_size + size;

@@ -614,6 +614,7 @@ static PyMemberDef members[] = {
     {"last", T_INT, offsetof(Session, last), READONLY, NULL},
     {"fault", T_INT, offsetof(Session, fault), READONLY, NULL},
     {"pinging", T_BOOL, offsetof(Session, pinging), READONLY, NULL},
+    {"discarded", T_PYSSIZET, offsetof(Session, discarded), READONLY, NULL},
     {"completed", T_PYSSIZET, offsetof(Session, completed), READONLY, NULL},
     {"unsent", T_PYSSIZET, offsetof(Session, queued), READONLY, NULL},
     {"idle", T_INT, offsetof(Session, idle), READONLY, NULL},

@@ -83,6 +83,7 @@ typedef struct {
     size_t queued; /* bytes of all responses that wait */
     char moved;    /* the client took content since the last call of `stalled` */
     char pinging;  /* the client has not answered our PING yet */
+    size_t discarded; /* bytes of requests that came after their responses */
     Py_ssize_t completed; /* all responses that the client has taken completely */
     PyObject *out; /* bytes to send; only the first `out_size` are used. NULL if `pull` does not run */
     size_t out_size;

@@ -44,6 +44,7 @@ protocols.
                                 the connection
     session.late                events that happened outside of `feed`, or None. `take_late()` returns and removes them.
     session.unsent              the bytes of all responses that wait, for example because the client reads slowly
+    session.discarded           the bytes of uploads that arrived after the end of their responses
     session.completed           the number of responses that the client has taken completely
     session.unread              the bytes of waiting responses in all sessions of this process. A part of a response
                                 counts until all of it was pulled.

@@ -136,6 +136,7 @@ class Http2Connection(ClientConnection):
     __slots__ = (
         "_completed",
         "_counter",
+        "_discarded",
         "_flushing",
         "_free_resets",
         "_lagged",
@@ -181,6 +182,7 @@ class Http2Connection(ClientConnection):
         self._refusal: Outcome | None = None
         self._later: dict[int, Event] = {}  # requests that have not begun yet, by stream number
         self._completed = 0  # the value of `session.completed` when `serve_next` last began a request
+        self._discarded = 0  # the value of `session.discarded` at the last call of `_upload_advanced`
         self._flushing = False  # whether a call of `_flush` is planned
         self.blocked = False  # whether the kernel takes no more
         self._piece = HIGH_WATER  # the maximum number of bytes to write at once
@@ -743,7 +745,7 @@ class Http2Connection(ClientConnection):
         elif self._streams or self._later:
             self._watch_until(now + self.listener.timeouts.keepalive_idle)
         elif self._state == ENDED:
-            if self.session.unsent:
+            if self.session.unsent or self._upload_advanced():
                 self._watch_until(now + self.listener.timeouts.send)  # `_reader` checks whether the client reads
             else:
                 self._judge_lingering(now)
@@ -759,6 +761,12 @@ class Http2Connection(ClientConnection):
             elif not self.requests:
                 self._count_end(NO_REQUEST)
             self._end(now)
+
+    def _upload_advanced(self) -> bool:
+        """Whether an answered upload went on since the last call. If we cut it, Chromium fails or repeats it."""
+        before = self._discarded
+        self._discarded = self.session.discarded
+        return self._discarded != before and self._refusal is None
 
     def _idle_seconds(self) -> float:
         """Return the seconds until the next step while no stream is under way."""

@@ -60,7 +60,7 @@ LONG_STREAM: Final = 2.0  # seconds; an older stream is probably a download, a l
 
 
 class Http3Connection(Http2Connection):
-    __slots__ = ("_burst_until", "_discarded", "_pause_due", "_quic", "_send_soon", "_unacknowledged")
+    __slots__ = ("_burst_until", "_pause_due", "_quic", "_send_soon", "_unacknowledged")
 
     def __init__(self, server: "ConnectionServer", listener: "ListenerPlan", transport: Http3Transport) -> None:
         super().__init__(server, listener)
@@ -71,7 +71,6 @@ class Http3Connection(Http2Connection):
         self._quic = transport.quic
         self._send_soon = transport.send_soon
         self._unacknowledged = 0  # bytes, at the last deadline after the final GOAWAY
-        self._discarded = 0  # likewise
 
     def _open(self, transport: asyncio.BaseTransport) -> None:
         self._attach(transport)
@@ -170,12 +169,11 @@ class Http3Connection(Http2Connection):
                 self.transport.abort()  # QUIC would wait for this stream
 
     def _judge_lingering(self, now: float) -> None:
-        """Wait while the client makes progress. If we cut an upload that has its answer, Chromium sends it again."""
+        """Wait while the client makes progress."""
         quic = self._quic
         is_reading = quic.unacknowledged not in (0, self._unacknowledged)
-        is_uploading = quic.discarded != self._discarded and self._refusal is None
+        is_uploading = self._upload_advanced()
         self._unacknowledged = quic.unacknowledged
-        self._discarded = quic.discarded
         if is_reading or is_uploading:
             self._watch_until(now + self.listener.timeouts.send)
             return

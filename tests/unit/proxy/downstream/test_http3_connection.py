@@ -28,7 +28,7 @@ class Leaving(http3_connection.Http3Connection):
         self.now = self.held_for = self._pause_due = self._burst_until = 0.0
         self._unacknowledged = self._discarded = 0
         self._refusal = None
-        self._quic = SimpleNamespace(
+        self._quic = self.session = SimpleNamespace(
             over=False, idle=0, last=0, completed=0, open_streams=0, unsent=0, unacknowledged=0, discarded=0
         )
         self._send_soon = lambda: None
