@@ -96,8 +96,8 @@ FLOOD_SECONDS: Final = 1.0  # after a flood, we stop reading, and close the conn
 IN_KERNEL: Final = 512 * 1024
 KEPT_HEAD: Final = 4096  # bytes; a stream with a larger request head is not kept for another request
 # Large request heads may use at most this many bytes in total. The limit is needed because a client can compress a head
-# of 64 KiB to a few bytes.
-HEADS: Final = 1024 * 1024
+# of 64 KiB to a few bytes. It has room for 100 requests with 40 KB of cookies, because Chromium fails refused ones.
+HEADS: Final = 4 * 1024 * 1024
 
 # Bytes per write for a client that reads everything immediately. Large writes save time with large responses. Slower
 # clients get smaller writes, because an urgent response would have to wait behind a large write.

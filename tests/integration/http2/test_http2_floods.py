@@ -246,14 +246,14 @@ def test_the_large_request_heads_of_one_connection_share_a_size_limit(
     seen = len(origin.seen("/silent"))
     with connect(scene) as client:
         fields = [("a", "v" * 6000)] * 10  # fields of this size do not fit into the compression table
-        for stream in range(1, 101, 2):
+        for stream in range(1, 181, 2):
             head = client.head("/silent", *fields)
             client.send(frame(HEADERS, END_STREAM, stream, head[:16_000]))
             client.send(b"".join(frame(CONTINUATION, 0, stream, head[at : at + 16_000]) for at in (16_000, 32_000)))
             client.send(frame(CONTINUATION, END_HEADERS, stream, head[48_000:]))
-        assert client.until(RST_STREAM, 99).payload == struct.pack(">I", 7), "REFUSED_STREAM: try again"
+        assert client.until(RST_STREAM, 179).payload == struct.pack(">I", 7), "REFUSED_STREAM: try again"
         assert client.ask(201, "/own")[0] == 200
-        assert len(origin.seen("/silent")) - seen <= 1024 // 58
+        assert len(origin.seen("/silent")) - seen <= 4096 // 58
     assert eventually(lambda: scene.metric("balancer_backend_in_flight") == 0)
 
 

@@ -1,4 +1,4 @@
-"""No guard against floods stops a real browser: galleries in several tabs, and fast scrolling."""
+"""No guard against floods stops a real browser: galleries in several tabs, fast scrolling, and large cookies."""
 
 import threading
 from collections.abc import Iterator
@@ -8,11 +8,12 @@ import pytest
 
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.http3_site import browser_at, configuration, listener, protocol_of
-from tests.support.daemons.scripted import PATIENCE, Message, Origin, Talk, ok
+from tests.support.daemons.scripted import PATIENCE, Message, Origin, Talk, eventually, ok
 from tests.support.network.quic_site import needs_http3
 from tests.support.real_parts.browser_page import Page
 
 pytestmark = pytest.mark.real_part("chromium")
+MAX_STREAMS = 100
 IMAGE = '<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>'
 # `loaded` becomes the number of images that have arrived.
 GALLERY = """window.loaded = Promise.all(Array.from({length: %d}, () => new Promise((resolve) => {
@@ -85,4 +86,15 @@ def test_galleries_in_several_tabs_load_every_image(browser: Browser) -> None:
 
 def test_fast_scrolling_is_no_flood(browser: Browser, release: threading.Event) -> None:
     browser.page.run(SCROLLING)
+    assert_no_flood(browser)
+
+
+def test_a_gallery_with_large_cookies_loads_every_image(browser: Browser, release: threading.Event) -> None:
+    """Single sign-on splits a session into cookies of 4 KB."""
+    for number in range(8):
+        browser.page.run(f"document.cookie = 'session{number}={'x' * 3900}; path=/held'")
+    browser.page.run(GALLERY % (MAX_STREAMS, "/held"))
+    assert eventually(lambda: sum(bool(each.field("cookie")) for each in browser.origin.seen("/held")) >= MAX_STREAMS)
+    release.set()
+    assert browser.page.run("loaded") == MAX_STREAMS
     assert_no_flood(browser)

@@ -14,7 +14,6 @@ from balancer.errors import SHUTDOWN
 from balancer.proxy.downstream.connection_server import LOST_STREAMS
 from balancer.proxy.downstream.http2_connection import (
     ANNOUNCED_SECONDS,
-    HEADS,
     LINGER_SECONDS,
     LINGERING,
     LULL,
@@ -170,11 +169,14 @@ def test_no_frame_is_sent_after_a_flood_has_ended_the_connection() -> None:
     run(story, CONFIG)
 
 
-def test_the_heads_of_waiting_requests_have_a_limit() -> None:
+def test_the_heads_of_waiting_requests_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit = 1024 * 1024  # heads that fit into one frame cannot reach the real limit
+    monkeypatch.setattr("balancer.proxy.downstream.http2_connection.HEADS", limit)
+
     async def story(proxy: Proxy) -> None:
         client = Client(proxy, *["/own"] * 100, padding=16_000)
         waiting = client.connection._later
-        assert HEADS * 0.9 < sum(len(raw) for _, _, raw in waiting.values()) <= HEADS
+        assert limit * 0.9 < sum(len(raw) for _, _, raw in waiting.values()) <= limit
         count = len(waiting)
         while waiting:
             await asyncio.sleep(0)
