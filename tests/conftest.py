@@ -6,6 +6,7 @@ Also how tests run: their tiers, coroutines on uvloop, files spread over process
 import asyncio
 import gc
 import inspect
+import logging
 import os
 import signal
 import sys
@@ -84,6 +85,7 @@ def _usual_logs() -> Iterator[None]:
     yield
     if structlog.is_configured():
         structlog.reset_defaults()
+    logging.getLogger("balancer.client").setLevel(logging.NOTSET)
 
 
 @pytest.fixture

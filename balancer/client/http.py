@@ -335,7 +335,7 @@ class Server:
 
         `timeout` limits the wait for the head. The connection is closed when the block ends.
         """
-        async with self._exchange(method, path, body, headers, timeout) as (connection, _):
+        async with self._exchange(method, path, body, headers, timeout, is_stream=True) as (connection, _):
             yield connection.status, Lines(connection)
 
     def retire(self) -> None:
@@ -352,14 +352,16 @@ class Server:
 
     @asynccontextmanager
     async def _exchange(
-        self, method: str, path: str, body: bytes, headers: Headers, timeout: float
+        self, method: str, path: str, body: bytes, headers: Headers, timeout: float, *, is_stream: bool = False
     ) -> AsyncIterator[tuple[_Connection, float]]:
         """Send a request and wait for the head of the answer. Yields the connection and the deadline."""
         until = asyncio.get_running_loop().time() + timeout
         host = host_field(self._connector.host, self._connector.port)
         request = request_head(method, path, host, _HEADERS + headers, len(body)) + body
         pool = self._pool.get()
-        connection = pool.take() or await self._connect(min(timeout, _CONNECT_SECONDS))
+        # A stream never gives its connection back. Without free descriptors, renewals of leases need the last one.
+        idle = None if is_stream and len(pool.idle) <= 1 else pool.take()
+        connection = idle or await self._connect(min(timeout, _CONNECT_SECONDS))
         pool.in_use.add(connection)
         try:
             connection.send(request)

@@ -30,6 +30,8 @@ def unpatched(module: str, name: str) -> Any:
 
 def start_thread(function: Callable[[], None]) -> None:
     """Start a thread that does not delay the program's exit. Raises OSError."""
+    if _uses_gevent():
+        import_module("gevent.hub").get_hub()  # two threads that make their first hubs at once deadlock in an import
     try:
         unpatched("_thread", "start_new_thread")(function, ())
     except RuntimeError as error:

@@ -229,6 +229,17 @@ def test_a_stream_returns_each_line_immediately_and_then_signals_its_end() -> No
     with_gateway(scenario)
 
 
+def test_a_stream_leaves_the_last_idle_connection_to_other_requests() -> None:
+    async def scenario(gateway: FakeGateway, server: Server) -> None:
+        gateway.on("/renew", ok())
+        gateway.on("/watch", stream({"n": 1}, then="stay"))
+        await server.exchange("/renew", b"{}", timeout=5)
+        async with server.stream("/watch", b"{}", timeout=5):
+            assert server.connections == 2
+
+    with_gateway(scenario)
+
+
 def test_lines_do_not_depend_on_how_the_bytes_arrive() -> None:
     text = b'{"a":1}\n{"b":2}\n\n{"c":3}'
     chunks = b"".join(b"1\r\n" + bytes([byte]) + b"\r\n" for byte in text)

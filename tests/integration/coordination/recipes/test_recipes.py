@@ -123,6 +123,16 @@ def test_the_readers_own_test_passes(folder: Path, environ: dict[str, str]) -> N
     subprocess.run(["sh", "test.sh"], cwd=folder, env=environ, check=True)
 
 
+def test_the_hub_of_gevent_exists_before_a_thread_starts(folder: Path, environ: dict[str, str]) -> None:
+    program = (
+        "import gevent.monkey; gevent.monkey.patch_all()\n"
+        "from balancer_client.threads import start_thread\n"
+        "start_thread(lambda: None)\n"
+        "assert gevent.hub._get_hub() is not None"
+    )
+    subprocess.run([RECIPES_PYTHON, "-c", program], cwd=folder, env=environ, check=True)
+
+
 def test_mypy_accepts_the_recipes(folder: Path, environ: dict[str, str]) -> None:
     mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", RECIPES_PYTHON]
     subprocess.run([*mypy, "shop/views.py", "shop/api.py", "test_export.py"], cwd=folder, env=environ, check=True)
