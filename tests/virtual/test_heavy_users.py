@@ -55,6 +55,7 @@ def test_a_tenth_of_the_requests_of_a_cdn_may_fail(
             frames.append(reset(odd))
         client.send(b"".join(frames))
         virtual.advance(0.01)
+        client.talk.receive()  # unread responses would count for `max_streams`
     assert_connected(virtual, client, next(streams))
 
 
