@@ -235,6 +235,10 @@ async def claim(
             try:
                 with suppress(CompactedError):  # if changes were compacted, read the queue again
                     await _until_deleted(context, ahead[0].key, seen + 1, idle=_IDLE_IN_QUEUE)
+            except NotReachedError:
+                await asyncio.sleep(context.rng.uniform(0.5, 1) * _PAUSE)
+            # Also after a failed watch, because later waiters may have taken all descriptors for theirs.
+            try:
                 ahead, seen = await _ahead(context, lease, key, own)
             except NotReachedError:
                 await asyncio.sleep(context.rng.uniform(0.5, 1) * _PAUSE)

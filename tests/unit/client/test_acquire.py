@@ -273,3 +273,14 @@ def test_an_unreachable_cluster_is_not_reported_as_a_lock_held_by_another_client
                 raise AssertionError
 
     against(scenario)
+
+
+def test_a_waiter_that_cannot_watch_reads_the_queue_again() -> None:
+    async def scenario(gateway: FakeGateway, client: Coordination) -> None:
+        queue = {"response_range": {"kvs": [{"key": "bC8y"}, {"key": "bC8x"}]}}
+        gateway.on(TXN, ok(succeeded=True, header={"revision": "9"}, responses=[{}, queue]), FIRST)
+        gateway.on(WATCH, CUT)
+        async with client.lock("l") as grant:
+            assert grant.token == 9
+
+    against(scenario)
