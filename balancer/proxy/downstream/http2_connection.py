@@ -130,6 +130,7 @@ READ_ON: Final = 0.05  # seconds until the next check whether the event loop has
 LINGER_SECONDS: Final = 5.0
 # Replaces LINGER_SECONDS when the worker stops. So clients that never close their connection do not delay the stop.
 LAST_SECONDS: Final = 1.0
+ABANDONED_AFTER: Final = 0.5  # seconds of silence after which the client has given up an answered upload
 
 
 class Http2Connection(ClientConnection):
@@ -456,6 +457,7 @@ class Http2Connection(ClientConnection):
     def _refuse(self, number: int, outcome: Outcome, detail: str, begun: bytes) -> None:
         out = refuse(self, outcome, detail, begun, 0.0, close=False)
         self.session.respond(number, out, b"", True, b"")
+        self.answered_early(number, begun, outcome.status)
         if len(self._streams) == 1 and self._state == LEAVING:
             self._hold_last()
 
@@ -554,6 +556,36 @@ class Http2Connection(ClientConnection):
     def break_off(self, number: int) -> None:
         """Reset a stream behind the content that waits."""
         self.session.break_off(number)
+
+    # Uploads that have their answer.
+
+    def answered_early(self, number: int, head: bytes, status: int) -> None:
+        """libcurl 8 abandons such an upload, and then waits for us to close its stream."""
+        if self._may_abandon(head, status):
+            self._watch_upload(number)
+
+    def _may_abandon(self, head: bytes, status: int) -> bool:
+        """After an error status, libcurl resets the stream itself. A reset of ours would make httpx fail."""
+        return 300 <= status < 400
+
+    def _watch_upload(self, number: int) -> None:
+        self.server.loop.call_later(ABANDONED_AFTER, self._check_upload, number, self.session.discarded)
+
+    def _check_upload(self, number: int, discarded: int) -> None:
+        if self.closed or not self.session.credit(number):  # a closed stream has none
+            return
+        is_silent = self.session.discarded == discarded and not self.has_unread
+        if is_silent and self._stop_upload(number):
+            self.send_soon()
+        else:
+            self._watch_upload(number)
+
+    def _stop_upload(self, number: int) -> bool:
+        """Return False if the response has to leave first."""
+        if self.blocked or self.session.holds or self.session.queued(number):
+            return False
+        self.session.reset(number, NO_ERROR)
+        return True
 
     # Clients that read slowly.
 

@@ -438,7 +438,7 @@ class Http2Stream(ClientSide):
         if self.closed or connection.leaves_at_once(self.number):
             return False
         self._completed_at = now
-        self._end()
+        self._end_answered()
         connection.stream_completed(self, now)
         return True
 
@@ -454,13 +454,17 @@ class Http2Stream(ClientSide):
         self.free()
 
     def exchange_ended(self, unread: bool, now: float) -> None:
-        """Called when the response is complete. If the upload is unfinished, the session asks the client to stop it."""
         if self.closed:
             return
         connection = self._connection
+        self._end_answered()
         self._offer_reuse()
-        self._end()
         connection.stream_ended(self, now)
+
+    def _end_answered(self) -> None:
+        if self._upload:
+            self._connection.answered_early(self.number, self.exchange.head.raw, self.exchange.status)
+        self._end()
 
     def _offer_reuse(self) -> None:
         """A paused attempt would let the next request wait until this client has caught up."""

@@ -22,6 +22,7 @@ Invariant: `peer` is an address at which the client has proved to receive packet
 
 import asyncio
 import math
+import re
 from typing import TYPE_CHECKING, Final, cast
 
 from balancer.clock import monotonic
@@ -57,6 +58,7 @@ MOST_FULL: Final = 10.0  # further seconds that a GOAWAY waits for a client at `
 BURST_SHARE: Final = 0.25  # of `max_streams`; a slow browser with a long queue often has less than half of them open
 BURST_PAUSE: Final = 2.0  # seconds after which a burst is over; a busy device may stop its browser for part of them
 LONG_STREAM: Final = 2.0  # seconds; an older stream is probably a download, a long poll or an event stream
+_BROWSER: Final = re.compile(rb"\r\nsec-fetch-mode:|Chrome/|Cronet/")
 
 
 class Http3Connection(Http2Connection):
@@ -140,6 +142,13 @@ class Http3Connection(Http2Connection):
         """Such a response may cause no SENT event."""
         unsent = self._quic.unsent
         return unsent <= SMALL and unsent <= self._quic.credit(number) and not self._quic.over
+
+    def _may_abandon(self, head: bytes, status: int) -> bool:
+        """A silent browser may only have a bad link, and Chromium hangs if it is asked to stop."""
+        return _BROWSER.search(head) is None
+
+    def _stop_upload(self, number: int) -> bool:
+        return self._quic.stop_upload(number)
 
     def break_off(self, number: int) -> None:
         self._quic.reset(number, INTERNAL_ERROR)

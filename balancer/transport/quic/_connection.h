@@ -136,6 +136,17 @@ static PyObject *Connection_reset(Connection *self, PyObject *args) {
     Py_RETURN_NONE;
 }
 
+static PyObject *Connection_stop_upload(Connection *self, PyObject *number) {
+    Stream *stream = find(self, number);
+    if (stream == NULL)
+        return PyErr_Occurred() ? NULL : Py_NewRef(Py_True);
+    if (!stream->finished || stream->acked < stream->written)
+        Py_RETURN_FALSE;
+    check_quic(self, ngtcp2_conn_shutdown_stream_read(self->quic, 0, stream->id, NGHTTP3_H3_NO_ERROR));
+    wake(self);
+    Py_RETURN_TRUE;
+}
+
 /* ---- clients that read slowly */
 
 static PyObject *Connection_queued(Connection *self, PyObject *number) {
@@ -259,6 +270,7 @@ static PyTypeObject ConnectionType = {
         METHOD(limit_heads, METH_VARARGS), METHOD(take, METH_O), METHOD(has_body, METH_O), METHOD(trailers, METH_O),
         METHOD(respond, METH_FASTCALL), METHOD(send, METH_FASTCALL), METHOD(reset, METH_VARARGS), METHOD(queued, METH_O),
         METHOD(credit, METH_O), METHOD(stalled, METH_NOARGS), METHOD(waiting, METH_NOARGS), METHOD(counts, METH_NOARGS),
+        METHOD(stop_upload, METH_O),
         METHOD(announce_end, METH_NOARGS), METHOD(end, METH_NOARGS), METHOD(close, METH_VARARGS), {0}},
     .tp_getset = (PyGetSetDef[]){
         COMPUTED(peer), COMPUTED(local), COMPUTED(in_head), COMPUTED(unread), COMPUTED(unacknowledged),

@@ -180,6 +180,7 @@ typedef struct {
     F(int, ngtcp2_conn_open_uni_stream, (ngtcp2_conn *, int64_t *, void *)) \
     F(int, ngtcp2_conn_set_stream_user_data, (ngtcp2_conn *, int64_t, void *)) \
     F(int, ngtcp2_conn_shutdown_stream, (ngtcp2_conn *, uint32_t, int64_t, uint64_t)) \
+    F(int, ngtcp2_conn_shutdown_stream_read, (ngtcp2_conn *, uint32_t, int64_t, uint64_t)) \
     F(int, ngtcp2_conn_extend_max_stream_offset, (ngtcp2_conn *, int64_t, uint64_t)) \
     F(void, ngtcp2_conn_extend_max_offset, (ngtcp2_conn *, uint64_t)) \
     F(void, ngtcp2_conn_extend_max_streams_bidi, (ngtcp2_conn *, size_t))

@@ -45,7 +45,7 @@ class Connection:
         """`unsent` and `unacknowledged` of all connections of this process. HTTP/2 has its own count."""
     @property
     def discarded(self) -> int:
-        """The bytes of uploads that arrived after the end of their responses. Only the client ends such an upload."""
+        """The bytes of uploads that arrived after the end of their responses."""
     @property
     def open_streams(self) -> int:
         """A stream counts for `max_streams` until its upload has ended, and the client has its whole response."""
@@ -83,6 +83,8 @@ class Connection:
     def credit(self, stream: int, /) -> int: ...
     def reset(self, stream: int, code: int, /) -> None:
         """End a stream. With INTERNAL_ERROR, the client first gets the part of the response that it was given."""
+    def stop_upload(self, stream: int, /) -> bool:
+        """Send STOP_SENDING. Return False if that is too early, because the client lacks a part of the response."""
     def stalled(self) -> list[int]: ...
     def waiting(self) -> list[tuple[int, int, int]]: ...
     def counts(self) -> tuple[int, int, int, int, int, int]: ...
