@@ -9,6 +9,7 @@ import msgspec
 
 from balancer import python_process
 from balancer.daemon.acme.messages import Answer, Challenge, Failed, Question
+from balancer.daemon.outgoing_proxy import with_direct_loopback
 from balancer.daemon.processes import answering_process
 from balancer.daemon.processes.answering_process import AnsweringProcess
 
@@ -28,7 +29,8 @@ _ANSWER: msgspec.json.Decoder[Answer | Challenge] = msgspec.json.Decoder(Answer 
 
 def _spawn(channel: int, errors: int) -> "subprocess.Popen[bytes]":
     command = python_process.command("balancer.daemon.order_certificates")
-    return subprocess.Popen(command, env=python_process.environ(), stdin=channel, stdout=channel, stderr=errors)
+    environ = with_direct_loopback(python_process.environ())
+    return subprocess.Popen(command, env=environ, stdin=channel, stdout=channel, stderr=errors)
 
 
 async def _nothing(challenge: Challenge) -> None:

@@ -19,6 +19,7 @@ from tests.support.daemons.reloads import by_request
 from tests.support.network.ports import free_ports
 from tests.support.real_parts.knot import KEY, KEY_NAME, Knot
 from tests.support.real_parts.pebble import PATIENCE, Pebble
+from tests.support.real_parts.squid import squid
 
 pytestmark = pytest.mark.real_part("pebble")
 
@@ -69,6 +70,16 @@ def is_trusted(daemon: Daemon, pebble: Pebble, host: str = "site.test") -> bool:
     """Whether the listener gets a certificate that browsers trust within this time."""
     root = pebble.root
     return wait_until(lambda: bool(shown(daemon, host, root=root)), PATIENCE)
+
+
+def test_the_authority_is_reached_through_the_outgoing_proxy(tmp_path: Path) -> None:
+    (http,) = free_ports(1)
+    with Pebble(tmp_path, http=http) as pebble, squid("authority.test") as proxy:
+        directory = pebble.directory.replace("127.0.0.1", "authority.test")
+        acme = pebble.settings(tmp_path / "certificates", hosts="site.test", authority=directory)
+        environ = {"HTTPS_PROXY": f"http://127.0.0.1:{proxy}", "no_proxy": ""}
+        with Daemon(configuration(http, acme), tmp_path, environ=environ) as daemon:
+            assert is_trusted(daemon, pebble), daemon.stderr + pebble.said
 
 
 @pytest.mark.parametrize("key_type", ["ecdsa", "rsa"])

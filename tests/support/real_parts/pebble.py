@@ -39,7 +39,7 @@ class Pebble:
         resolver: str = "",
     ) -> None:
         program = require_program("pebble")
-        pair = issued("127.0.0.1")
+        pair = issued("127.0.0.1", "authority.test")
         self.port, self._management = free_ports(2)
         self.directory = f"https://127.0.0.1:{self.port}/dir"
         self.trusted = str(authority().cert_path)

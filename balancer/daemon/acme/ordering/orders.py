@@ -353,6 +353,8 @@ def _reasons(error: Exception) -> Iterator[str]:
         yield f"the authority refused: {_problem(error)}"
     elif isinstance(error, errors.TimeoutError):
         yield "the authority did not finish the order in time"
+    elif isinstance(error, requests.exceptions.ProxyError):
+        yield f"the authority cannot be reached through the outgoing proxy: {_cause(error)}"
     elif isinstance(error, requests.RequestException):
         yield f"the authority cannot be reached: {_cause(error)}"
     elif isinstance(error, _OrderError | RecordError):
