@@ -204,7 +204,7 @@ CLIENT_SECRET_REFUSED = _kind(
     "logins",
     "The provider of `oidc` refused the client in the last hour, and has not accepted it since.",
     "Copy `client_id` and `client_secret` (or the content of `client_secret_file`) from the provider, then run "
-    "`balancer reload`. The client must be allowed to use the code flow with `client_secret_basic`.",
+    "`balancer reload`. The client must be allowed to use the code flow, with the method in `client_auth_method`.",
 )
 CALLBACK_REFUSED = _kind(
     "callback_refused",
@@ -219,6 +219,13 @@ CLOCK_DIFFERS = _kind(
     "logins",
     "A provider's field Date, or a token of the last 2 minutes, shows that the clocks differ by more than `leeway`.",
     "Synchronize the clocks of this machine and of the provider with NTP. Until then, raise `leeway`.",
+)
+EMAILS_IGNORED = _kind(
+    "emails_ignored",
+    "logins",
+    "Rules and backends get no email addresses from `oidc`, because the provider does not mark them as verified.",
+    "Let the provider send `email_verified`; at Entra ID, add the optional claim `xms_edov`. If users cannot choose "
+    "their addresses, write `unmarked_emails: true`.",
 )
 LOGINS_FAIL = _kind(
     "logins_fail",

@@ -25,7 +25,7 @@ from balancer.config.schema.rate_limits import plain_limits
 from balancer.config.schema.routes import Rewrite, Route
 from balancer.config.schema.tables import plain_table
 from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools
-from balancer.config.schema.tokens import plain_login
+from balancer.config.schema.tokens import plain_jwt, plain_oidc
 
 
 def plain_bind(form: BindForm, base: str, mode: int = 0o666, *, udp: bool = False) -> model.Bind:
@@ -60,8 +60,8 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         maps={name: plain_table(table) for name, table in file.maps.items()},
         rate_limits=plain_limits(listener.rate_limits, file.rate_limits),
         forward_auth=plain_services(listener.forward_auth),
-        jwt=plain_login(listener.jwt, model.Jwt, base),
-        oidc=plain_login(listener.oidc, model.Oidc, base),
+        jwt=plain_jwt(listener.jwt, base),
+        oidc=plain_oidc(listener.oidc, base),
         token_values=_token_values([listener, *(route for route in file.routes if route.name in served)]),
         error_pages=_error_pages(listener.error_pages, base),
         access_log=listener_log(listener.access_log, file.log.access, file.plain_conditions, base),
@@ -69,7 +69,7 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
 
 
 def _token_values(parts: list[Listener | Route]) -> tuple[str, ...]:
-    logins = [part.jwt for part in parts if part.jwt is not None and part.jwt.issuer]
+    logins = [login for part in parts for login in part.jwt if login.issuer]
     names = {f"header.{login.from_header.lower()}" for login in logins}
     names |= {f"cookie.{login.from_cookie}" for login in logins if login.from_cookie}
     names |= {"header.cookie" for part in parts if part.oidc is not None and part.oidc.issuer}
@@ -118,8 +118,8 @@ def _route(route: Route, file: File, base: str) -> model.Route:
         unlimited=route.exempt,
         rate_limits=plain_limits(route.rate_limits, file.rate_limits),
         forward_auth=plain_services(route.forward_auth),
-        jwt=plain_login(route.jwt, model.Jwt, base),
-        oidc=plain_login(route.oidc, model.Oidc, base),
+        jwt=plain_jwt(route.jwt, base),
+        oidc=plain_oidc(route.oidc, base),
         error_pages=_error_pages(route.error_pages, base),
         access_log=None if log is None else plain_access_log(log, file.plain_conditions, base),
     )

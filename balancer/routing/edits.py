@@ -223,12 +223,14 @@ def with_own_cache_fields(edit: Edit) -> Edit:
 
     def apply(lines: bytes) -> bytes:
         edited = edit(lines)
-        if is_private(edited):
-            return edited
-        own = [lines[found.start() : found.end()] for found in _CACHE_LINES.finditer(lines.lower())]
-        return b"".join((without_lines(edited, _CACHE_LINES), *own))
+        return edited if is_private(edited) else restore_cache_fields(edited, lines)
 
     return apply
+
+
+def restore_cache_fields(edited: bytes, original: bytes) -> bytes:
+    own = [original[found.start() : found.end()] for found in _CACHE_LINES.finditer(original.lower())]
+    return b"".join((without_lines(edited, _CACHE_LINES), *own))
 
 
 def _request_edit(editors: Sequence[HeaderEditor]) -> RequestEdit | None:

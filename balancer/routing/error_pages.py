@@ -75,6 +75,9 @@ class ErrorPages:
             return ErrorPage(JSON, json_error(status, for_json(readable(values.request_id))))
         return None if template is None else ErrorPage(template.content_type, template.fill(status, values))
 
+    def has_custom_page(self, status: int) -> bool:
+        return self._template(status) not in (None, _BUILT_IN)
+
     def replaces(self, status: int) -> bool:
         """Whether a page replaces a backend's response with this status. Return False if there is no page for it."""
         return not self._replaced.isdisjoint(_names(status)) and self._template(status) is not None

@@ -49,7 +49,7 @@ def _route(route: Route, place: Path, file: File, source: Source) -> Iterator[Pr
         yield source.problem(
             place,
             "its times have no effect, because this route has a login; let the application send Cache-Control with "
-            "public for pages that all users may share",
+            "s-maxage for pages that all users may share",
             warning=True,
         )
 

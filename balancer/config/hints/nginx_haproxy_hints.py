@@ -464,7 +464,9 @@ IN_SECTION = {
     },
     "oidc": {
         **_TOKENS,
-        **dict.fromkeys(("redirect_url", "redirect_uri", "redirect_path_matcher"), "write callback_path"),
+        **dict.fromkeys(
+            ("redirect_url", "redirect_uri", "redirect_path_matcher"), "write callback_url or callback_path"
+        ),
         **dict.fromkeys(("logout_uri", "signout_path"), "write logout_path"),
         **dict.fromkeys(("post_logout_uri", "post_logout_redirect_uri"), "write after_logout"),
         **dict.fromkeys(("email_domain", "email_domains"), "write domains"),

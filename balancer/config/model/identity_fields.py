@@ -1,21 +1,42 @@
 """Where a configuration uses the identity from `jwt` or `oidc`: in fields for backends, conditions and other texts."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from balancer.config.model import Config, Listener, Route, TokenLogins
 from balancer.config.model.tokens import token_logins
-from balancer.config.model.value_names import named, needs_login
+from balancer.config.model.value_names import named, needed_values, needs_login
+
+NO_ROUTE: Final = "-"
+USUAL_FIELDS: Final = (
+    *(
+        f"{prefix}-{name}"
+        for prefix in ("x-forwarded", "x-auth-request")
+        for name in ("user", "email", "groups", "preferred-username", "access-token")
+    ),
+    *(
+        f"{prefix}-{name}"
+        for prefix in ("remote", "x-remote", "x-webauth")
+        for name in ("user", "email", "groups", "name")
+    ),
+    *(f"x-authentik-{name}" for name in ("username", "email", "groups", "name", "uid", "entitlements")),
+    *("x-remote-group", "x-webauth-role", "x-user", "x-email", "x-groups"),
+)
+"""Applications behind oauth2-proxy, Authelia and the like believe these, also if our login does not write them."""
 
 
 def fields_by_pool(config: Config) -> dict[str, set[str]]:
     """No route to a pool lets clients send these fields."""
     routes = {route.name: route for route in config.routes}
     fields: dict[str, set[str]] = {}
+    carriers = {name for listener in config.listeners for name in listener.token_values}
+    usual = [name for name in USUAL_FIELDS if f"header.{name}" not in carriers]
     for listener in config.listeners:
         for route in (routes[name] for name in listener.routes):
-            names = set(_fields(listener, route))
+            names = set(_fields(listener, route, usual))
             for pool in receiving_pools(listener, route) if names else ():
                 fields.setdefault(pool, set()).update(names)
     return fields
@@ -26,9 +47,10 @@ def receiving_pools(listener: Listener, route: Route) -> list[str]:
     return [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
 
 
-def _fields(listener: Listener, route: Route) -> Iterator[str]:
+def _fields(listener: Listener, route: Route, usual: Sequence[str]) -> Iterator[str]:
     if (logins := token_logins(listener, route)) is None:
         return
+    yield from usual
     for login in logins.each:
         yield from login.headers
     for headers in (listener.headers, *listener.hosts.values(), route.headers):
@@ -46,5 +68,31 @@ def routing_logins(listener: Listener, routes: Sequence[Route]) -> TokenLogins |
 
 
 def named_claims(config: Config) -> frozenset[str]:
-    names = named(msgspec.json.encode(config).decode())
+    return _claims(named(msgspec.json.encode(config).decode()))
+
+
+def claims_by_route(config: Config) -> dict[tuple[str, str], frozenset[str]]:
+    """Return the claims that texts need from a session, by the names of listener and route.
+
+    The conditions of all routes count for each. Otherwise a session without the claim could slip past an earlier route.
+    """
+    routes = {route.name: route for route in config.routes}
+    pools = {pool.name: pool for pool in config.pools}
+    claims: dict[tuple[str, str], frozenset[str]] = {}
+    for listener in config.listeners:
+        served = [routes[name] for name in (*listener.routes, *listener.plain_routes)]
+        conditions = [route.match for route in served]
+        shared = _claims_in((replace(listener, maps={}), conditions, config.tracing), listener)
+        claims[listener.name, NO_ROUTE] = shared
+        for route in served:
+            used = [pools.get(name) for name in receiving_pools(listener, route)]
+            claims[listener.name, route.name] = shared | _claims_in((route, used), listener)
+    return {place: names for place, names in claims.items() if names}
+
+
+def _claims_in(settings: object, listener: Listener) -> frozenset[str]:
+    return _claims(needed_values(msgspec.json.encode(settings).decode(), listener.maps))
+
+
+def _claims(names: Iterable[str]) -> frozenset[str]:
     return frozenset(name.removeprefix("claim.") for name in names if name.startswith("claim."))

@@ -6,7 +6,7 @@ from balancer.config.model.tokens import Jwt, Oidc, all_logins
 
 def files_of(login: Jwt | Oidc) -> dict[str, str]:
     """Return each path by the key that names it."""
-    paths = {"keys_file": login.provider.keys_file, "ca": login.provider.ca}
+    paths = {"keys_file": login.provider.keys_file, "ca": login.provider.ca, "token_file": login.provider.token_file}
     if isinstance(login, Oidc):
         paths |= {"client_secret_file": login.client_secret_file, "secret_file": login.secret_file}
     return {key: path for key, path in paths.items() if path is not None}

@@ -57,14 +57,17 @@ def named(text: str) -> Iterator[str]:
 
 def needs_login(text: str, maps: Mapping[str, LookupTable]) -> bool:
     """Whether `text` contains the user or a claim, also through lookup tables."""
+    return any(name == "user" or name.startswith("claim.") for name in needed_values(text, maps))
+
+
+def needed_values(text: str, maps: Mapping[str, LookupTable]) -> list[str]:
+    """Return the names in `text`, and in the lookup tables that it uses."""
     names = list(dict.fromkeys(named(text)))
     for name in names:  # the list grows
-        if name == "user" or name.startswith("claim."):
-            return True
         if name.startswith("map.") and (table := maps.get(name.removeprefix("map."))) is not None:
             results = *table.values.values(), *table.below.values(), *(result for _, result in table.patterns)
             names += set(named(" ".join((table.of, table.default, *results)))).difference(names)
-    return False
+    return names
 
 
 def is_known(name: str, captures: Collection[str] = ()) -> bool:

@@ -33,7 +33,7 @@ from balancer.config.schema.forward_auth import Services
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import AnyMethod
 from balancer.config.schema.scalars import boolean, shown
-from balancer.config.schema.tokens import Jwt, Oidc
+from balancer.config.schema.tokens import Issuers, Oidc
 from balancer.config.schema.udp import Udp
 
 _PROTOCOL = re.compile(r"[!-~]{1,255}")  # RFC 7301 section 3.1 allows any bytes, but all registered names are ASCII
@@ -414,7 +414,7 @@ class Listener(Base):
         description="Let another service decide who is logged in: its pool, or a mapping. With a list of these, all "
         "services must agree, one after the other. Empty: no login, because most sites are public.",
     )
-    jwt: Jwt | None = key(None, description="Accept only valid tokens. Unset: no login, because most sites are public.")
+    jwt: Issuers = key(list, description="Accept only valid tokens. Empty: no login, because most sites are public.")
     oidc: Oidc | None = key(
         None,
         description="Single sign-on with OpenID Connect. Beside `jwt`, it applies to requests without a token. Unset: "

@@ -36,7 +36,7 @@ from balancer.config.schema.forward_auth import Services
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import Match
 from balancer.config.schema.scalars import is_off, shown
-from balancer.config.schema.tokens import Jwt, Oidc
+from balancer.config.schema.tokens import Issuers, Oidc
 
 _Share = Annotated[float, share("0%", "100%")]
 
@@ -313,10 +313,10 @@ class Route(Base):
         "services must agree, one after the other. They replace all services of the listener. Empty: the setting of "
         "the listener.",
     )
-    jwt: Jwt | None = key(
-        None,
+    jwt: Issuers = key(
+        list,
         description="Accept only valid tokens, or off. A mapping replaces both `jwt` and `oidc` of the listener. "
-        "Unset: the setting of the listener.",
+        "Empty: the setting of the listener.",
     )
     oidc: Oidc | None = key(
         None,

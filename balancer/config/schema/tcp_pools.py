@@ -34,5 +34,5 @@ def http_pools(file: File) -> set[str]:
     found |= {mirror.pool for route in file.routes for mirror in route.mirror}
     parts: list[Listener | Route] = [*file.listeners.values(), *file.routes]
     found |= {service.pool or "" for part in parts for service in part.forward_auth}
-    found |= {login.pool or "" for part in parts for login in (part.jwt, part.oidc) if login is not None}
+    found |= {login.pool or "" for part in parts for login in (*part.jwt, part.oidc) if login is not None}
     return found - {""}

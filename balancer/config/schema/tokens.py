@@ -1,11 +1,14 @@
 """The schema of logins with tokens (`jwt`) and with OpenID Connect (`oidc`)."""
 
 import re
-from typing import Annotated, Any, ClassVar, Final, TypeVar
+from typing import Annotated, Any, ClassVar, Final
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
 
 from balancer.config import model
 from balancer.config.schema.base import Base, OneOrMany, key, same
-from balancer.config.schema.fields import Boolean, FilePath, HeaderName, Kind, Reference, duration, of
+from balancer.config.schema.fields import Boolean, FilePath, HeaderName, Kind, Reference, choice, duration, of
 from balancer.config.schema.scalars import is_off, shown
 from balancer.config.schema.sticky import CookieDomain, CookieName
 
@@ -13,6 +16,11 @@ _PATH: Final = re.compile(r"(?:/(?!\.\.?(?:/|$))[\w.~-]+)+/?", re.ASCII)  # need
 _TARGET: Final = re.compile(r"https?://[!-~]+|/(?![/\\])[!-~]*")
 _SCOPE: Final = re.compile(r"[!#-+\--\[\]-~]+")  # RFC 6749 section 3.3, without the comma
 _DOMAIN: Final = re.compile(r"[\w-]+(?:\.[\w-]+)*")
+_CALLBACK_URL: Final = re.compile(rf"https?://[A-Za-z0-9.-]+(?::[1-9]\d{{0,4}})?{_PATH.pattern}", re.ASCII)
+_OWN_PARAMETERS: Final = (
+    *("client_id", "client_secret", "code_challenge", "code_challenge_method", "nonce", "redirect_uri", "request"),
+    *("request_uri", "response_mode", "response_type", "scope", "state"),
+)
 EVERYBODY: Final = 'to let in every account of the provider, write require: {sub: "*"}'
 
 
@@ -74,6 +82,25 @@ def _after_logout(text: str) -> str:
     return text
 
 
+def _callback_url(text: str) -> str:
+    if not _CALLBACK_URL.fullmatch(text):
+        raise ValueError(f"{shown(text)} is not a plain URL; write one such as https://example.com/oauth2/callback")
+    return text
+
+
+def _logout_url(text: str) -> str:
+    fixed = text.replace("{id_token}", "").replace("{after_logout}", "")
+    if not re.fullmatch(r"https?://[!-z|~]+", fixed):
+        raise ValueError(f"{shown(text)} is not a URL; write one with no values but {{id_token}} and {{after_logout}}")
+    return text
+
+
+def _parameter(text: str) -> str:
+    if text in _OWN_PARAMETERS:
+        raise ValueError(f"the balancer decides {text} itself; remove it, and see scopes and callback_url")
+    return _word(text)
+
+
 Word = Annotated[str, of("text", _word)]
 Url = Annotated[str, of("URL", _word)]
 Claim = Annotated[str, of("name of a claim", _claim)]
@@ -90,6 +117,11 @@ class TokenLogin(Base):
         description="The provider, exactly as the claim `iss` of its tokens names it. Unset: only possible with off.",
         example="https://id.example.com",
     )
+    discovery_url: Url | None = key(
+        None,
+        description="URL of the provider's discovery document, which must name `issuer`. Unset: "
+        "/.well-known/openid-configuration below the issuer.",
+    )
     pool: Reference | None = key(
         None,
         description="Pool through which the balancer reaches the provider, if that has an inner address. Unset: the "
@@ -102,6 +134,19 @@ class TokenLogin(Base):
         dict,
         description='Claims that a user needs, each with one of the listed values. "*" is any value, and a.b is a '
         "nested claim. Empty: none.",
+    )
+    emails: Annotated[list[Annotated[str, of("email address", _email)]], OneOrMany()] = key(
+        list, description="Users who may enter, besides those of `domains` and `groups`. Empty: none."
+    )
+    domains: Annotated[list[Annotated[str, of("domain", _domain)]], OneOrMany()] = key(
+        list, description="Domains of the email addresses that may enter, without their subdomains. Empty: none."
+    )
+    groups: Annotated[list[Word], OneOrMany()] = key(list, description="Groups whose members may enter. Empty: none.")
+    groups_claim: Claim = key("groups", description="Claim with the groups of a user. groups: the usual name.")
+    unverified_emails: Boolean = key(
+        False,
+        description="Trust every address, even if `email_verified` is false. false: at many providers, users can "
+        "enter any address.",
     )
     user: Claim = key("sub", description="Claim for the value {user}. sub: only this claim is unique and stable.")
     leeway: Annotated[float, duration("0s", "1h")] = key(
@@ -116,7 +161,7 @@ class TokenLogin(Base):
 
 
 class Jwt(TokenLogin):
-    """Accept only requests with a valid JSON Web Token. The only single value is off."""
+    """Accept only requests with a valid JSON Web Token. A list has several issuers. The only single value is off."""
 
     least: ClassVar[str] = '{issuer: "https://id.example.com", audiences: [shop]}'
 
@@ -132,6 +177,16 @@ class Jwt(TokenLogin):
         None,
         description="File with a key set in JSON, or with public keys or certificates in PEM. A replaced file is used "
         "without a reload. Unset: the keys are fetched.",
+    )
+    token_file: FilePath | None = key(
+        None,
+        description="File with a bearer token for fetching the discovery document and the keys, as Kubernetes needs. "
+        "A replaced file is used without a reload. Unset: both are public.",
+    )
+    unmarked_emails: Boolean = key(
+        True,
+        description="Trust an address that comes without the claim `email_verified`. true: access tokens rarely have "
+        "that claim.",
     )
     headers: dict[HeaderName, Claim] = key(
         dict,
@@ -162,18 +217,18 @@ class Oidc(TokenLogin):
     client_secret_file: FilePath | None = key(
         None, description="File with that secret. Unset: `client_secret` has it, or the client is public."
     )
-    emails: Annotated[list[Annotated[str, of("email address", _email)]], OneOrMany()] = key(
-        list, description="Users who may enter, besides those of `domains` and `groups`. Empty: none."
+    client_auth_method: Annotated[str, choice("auto", "client_secret_basic", "client_secret_post")] = key(
+        "auto",
+        description="How the secret is sent; it must match the client's setting at the provider. auto: "
+        "client_secret_basic, unless the provider announces only client_secret_post.",
     )
-    domains: Annotated[list[Annotated[str, of("domain", _domain)]], OneOrMany()] = key(
-        list, description="Domains of the email addresses that may enter, without their subdomains. Empty: none."
-    )
-    groups: Annotated[list[Word], OneOrMany()] = key(list, description="Groups whose members may enter. Empty: none.")
-    groups_claim: Claim = key("groups", description="Claim with the groups of a user. groups: the usual name.")
-    unverified_emails: Boolean = key(
+    unmarked_emails: Boolean = key(
         False,
-        description="Also trust an address without the claim `email_verified`. false: at many providers, users can "
-        "enter any address.",
+        description="Trust an address that comes without the claim `email_verified`. false: such a provider may let "
+        "users enter any address.",
+    )
+    parameters: dict[Annotated[str, of("name", _parameter)], Word] = key(
+        dict, description="Further parameters for the provider's login page, such as prompt or hd. Empty: none."
     )
     scopes: Annotated[list[Annotated[str, of("scope", _scope)]], OneOrMany()] = key(
         ["openid", "email", "profile"],
@@ -188,6 +243,16 @@ class Oidc(TokenLogin):
         "/oauth2/callback",
         description="Path to which the provider sends browsers back. Register it there for each host. "
         "/oauth2/callback: as in oauth2-proxy.",
+    )
+    callback_url: Annotated[str, of("URL", _callback_url)] | None = key(
+        None,
+        description="One callback for all hosts, in place of `callback_path`. The hosts need its scheme and port, and "
+        "must be in `match.hosts` or below `cookie_domain`. Unset: each host has its own.",
+    )
+    logout_url: Annotated[str, of("URL", _logout_url)] | None = key(
+        None,
+        description="The provider's logout with its whole query, which can contain {id_token} and {after_logout}. "
+        "Unset: the discovery document names it.",
     )
     logout_path: OwnPath = key(
         "/oauth2/logout", description="Path that ends the session. /oauth2/logout: beside the callback."
@@ -213,24 +278,33 @@ class Oidc(TokenLogin):
         "accepted. Unset: the balancer makes a secret and keeps it in `runtime_dir`, and a cluster shares one.",
     )
 
+    @property
+    def path_of_callback(self) -> str:
+        return urlsplit(self.callback_url).path if self.callback_url else self.callback_path
 
-_Plain = TypeVar("_Plain", bound=model.TokenLogin)
+
+Issuers = Annotated[list[Jwt], OneOrMany()]
 
 
-def plain_login(login: Jwt | Oidc | None, target: type[_Plain], base: str) -> _Plain | None:
+def plain_jwt(issuers: list[Jwt], base: str) -> model.Jwt | None:
+    if not issuers:
+        return None
+    logins = [same(one, model.Jwt, base, provider=same(one, model.Provider, base)) for one in issuers if one.issuer]
+    return replace(logins[0], others=tuple(logins[1:])) if logins else model.Jwt()
+
+
+def plain_oidc(login: Oidc | None, base: str) -> model.Oidc | None:
     if login is None:
         return None
     if login.issuer is None:
-        return target()
-    provider = same(login, model.Provider, base)
-    if isinstance(login, Jwt):
-        return same(login, target, base, provider=provider)
+        return model.Oidc()
     return same(
         login,
-        target,
+        model.Oidc,
         base,
-        provider=provider,
+        provider=same(login, model.Provider, base),
         client_id=login.client_id or "",
         scopes=tuple(dict.fromkeys(("openid", *login.scopes))),
+        callback_path=login.path_of_callback,
         cookie_domain=login.cookie_domain and login.cookie_domain.lower(),
     )

@@ -12,6 +12,7 @@ from balancer import python_process
 from balancer.config.load import Loaded
 from balancer.config.model.login_files import files_of, login_files
 from balancer.config.model.sticky import secrets_in
+from balancer.config.model.tokens import Jwt, all_logins
 from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
 from balancer.daemon.loading.worker_files import as_used
@@ -29,10 +30,11 @@ def check_login_files(loaded: Loaded) -> Iterator[Finding]:
     """Each finding points to the first key that names the file."""
     _, problems = read_login_files(login_files(loaded.config))
     for place, part in parts_with_places(loaded):
-        for kind, login in (("jwt", part.jwt), ("oidc", part.oidc)):
-            for key, path in ({} if login is None else files_of(login)).items():
+        for index, login in enumerate(all_logins([part])):
+            spot = (*place, "jwt", index) if isinstance(login, Jwt) else (*place, "oidc")
+            for key, path in files_of(login).items():
                 if path in problems:
-                    yield (*place, kind, key), problems.pop(path), False
+                    yield (*spot, key), problems.pop(path), False
 
 
 def read_login_files(keys: Mapping[str, str]) -> tuple[dict[str, bytes], dict[str, str]]:
@@ -63,7 +65,7 @@ def _read(key: str, path: str) -> bytes:
     content = as_used(key, content)
     if key == "ca":
         load_authorities(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), path, {path: content})
-    elif key == "client_secret_file" and not (content and decoded(content).isprintable()):
+    elif key in ("client_secret_file", "token_file") and not (content and decoded(content).isprintable()):
         raise ValueError("is empty or has several lines; write only the secret into it")
     elif key == "secret_file":
         lines = secrets_in(content)

@@ -33,7 +33,8 @@ def session_secrets(config: Config) -> list[str]:
 
 def as_used(key: str, content: bytes) -> bytes:
     """Return a file of a login without what editors add. `key` names the file in the configuration."""
-    return as_utf8(content).strip() if key in ("keys_file", "client_secret_file", "secret_file") else content
+    is_text = key in ("keys_file", "client_secret_file", "secret_file", "token_file")
+    return as_utf8(content).strip() if is_text else content
 
 
 def read_files(config: Config) -> dict[str, bytes]:

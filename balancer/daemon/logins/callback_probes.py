@@ -81,7 +81,7 @@ class CallbackProbes:
         query = {name: secrets.token_urlsafe(32) for name in ("state", "nonce", "code_challenge")}
         query |= {"response_type": "code", "code_challenge_method": "S256", "scope": " ".join(self._login.scopes)}
         query |= {"client_id": self._login.client_id, "redirect_uri": callback}
-        url += ("&" if "?" in url else "?") + urlencode(query)
+        url += ("&" if "?" in url else "?") + urlencode(self._login.parameters | query)
         try:
             response = await self._provider.http.request(url, fields={"accept": "text/html"})
         except ProviderError:

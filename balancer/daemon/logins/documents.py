@@ -14,7 +14,7 @@ import msgspec
 from balancer.config.model import Provider
 from balancer.config.model.tokens import is_loopback
 from balancer.errors import BalancerError
-from balancer.protocols.logins.claims import claim, shown
+from balancer.protocols.logins.claims import claim, email_mark, shown
 
 T = TypeVar("T")
 
@@ -25,7 +25,7 @@ _ERROR_CODE: Final = re.compile(
     r"\b(invalid_(request|client|grant|scope)|unauthorized_client|unsupported_(grant|response)_type|access_denied"
     r"|server_error|temporarily_unavailable|(interaction|login|consent)_required)\b"
 )
-CHECK_URL: Final = "Correct `issuer` or `keys_url`. The issuer is the claim `iss` of the provider's tokens."
+CHECK_URL: Final = "Correct `issuer`, `discovery_url` or `keys_url`. The issuer is the claim `iss` of the tokens."
 
 
 class ProviderError(BalancerError):
@@ -69,7 +69,7 @@ def decoded(body: bytes, kind: type[T]) -> T | None:
 
 
 def discovery_url(provider: Provider) -> str:
-    return f"{provider.issuer.removesuffix('/')}/.well-known/openid-configuration"
+    return provider.discovery_url or f"{provider.issuer.removesuffix('/')}/.well-known/openid-configuration"
 
 
 def without_query(url: str) -> str:
@@ -88,12 +88,15 @@ def read_metadata(body: bytes, provider: Provider, *, for_oidc: bool) -> Metadat
     """Return only checked URLs. Issuers of tokens for programs often have none for logins. Raises ProviderError."""
     found = decoded(body, Metadata)
     if found is None or not found.issuer:
-        raise ProviderError(f"{discovery_url(provider)} has no OpenID configuration in JSON", CHECK_URL)
+        raise ProviderError(f"{without_query(discovery_url(provider))} has no OpenID configuration in JSON", CHECK_URL)
     if found.issuer != provider.issuer:
         text = f"it calls itself {shown(found.issuer)}, but `issuer` is {shown(provider.issuer)}"
+        remedy = f"Write `issuer: {shown(found.issuer)}`"
         if found.issuer.rstrip("/") == provider.issuer.rstrip("/"):
             text += ", which differs in the trailing slash"
-        raise ProviderError(text, f"Write `issuer: {shown(found.issuer)}`, or correct the provider's public URL.")
+        elif provider.discovery_url is None:
+            remedy += f" and `discovery_url: {shown(discovery_url(provider))}`"
+        raise ProviderError(text, f"{remedy}, or correct the provider's public URL.")
     _check_url("jwks_uri", found.keys_url, provider)
     if not for_oidc:
         return Metadata(found.issuer, found.keys_url)
@@ -108,7 +111,7 @@ def read_metadata(body: bytes, provider: Provider, *, for_oidc: bool) -> Metadat
 def _check_url(name: str, url: str | None, provider: Provider) -> None:
     """A remote provider must not point at the plain services of this machine."""
     if url and is_safe_url(url):
-        is_local = all(is_loopback(urlsplit(each).hostname or "") for each in (url, provider.issuer))
+        is_local = all(is_loopback(urlsplit(each).hostname or "") for each in (url, discovery_url(provider)))
         if url.startswith("https:") or is_local or provider.pool is not None:
             return
     raise ProviderError(
@@ -134,10 +137,22 @@ def error_code(text: str) -> str:
     return found[0] if found else ""
 
 
-def lacks_claims(id_token: str, names: Iterable[str]) -> bool:
+def missing_claims(token: str, names: Iterable[str]) -> set[str]:
     """An unreadable token lacks nothing, because the worker refuses it anyway."""
     try:
-        claims = decoded(base64.urlsafe_b64decode(id_token.split(".")[1] + "=="), dict[str, object])
+        claims = decoded(base64.urlsafe_b64decode(token.split(".")[1] + "=="), dict[str, object])
     except (IndexError, ValueError):
-        return False
-    return claims is not None and any(claim(claims, name) is None for name in names)
+        return set()
+    if claims is None:
+        return set()
+    claims["email_verified"] = email_mark(claims)
+    return {name for name in names if claim(claims, name) is None}
+
+
+def redirect_within_origin(url: str, location: bytes) -> str:
+    """Return the URL in a Location, or "" if it is at another server, which must not get our token."""
+    parts = urlsplit(url)
+    origin = f"{parts.scheme}://{parts.netloc}"
+    target = location.decode("latin-1").removeprefix(origin)
+    is_path = target.startswith("/") and not target.startswith("//")
+    return origin + target if is_path and is_safe_url(origin + target) else ""

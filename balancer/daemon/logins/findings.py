@@ -68,6 +68,13 @@ TOO_LARGE: Final = Cause(
     "a session does not fit into a cookie",
     "Remove long claims, such as all groups, from `headers` and from templates.",
 )
+UNMARKED: Final = Cause(kinds.EMAILS_IGNORED, "the provider sends no claim `email_verified`", lasts=3600.0)
+UNVERIFIED: Final = Cause(
+    kinds.EMAILS_IGNORED,
+    "the claim `email_verified` is false",
+    "Let the provider verify addresses. If users cannot choose theirs, write `unverified_emails: true`.",
+    is_doubtful=True,
+)
 
 
 class _Finding(NamedTuple):
@@ -81,7 +88,6 @@ class Findings:
     """The findings about a provider, or about one of its clients. Times are monotonic."""
 
     def __init__(self, issuer: str, client_id: str = "") -> None:
-        self._subject = f"logins of the client {client_id} at {issuer} fail" if client_id else f"the provider {issuer}"
         self._issuer, self._client_id = issuer, client_id
         self._found: dict[Cause, _Finding] = {}
         self._trusted_until = -math.inf
@@ -104,10 +110,18 @@ class Findings:
     def succeeded(self, now: float) -> None:
         """End all findings but those that can belong to another user or site."""
         self._trusted_until = now + TRUSTED_FOR
-        self.end(*self._found.keys() - {TOO_LARGE, CALLBACK})
+        self.end(*self._found.keys() - {TOO_LARGE, CALLBACK, UNMARKED})
 
     def problems(self, now: float) -> list[Problem]:
         """Doubtful findings are left out beside certain ones, whose effects they usually are."""
         current = {cause: each for cause, each in self._found.items() if now < each.until and not each.lacking}
         shown = {cause: each for cause, each in current.items() if not cause.is_doubtful} or current
-        return [cause.kind.problem(f"{self._subject}: {one.text}", remedy=one.remedy) for cause, one in shown.items()]
+        return [
+            cause.kind.problem(f"{self._subject(cause)}: {one.text}", remedy=one.remedy) for cause, one in shown.items()
+        ]
+
+    def _subject(self, cause: Cause) -> str:
+        if not self._client_id:
+            return f"the provider {self._issuer}"
+        effect = "lose their email addresses" if cause.kind is kinds.EMAILS_IGNORED else "fail"
+        return f"logins of the client {self._client_id} at {self._issuer} {effect}"

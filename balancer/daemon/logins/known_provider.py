@@ -24,6 +24,7 @@ from balancer.transport.api.http_client import Response
 
 log = get_logger()
 
+_REDIRECTS_MAX: Final = 3
 # All in seconds.
 RENEW_EVERY = 300.0  # a key that the provider has withdrawn stays valid for this time
 RENEW_GAP = 3.0
@@ -150,9 +151,15 @@ class KnownProvider:
         return documents.read_keys(response.body, url)
 
     async def _get(self, url: str) -> Response:
-        response = await self.http.request(url)
+        response = await self.http.fetch(url)
+        for _ in range(_REDIRECTS_MAX):
+            if response.status // 100 != 3 or not (moved := documents.redirect_within_origin(url, response.location)):
+                break
+            response = await self.http.fetch(moved)
         if response.status != 200:
             remedy = "" if is_outage(response) else documents.CHECK_URL
+            if response.status in (401, 403) and not self._has_oidc:
+                remedy += " If the server needs a login, as Kubernetes does, put a valid token into `token_file`."
             raise ProviderError(f"{documents.without_query(url)} answers with the status {response.status}", remedy)
         return response
 

@@ -9,21 +9,30 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from balancer.clock import monotonic
 from balancer.config.model import Oidc
 from balancer.daemon.logins import findings
 from balancer.daemon.logins.callback_probes import CallbackProbes
-from balancer.daemon.logins.documents import ProviderError, Tokens, decoded, error_code, lacks_claims, without_query
+from balancer.daemon.logins.documents import ProviderError, Tokens, decoded, error_code, missing_claims, without_query
 from balancer.daemon.logins.findings import Cause, Findings
 from balancer.daemon.logins.known_provider import KnownProvider, is_outage
 from balancer.daemon.logins.provider_http import SilenceError
+from balancer.protocols.logins.claims import ROLE_CLAIMS
 from balancer.protocols.logins.messages import LoginReport, RedeemCode, Redeemed
 from balancer.transport.api.http_client import Response
 
 IN_FLIGHT_MAX = 16  # each needs a descriptor and a TLS handshake; enough for about 100 logins per second
 QUEUE_MAX = 256  # more would not get their turn in time
 QUEUE_TIMEOUT = 5.0  # seconds
-_REPORTED: Final = {"cookie": findings.COOKIE, "token": findings.TOKEN, "too_large": findings.TOO_LARGE}
+_REPORTED: Final = {
+    "cookie": findings.COOKIE,
+    "token": findings.TOKEN,
+    "too_large": findings.TOO_LARGE,
+    "unmarked": findings.UNMARKED,
+    "unverified": findings.UNVERIFIED,
+}
 UNAVAILABLE: Final = Redeemed(error=findings.UNANSWERED.words, unavailable=True)
 
 
@@ -36,6 +45,7 @@ class OidcClient:
         self.callbacks = CallbackProbes(provider, logins[0], self.findings)
         self._provider = provider
         self._secret = secret
+        self._methods = {login.client_auth_method for login in logins} - {"auto"}
         self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
         self._queued = 0
 
@@ -91,13 +101,22 @@ class OidcClient:
         self.findings.end(findings.SECRET, findings.CODE)
         if not tokens.id_token:
             return self._refusal(findings.NO_TOKEN, "expected JSON with `id_token`")
-        userinfo_url = self._provider.metadata.userinfo_url
-        if not (userinfo_url and tokens.access_token and lacks_claims(tokens.id_token, order.claims)):
-            return Redeemed(tokens.id_token)
-        response = await self._request(userinfo_url, {"authorization": f"Bearer {tokens.access_token}"})
+        return await self._complete(tokens.id_token, tokens.access_token or "", order.claims)
+
+    async def _complete(self, id_token: str, access_token: str, needed: Sequence[str]) -> Redeemed:
+        """Add the sources of the claims that the ID token lacks."""
+        missing = missing_claims(id_token, needed)
+        roles = {name for name in missing if name.startswith(ROLE_CLAIMS)}
+        redeemed = Redeemed(id_token, access_token=access_token if roles else "")
+        url = self._provider.metadata.userinfo_url
+        if not (url and access_token and missing):
+            return redeemed
+        response = await self._request(url, {"authorization": f"Bearer {access_token}"})
+        if response.status in (401, 403) and missing <= {"email_verified"}:
+            return redeemed  # with the scope of an API, Entra's access token does not open its userinfo
         if response.status != 200 or decoded(response.body, dict[str, object]) is None:
             return self._refusal(findings.USERINFO, f"status {response.status}, expected 200 with a JSON object")
-        return Redeemed(tokens.id_token, response.body)
+        return replace(redeemed, userinfo=response.body)
 
     def _token_request(self, order: RedeemCode) -> tuple[dict[str, str], dict[str, str | bytes]]:
         """Return the header fields and the form, with the secret as in RFC 6749 section 2.3.1."""
@@ -105,7 +124,9 @@ class OidcClient:
         form |= {"code_verifier": order.verifier, "redirect_uri": order.redirect_uri}
         if self._secret is None:
             return {}, form | {"client_id": order.client_id}
-        if self._provider.metadata.wants_secret_in_body:
+        if "client_secret_post" in self._methods or (
+            not self._methods and self._provider.metadata.wants_secret_in_body
+        ):
             return {}, form | {"client_id": order.client_id, "client_secret": self._secret}
         pair = f"{quote(order.client_id, safe='')}:{quote(self._secret, safe='')}"
         return {"authorization": f"Basic {base64.b64encode(pair.encode()).decode()}"}, form

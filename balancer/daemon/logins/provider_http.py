@@ -1,9 +1,10 @@
-"""Carries requests to one provider: directly, or to the backends of its pool with the public Host and scheme.
+"""Carries requests to one provider: directly, by the outgoing proxy, or to its pool with the public Host and scheme.
 
 Invariant: a request is sent at most once. So each has a new connection, and no redirect is followed.
 """
 
 import asyncio
+import os
 import socket
 import ssl
 from collections.abc import Callable, Mapping
@@ -19,6 +20,7 @@ from balancer.client.http import Connect, ExchangeError, exchange_once
 from balancer.client.tls import Tls
 from balancer.config.model import Pool, Provider, ResolvedBackend
 from balancer.daemon.logins.documents import ProviderError, without_query
+from balancer.daemon.outgoing_proxy import proxy_for
 from balancer.daemon.workers.messages import Prepare
 from balancer.health.standing import Standing
 from balancer.transport.api.http_client import HttpClientError, Response, request_head
@@ -52,11 +54,22 @@ class ProviderHttp:
         pool = next((each for each in generation.config.pools if each.name == self._provider.pool), None)
         backends = [each for each in generation.backends if each.pool == self._provider.pool]
         paths = (pool.tls.ca, pool.tls.cert, pool.tls.key) if pool and pool.tls else ()
-        files = {path: generation.files.get(path, b"") for path in (self._provider.ca, *paths) if path}
+        files = {
+            path: generation.files.get(path, b"")
+            for path in (self._provider.ca, self._provider.token_file, *paths)
+            if path
+        }
         if (pool, set(backends), files) == (self._pool, set(self._backends), self._files):
             return False
         self._pool, self._backends, self._files, self._pool_context = pool, backends, files, None
         return True
+
+    async def fetch(self, url: str) -> Response:
+        """Ask for the discovery document or the keys. Raises ProviderError."""
+        fields = {"accept": "application/json, application/jwk-set+json"}  # RFC 7517 section 8.5
+        if self._provider.token_file is not None:
+            fields["authorization"] = f"Bearer {self._files[self._provider.token_file].decode('latin-1')}"
+        return await self.request(url, fields=fields)
 
     async def request(
         self, url: str, *, form: Mapping[str, str | bytes] | None = None, fields: Mapping[str, str] | None = None
@@ -67,7 +80,7 @@ class ProviderHttp:
             async with asyncio.timeout(TIMEOUT):
                 if self._pool is not None:
                     return await self._through(self._pool, urlsplit(url).netloc, request)
-                return await exchange_once(await self._direct(url), request, body_max=BODY_MAX)
+                return await exchange_once(await self._connector(url), request, body_max=BODY_MAX)
         except TimeoutError:
             raise SilenceError(f"{without_query(url)} does not answer within {TIMEOUT:g} s") from None
         except (HttpClientError, ValueError) as error:
@@ -87,10 +100,13 @@ class ProviderHttp:
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         return request_head("POST" if form else "GET", target, parts.netloc, fields.items(), len(body)) + body
 
-    async def _direct(self, url: str) -> Connect:
+    async def _connector(self, url: str) -> Connect:
         parts = urlsplit(url)
         if parts.scheme == "https":
-            await asyncio.to_thread(self._tls.context)  # the first call loads the authorities, which is slow
+            context = await asyncio.to_thread(self._tls.context)  # the first call loads the authorities, which is slow
+            server = parts.hostname or "", parts.port or 443
+            if (proxy := proxy_for(*server, os.environ)) is not None:
+                return partial(proxy.connect, *server, context)
         return Connector(f"{parts.scheme}://{parts.netloc}", self._tls).connect
 
     async def _through(self, pool: Pool, host: str, request: bytes) -> Response:

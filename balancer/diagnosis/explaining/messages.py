@@ -9,6 +9,7 @@ import msgspec
 
 from balancer.config import model
 from balancer.config.model.errors import BUILT_IN
+from balancer.config.model.identity_fields import USUAL_FIELDS
 from balancer.config.schema.path_pattern import Groups
 from balancer.diagnosis.explaining.case import Case
 from balancer.diagnosis.explaining.explanation import FieldChange
@@ -62,7 +63,8 @@ class Messages:
         """
         head, configured = self._request.head, self._edits.edit_request
         names = [] if service is None else service.copied
-        replaced = lines_of([name.lower() for name in (*names, *self._forged)])
+        forged = self._forged or (USUAL_FIELDS if names else ())
+        replaced = lines_of([name.lower() for name in (*names, *forged)])
         asked = any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in self._gates)
         copied = b"".join(b"\r\n%b: %b" % (name.encode("ascii"), OF_SERVICE) for name in names if asked)
 

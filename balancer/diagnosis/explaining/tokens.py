@@ -15,16 +15,16 @@ from balancer.routing.values import RequestValues, cookie
 def token_gate(case: Case, logins: model.TokenLogins, request: RequestValues) -> Gate:
     """If the request may pass, this sets its user, and a placeholder for each claim."""
     has_token = logins.jwt is not None and _has_token(logins.jwt, request)
-    login = logins.each[0 if has_token else -1]
-    issuer, rules = login.provider.issuer, [*login.require]
+    login = logins.each[0] if has_token or logins.oidc is None else logins.oidc
     if isinstance(login, model.Jwt):
-        text = f"a valid token of {issuer} for {' or '.join(login.audiences)} in {login.from_header}"
+        text = "; or ".join(
+            f"a valid token of {each.provider.issuer} for {' or '.join(each.audiences)} in {each.from_header}"
+            + _rules(each)
+            for each in login.per_issuer
+        )
     else:
         has_token = COOKIE_MARK in request.get("header.cookie")
-        text = f"a session from {issuer}"
-        choices = {"email": login.emails or login.domains, login.groups_claim: login.groups}
-        rules += filter(None, [" or ".join(name for name, values in choices.items() if values)])
-    text += f", with allowed claims: {', '.join(rules)}" if rules else ""
+        text = f"a session from {login.provider.issuer}{_rules(login)}"
     if has_token or case.asked.user is not None:
         request.claims = {name: _placeholder(name) for name in named_claims(case.config)}
         request.user = (case.asked.user or "").encode() or _placeholder(login.user)
@@ -32,6 +32,13 @@ def token_gate(case: Case, logins: model.TokenLogins, request: RequestValues) ->
     if logins.oidc is not None:
         text += "; a browser that loads a page is redirected there with 302"
     return Gate(kind=kind_of(login), verdict="refuses", text=f"needs {text}; --user NAME shows the way after the login")
+
+
+def _rules(login: model.TokenLogin) -> str:
+    choices = {"email": login.emails or login.domains, login.groups_claim: login.groups}
+    either = " or ".join(name for name, values in choices.items() if values)
+    rules = ", ".join(filter(None, (*login.require, either)))
+    return rules and f", with allowed claims: {rules}"
 
 
 def kind_of(login: model.TokenLogin) -> Literal["jwt", "oidc"]:
@@ -53,22 +60,30 @@ def identity_edit(case: Case, route: model.Route) -> tuple[list[str], bytes]:
     by_pool, logins = fields_by_pool(case.config), token_logins(case.listener, route) or model.TokenLogins()
     passed = [gate.kind for gate in case.found.gates if gate.verdict == "assumed"]
     fields = [field for login in logins.each if kind_of(login) in passed for field in login.headers.items()]
-    lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in fields)
+    lines = b"".join(b"\r\n%b: %b" % (name.encode(), _placeholder(claim)) for name, claim in dict(fields).items())
     return [name for pool in receiving_pools(case.listener, route) for name in by_pool.get(pool, ())], lines
 
 
 def callback_or_logout(
     listener: model.Listener, routes: Sequence[model.Route], request: RequestValues
 ) -> Action | None:
-    """Return the answer if the request is for a `callback_path` or a `logout_path`."""
+    """Return the answer if the request is for a path of `oidc` itself."""
     path = request.head.target.partition(b"?")[0].decode("latin-1")
-    for route in routes:
-        login = (token_logins(listener, route) or model.TokenLogins()).oidc
-        if login is None or path not in (login.callback_path, login.logout_path):
+    logins = [(route, (token_logins(listener, route) or model.TokenLogins()).oidc) for route in routes]
+    for route, login in logins:
+        if login and login.callback_url and (login.callback_host.encode(), login.callback_path) == (request.host, path):
+            return _own_answer(route, login, path)
+    for route, login in logins:
+        if login is None or path not in login.own_paths:
             if route.match.takes_whole_hosts and meets(route.match, request):
                 break
             continue
         if meets(model.Match(hosts=route.match.hosts), request):
-            what = "completes a login at" if path == login.callback_path else "ends the session from"
-            return Action(kind="respond", text=f"`oidc` of the route {route.name} {what} {login.provider.issuer}")
+            return _own_answer(route, login, path)
     return None
+
+
+def _own_answer(route: model.Route, login: model.Oidc, path: str) -> Action:
+    deeds = {"login": "begins a login at", "callback": "completes a login at", "logout": "ends the session from"}
+    what = deeds[login.own_paths[path]]
+    return Action(kind="respond", text=f"`oidc` of the route {route.name} {what} {login.provider.issuer}")

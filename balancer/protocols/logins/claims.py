@@ -4,14 +4,15 @@ Invariant: each refusal names the claim, with the found and the expected value, 
 """
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from balancer.config.model import Oidc, TokenLogin
+from balancer.config.model import Jwt, Oidc, TokenLogin
 from balancer.errors import BalancerError
 
 Claims: TypeAlias = Mapping[str, object]
 ANY: Final = "*"
+ROLE_CLAIMS: Final = ("realm_access", "resource_access")  # by default, Keycloak has these only in the access token
 SHOWN_MAX: Final = 160  # characters of a value in a message; a user can have hundreds of groups
 _LAST_TIME: Final = 1e11  # in the year 5138; larger times are in milliseconds by mistake
 _SPACE_SEPARATED: Final = ("scope", "scp")  # RFC 8693 section 4.2, and Entra's name for it
@@ -108,18 +109,37 @@ def user_claims(token: Claims, userinfo: Claims | None, login: Oidc, nonce: str,
     if not values_of(token, "sub"):
         raise TokenError(_mismatch(token, "sub", [ANY]))
     if userinfo is None:
-        return token
+        return {**token, "email_verified": email_mark(token)}
     if userinfo.get("sub") != token["sub"]:
         raise TokenError(f"in userinfo, {_mismatch(userinfo, 'sub', values_of(token, 'sub'))}")
     merged = {**userinfo, **token}
     # One source must not vouch for the address of the other.
-    flags = [each.get("email_verified") for each in (token, userinfo) if each.get("email") == merged.get("email")]
+    flags = [email_mark(each) for each in (token, userinfo) if each.get("email") == merged.get("email")]
     return merged | {"email_verified": next((flag for flag in flags if flag is not None), None)}
+
+
+def roles_in(access_token: Claims, id_token: Claims) -> Claims:
+    if any(access_token.get(name) != id_token.get(name) for name in ("iss", "sub")):
+        return {}
+    return {name: access_token[name] for name in ROLE_CLAIMS if name in access_token}
+
+
+def email_mark(claims: Claims) -> bool | None:
+    """Whether the address is verified, or None if the provider does not say. Entra ID has a claim of its own."""
+    for name in ("email_verified", "xms_edov"):
+        if claims.get(name) is not None:
+            return values_of(claims, name) == ["true"]
+    return None
+
+
+def trusts_email(claims: Claims, login: TokenLogin) -> bool:
+    mark = email_mark(claims)
+    return login.unverified_emails or (login.unmarked_emails if mark is None else mark)
 
 
 def trusted(claims: Claims, login: TokenLogin) -> Claims:
     """Leave out an unverified email address: at many providers, users can enter any."""
-    if not isinstance(login, Oidc) or login.unverified_emails or values_of(claims, "email_verified") == ["true"]:
+    if trusts_email(claims, login):
         return claims
     return {name: value for name, value in claims.items() if name != "email"}
 
@@ -130,24 +150,45 @@ def denial(claims: Claims, login: TokenLogin) -> str:
 
     def reason(name: str, expected: Collection[str]) -> str:
         if claims.get(name) and name not in usable:
-            return f"{_mismatch(claims, 'email_verified', ['true'])} (see `unverified_emails`)"
+            key = "unmarked_emails" if email_mark(claims) is None else "unverified_emails"
+            return f"{_mismatch(claims, 'email_verified', ['true'])} (see `{key}`)"
         return _mismatch(claims, name, expected)
 
     for name, expected in login.require.items():
         if not _has(usable, name, expected):
             return reason(name, expected)
-    if not isinstance(login, Oidc) or _has_email(usable, login) or _has(usable, login.groups_claim, login.groups):
+    if _has_email(usable, login) or _has(usable, login.groups_claim, login.groups):
         return ""
     addresses = [*login.emails, *(f"*@{domain}" for domain in login.domains)]
     rules = ("email", addresses), (login.groups_claim, login.groups)
     return ", and ".join(reason(name, expected) for name, expected in rules if expected)
 
 
+def client_denial(claims: Claims, login: Jwt, clients: Sequence[Oidc]) -> str:
+    """Return why each `oidc` of the token's audience refuses its user, or "". Refused users get ID tokens too.
+
+    Programs can get tokens for the same audience. These have no `nonce`, and own rules of `jwt` decide about them.
+    """
+    if login.has_rules and "nonce" not in claims:
+        return ""
+    audiences = values_of(claims, "aud")
+    owners = [each for each in clients if each.provider.issuer == login.provider.issuer and each.client_id in audiences]
+    reasons = [denial(claims, each) for each in owners]
+    if not reasons or "" in reasons:
+        return ""
+    return f"the rules of `oidc` apply to tokens for its client {owners[0].client_id}, and {reasons[0]}"
+
+
 def _has(claims: Claims, name: str, expected: Collection[str]) -> bool:
-    return any(value in expected or ANY in expected for value in values_of(claims, name))
+    content = claim(claims, name)
+    if isinstance(content, dict):  # Zitadel's roles are the keys of an object
+        values = [key for key, member in content.items() if member]
+    else:
+        values = values_of(claims, name)
+    return any(value in expected or (ANY in expected and value != "false") for value in values)
 
 
-def _has_email(claims: Claims, login: Oidc) -> bool:
+def _has_email(claims: Claims, login: TokenLogin) -> bool:
     email = claims.get("email")
     if not isinstance(email, str) or email.count("@") != 1:
         return False

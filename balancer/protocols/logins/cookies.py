@@ -2,6 +2,7 @@
 
 - The *session* cookie has the user's claims.
 - The *hint* cookie has the ID token. Browsers send it only to the logout.
+- The *refused* cookie says that the browser has seen a refusal, so a reload asks the provider again.
 - A *browser* cookie ties a `state` to the browser that began the login. Later tabs use the one that is there. Its name
   is random, so that tabs which begin at the same moment do not overwrite each other's.
 
@@ -17,10 +18,11 @@ import msgspec
 from balancer.config.model import Oidc
 from balancer.config.model.tokens import COOKIE_MARK
 from balancer.protocols.http1.client_view import ClientView
-from balancer.protocols.logins.claims import ANY, Claims, claim, reduced, tested_claims
+from balancer.protocols.logins.claims import ANY, Claims, claim, reduced, tested_claims, text_of
 from balancer.protocols.logins.seals import Seal
 
 COOKIE_MAX: Final = 4096  # bytes with name and attributes; browsers drop larger cookies (RFC 6265 section 6.1)
+_ACCOUNT_MAX: Final = 80  # characters
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
@@ -30,6 +32,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     selection: str
     claims: dict[str, object]
     shortened: tuple[str, ...] = ()  # the lists in `claims` that lack items
+    account: str = ""  # only for the user's own eyes, so it need not be verified
 
 
 class State(msgspec.Struct, frozen=True, array_like=True):
@@ -40,6 +43,7 @@ class State(msgspec.Struct, frozen=True, array_like=True):
     nonce: str
     verifier: str
     target: str
+    callback: str = ""
 
 
 class Cookies:
@@ -85,9 +89,13 @@ class Cookies:
     def seal(self, content: str, view: ClientView) -> Seal:
         return Seal(self._secret, content, *self._client, self._site(view))
 
+    def relay_seal(self, callback_url: str) -> Seal:
+        return Seal(self._secret, "relay", *self._client, callback_url)
+
     def new_session(self, claims: Claims, now: float) -> Session:
         kept = reduced(claims, self.kept)
-        return Session(now, self.selection, kept, tuple(name for name in kept if kept[name] != claim(claims, name)))
+        shortened = tuple(name for name in kept if kept[name] != claim(claims, name))
+        return Session(now, self.selection, kept, shortened, account_of(claims))
 
     def session(self, sealed: bytes, view: ClientView) -> Session | None:
         return self.seal("session", view).open(sealed, Session)
@@ -95,6 +103,11 @@ class Cookies:
     def _site(self, view: ClientView) -> str:
         host = view.host.decode("latin-1")
         return self._domain if self._domain and f".{host}".endswith(f".{self._domain}") else host
+
+
+def account_of(claims: Claims) -> str:
+    names = (text_of(claims, name) for name in ("email", "preferred_username", "name", "sub"))
+    return next(filter(None, names), "")[:_ACCOUNT_MAX]
 
 
 def _digest(value: object) -> str:

@@ -10,7 +10,9 @@ import msgspec
 from balancer.config.model import Provider
 
 REPLY_SECONDS: Final = 20.0  # the supervisor replies before this time, also if the provider is silent
-Stage: TypeAlias = Literal["began", "succeeded", "clock", "cookie", "keys", "refused", "token", "too_large"]
+Stage: TypeAlias = Literal[
+    "began", "succeeded", "clock", "cookie", "keys", "refused", "token", "too_large", "unmarked", "unverified"
+]
 
 
 class WantProvider(msgspec.Struct, frozen=True, tag=True):
@@ -51,6 +53,7 @@ class Redeemed(msgspec.Struct, frozen=True, tag=True):
     userinfo: bytes = b""
     error: str = ""
     unavailable: bool = False  # the error is no refusal
+    access_token: str = ""  # only if the ID token lacks needed roles
 
 
 class LoginReport(msgspec.Struct, frozen=True, tag=True):
@@ -63,6 +66,7 @@ class LoginReport(msgspec.Struct, frozen=True, tag=True):
     - `refused`: a callback has an error other than `access_denied`. Strangers can cause this.
     - `token`: the ID token is invalid.
     - `too_large`: the session does not fit into a cookie.
+    - `unmarked`, `unverified`: the address is ignored, because `email_verified` is missing or false.
     """
 
     provider: Provider

@@ -3,8 +3,9 @@
 Fernet encrypts and authenticates. It has no associated data, so each purpose gets its own key by HKDF.
 """
 
+import zlib
 from base64 import urlsafe_b64encode
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 from cryptography.fernet import Fernet, InvalidToken, MultiFernet
@@ -14,6 +15,9 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from balancer.config.model.sticky import secrets_in
 
 T = TypeVar("T")
+
+_COMPRESSED_FROM: Final = 1500  # bytes; smaller contents fit into a head as they are
+_ZLIB: Final = b"x"  # begins the output of zlib, and no JSON
 
 
 class Seal:
@@ -25,10 +29,14 @@ class Seal:
 
     def close(self, content: object) -> bytes:
         """The result needs no escapes in a cookie or a URL."""
-        return self._fernet.encrypt(msgspec.json.encode(content)).rstrip(b"=")
+        plain = msgspec.json.encode(content)
+        if len(plain) >= _COMPRESSED_FROM:
+            plain = zlib.compress(plain)
+        return self._fernet.encrypt(plain).rstrip(b"=")
 
     def open(self, sealed: bytes, kind: type[T]) -> T | None:
         try:
-            return msgspec.json.decode(self._fernet.decrypt(sealed + b"=" * (-len(sealed) % 4)), type=kind)
+            plain = self._fernet.decrypt(sealed + b"=" * (-len(sealed) % 4))
+            return msgspec.json.decode(zlib.decompress(plain) if plain.startswith(_ZLIB) else plain, type=kind)
         except (InvalidToken, msgspec.DecodeError):
             return None

@@ -89,7 +89,7 @@ class KeySet:
 
 
 def unverified_claims(token: bytes) -> Claims:
-    """Anybody can have written these, so use them only to refuse the token. Raises TokenError."""
+    """Anybody can have written these, so use them only to choose keys or to refuse. Raises TokenError."""
     try:
         return jwt.decode(token, options={"verify_signature": False})
     except (jwt.PyJWTError, RecursionError):

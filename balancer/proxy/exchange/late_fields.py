@@ -6,6 +6,7 @@ from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange.route_plan import ResponseFilter
 from balancer.routing.edits import RouteEdits, with_own_cache_fields
 from balancer.routing.late_edits import LateEdits
+from balancer.routing.private_responses import for_private_errors
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
@@ -17,15 +18,16 @@ class UncachedErrors:
     CDNs for just as long.
     """
 
-    __slots__ = ("_inner",)
+    __slots__ = ("_for_errors", "_inner")
 
-    def __init__(self, inner: ResponseFilter | None) -> None:
+    def __init__(self, inner: ResponseFilter | None, *, is_private: bool = False) -> None:
+        self._for_errors = for_private_errors if is_private else with_own_cache_fields
         self._inner = inner
 
     def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         edits = exchange.edits
         if head.status >= 400 and edits.edit_response is not None:
-            edit = with_own_cache_fields(edits.edit_response)
+            edit = self._for_errors(edits.edit_response)
             exchange.replace_edits(RouteEdits(edits.edit_request, edit, edits.edit_error))
         return self._inner is not None and self._inner.intercept(exchange, head, content, last, trailers)
 

@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
+from balancer.config.model.identity_fields import USUAL_FIELDS
 from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import PLAIN
@@ -140,7 +141,9 @@ class ForwardAuthGate:
         self._services = [
             _Service(each, pools[name], identity) for each, name in zip(settings.chain, settings.pools, strict=True)
         ]
-        self._replaced = _lines_named(settings.copied)
+        # The gate of `jwt` and `oidc` removes the usual fields too, and then writes some that must stay.
+        is_only_source = settings.copied and (identity is None or not identity.removes_fields)
+        self._replaced = _lines_named([*settings.copied, *(USUAL_FIELDS if is_only_source else ())])
         self._user_position = settings.user_position
 
     def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None]":

@@ -70,6 +70,16 @@ def _forward_auth(listener: model.Listener, route: model.Route) -> model.Forward
     return service if service is not None and service.pool is not None else None
 
 
+def has_hidden_login(listener: model.Listener, route: model.Route) -> bool:
+    """Whether the route has a login that a request can pass without Authorization, unseen by a cache in front."""
+    tokens = token_logins(listener, route) or model.TokenLogins()
+    if tokens.oidc is not None or _forward_auth(listener, route) is not None:
+        return True
+    if tokens.jwt is not None and (tokens.jwt.from_cookie or tokens.jwt.from_header.lower() != "authorization"):
+        return True
+    return bool(tokens.jwt or _basic_auth(listener, route)) and one_is_enough(listener, route)
+
+
 def gates_of(listener: model.Listener, route: model.Route, sources: GateSources) -> tuple[Gate, ...]:
     gates: list[Gate] = []
     exempt: AccessList | None = None
@@ -78,7 +88,7 @@ def gates_of(listener: model.Listener, route: model.Route, sources: GateSources)
         if isinstance(settings, model.RateLimit):
             gates.append(ClientLimit(settings) if settings.by == "{client}" else TextLimit(settings))
         elif not isinstance(settings, Networks):
-            login = _login_gate(settings, sources, identity)
+            login = _login_gate(settings, sources, identity, (listener.name, route.name))
             gates.append(login if exempt is None else LoginGate(exempt, login))
         elif settings.replace_login:
             exempt = settings.clients
@@ -91,10 +101,11 @@ def _login_gate(
     settings: model.TokenLogins | model.BasicAuth | model.ForwardAuth,
     sources: GateSources,
     identity: "IdentityGate | None",
+    place: tuple[str, str],
 ) -> Login:
     if isinstance(settings, model.TokenLogins):
         assert sources.logins is not None
-        return sources.logins.token_gate(settings)
+        return sources.logins.token_gate(settings, place)
     if isinstance(settings, model.BasicAuth):
         return PasswordGate(users_of(settings, sources.files), settings.realm)
     return ForwardAuthGate(settings, sources.pools, identity)

@@ -2,8 +2,8 @@
 
 - `token_gate` lets requests pass, and `identity_gate` writes the user's fields for the backend.
 - `bearer_tokens` and `sessions` turn a token or a cookie into an `Identity`, which `identities` remembers.
-- `code_flow` sends browsers to the provider, and `pages` explains what went wrong.
-- They return to `own_paths`, which `own_path_table` finds before any route.
+- `code_flow` sends browsers to the provider. `browser_refusals` and `pages` explain what went wrong.
+- They return to `own_paths`, which `own_path_table` finds before any route, maybe by way of `callback_relay`.
 - `providers` asks the supervisor, and `verifier` uses the keys that come from it.
 - `login_plans` makes these objects for a configuration.
 

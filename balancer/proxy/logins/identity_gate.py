@@ -21,9 +21,12 @@ class IdentityGate:
     def __init__(self, fields: Collection[str], cookies: Collection[bytes]) -> None:
         """The names of our cookies begin with one of `cookies`, after the prefix for browsers."""
         self.checks_login = True
+        self.removes_fields = bool(fields)
         # PHP reads X.User and X_User as X-User.
         names = "|".join(re.sub("[^A-Za-z0-9]", "[^a-z0-9:]", name) for name in sorted(fields))
-        self._forged = re.compile(rf"\r\n(?i:{names}):[^\r]*".encode()) if fields else None
+        # Most lines fail at their first letter, which saves trying each name.
+        initials = "".join(sorted({name[0] for name in fields if name[0].isalnum()}))
+        self._forged = re.compile(rf"\r\n(?i:(?=[{initials}\W_])(?:{names})):[^\r]*".encode()) if fields else None
         self._cookies = tuple([prefix + name for name in cookies for prefix in (b"", b"__Host-", b"__Secure-")])
 
     def check(self, exchange: BaseExchange) -> None:

@@ -1,16 +1,16 @@
-"""Finds callbacks and logouts first, because the route with the login may cover only a part of its host."""
+"""Finds the paths of `oidc` first, because the route with the login may cover only a part of its host."""
 
 from collections.abc import Mapping
 
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
 from balancer.proxy.exchange.route_plan import RoutePlan
-from balancer.proxy.logins.own_paths import Callback, Logout
+from balancer.proxy.logins.own_paths import OwnPath
 from balancer.routing.values import RequestValues
 
 
 class OwnPathTable:
-    def __init__(self, table: AnyTable, plans: Mapping[bytes, tuple[Callback | Logout, RoutePlan]]) -> None:
+    def __init__(self, table: AnyTable, plans: Mapping[bytes, tuple[OwnPath, RoutePlan]]) -> None:
         self._table = table
         self._plans = plans
         self._paths = tuple(plans)

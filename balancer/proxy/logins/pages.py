@@ -1,10 +1,12 @@
 """What a browser gets during a login. After an error, only a click begins the next login, so nothing loops."""
 
+import re
+from collections.abc import Mapping
 from html import escape
 from typing import TYPE_CHECKING, Final
 
 from balancer.errors import COMPLETED, Outcome
-from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.client_view import PORTS, ClientView
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.base_exchange import BaseExchange
@@ -17,13 +19,17 @@ _PAGE: Final = """<!doctype html>
 <html lang="en"><meta name="viewport" content="width=device-width"><meta name="color-scheme" content="light dark">
 <title>{0}</title><link rel="icon" href="data:,">
 <body style="font: 1rem/1.5 system-ui; max-width: 36rem; margin: 4rem auto; padding: 0 1rem">
-<h1>{0}</h1><p>{1}</p><p><a href="{3}">{2}</a></p><p><small>Request {4}</small></p>
+<h1>{0}</h1><p>{1}</p>{2}<p><small>Request {3}</small></p>
 """
 
 
 def own_url(view: ClientView, target: str) -> str:
     """Without the origin, a target such as //example.com would lead to another site."""
-    return f"{view.scheme.decode()}://{view.authority.decode('latin-1')}{target}"
+    authority = re.sub(rb":\d*\Z", b"", view.authority)
+    # A proxy behind the end of TLS often reports https with its own port 80.
+    if view.port not in (PORTS[view.scheme], b"80"):
+        authority += b":" + view.port
+    return f"{view.scheme.decode()}://{authority.decode('latin-1')}{target}"
 
 
 def redirect(exchange: "BaseExchange", url: str, cookies: bytes = b"") -> "LocalReply":
@@ -31,15 +37,24 @@ def redirect(exchange: "BaseExchange", url: str, cookies: bytes = b"") -> "Local
 
 
 def page(
-    exchange: "BaseExchange", outcome: Outcome, title: str, text: str, *, link: tuple[str, str], lines: bytes = b""
+    exchange: "BaseExchange",
+    outcome: Outcome,
+    title: str,
+    text: str,
+    *,
+    links: Mapping[str, str],
+    lines: bytes = b"",
+    new_tab: bool = False,
 ) -> "LocalReply":
-    """`link` is a label and a target."""
+    """`links` has the target of each label."""
     values = exchange.values()
-    texts = title, text, link[0], own_url(values.view, link[1]), values.request_id.decode("ascii")
-    body = _PAGE.format(*map(escape, texts)).encode()
+    tab = ' target="_blank"' if new_tab else ""
+    urls = {label: escape(own_url(values.view, target)) for label, target in links.items()}
+    anchors = "".join(f'<p><a href="{url}"{tab}>{label}</a></p>' for label, url in urls.items())
+    body = _PAGE.format(escape(title), escape(text), anchors, escape(values.request_id.decode("ascii"))).encode()
     return exchange.foreign_refusal(outcome, outcome.status or 200, _HTML + _PRIVATE + lines, body)
 
 
 def failure(exchange: "BaseExchange", outcome: Outcome, cause: str, target: str = "/") -> "LocalReply":
     exchange.open_journal().note_login(cause)
-    return page(exchange, outcome, "The login did not work", f"The cause: {cause}.", link=("Try again", target))
+    return page(exchange, outcome, "The login did not work", f"The cause: {cause}.", links={"Try again": target})

@@ -11,8 +11,8 @@ from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.exchange.local_replies import LocalReply
-from balancer.proxy.logins import pages
 from balancer.proxy.logins.bearer_tokens import BearerTokens
+from balancer.proxy.logins.browser_refusals import answer_browser
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.sessions import Sessions
 from balancer.routing.networks import client_identity
@@ -35,7 +35,7 @@ class TokenGate:
         self.checks_login = True
         self._tokens = tokens
         self._sessions = sessions
-        self.flow = flow
+        self._flow = flow
 
     def identify(self, head: RequestHead, view: ClientView) -> Identity | None:
         """Return None if the request has a token that must be verified first."""
@@ -57,8 +57,8 @@ class TokenGate:
         identity = self.identify(head, view)
         if identity is None:
             return self._check_new(exchange)
-        if identity.refusal is not None and self.flow is not None and view.authority and _is_navigation(head):
-            return self._answer_browser(exchange, identity, self.flow)
+        if identity.refusal is not None and self._flow is not None and view.authority and self._can_log_in(head):
+            return answer_browser(exchange, identity, self._flow)
         return self.apply(exchange, identity)
 
     def skip(self, exchange: BaseExchange) -> None:
@@ -74,26 +74,16 @@ class TokenGate:
         exchange.open_journal().note_login(identity.reason)
         return exchange.refusal(identity.refusal, _CHALLENGES.get(identity.refusal.reason, b""))
 
-    def _answer_browser(
-        self, exchange: BaseExchange, identity: Identity, flow: "CodeFlow"
-    ) -> LocalReply | Awaitable[LocalReply] | None:
-        if identity.refusal is TOKEN_REQUIRED and exchange.head.method == b"GET":
-            return flow.begin(exchange)
-        refusal = self.apply(exchange, identity)
-        if refusal is None or refusal.body is not None:  # one of the route's `error_pages`
-            return refusal
-        if identity.refusal is TOKEN_REQUIRED:  # a redirect would lose the form
-            text = "Log in again in another tab. Then reload this page to send your form."
-            return pages.page(exchange, TOKEN_REQUIRED, "Your session has ended", text, link=("Log in", "/"))
-        if identity.refusal is USER_DENIED:
-            text = "You are logged in, but your account may not use this page."
-            return pages.page(exchange, USER_DENIED, "No access", text, link=("Log out", flow.login.logout_path))
-        return refusal
+    def _can_log_in(self, head: RequestHead) -> bool:
+        """A new session does not help a request with a token."""
+        return _is_navigation(head) and (self._tokens is None or not self._tokens.token_of(head))
 
 
 def _is_navigation(head: RequestHead) -> bool:
     """A script cannot follow a redirect to the provider. Over plain http, browsers send no Sec-Fetch-Mode."""
     if modes := head.field(b"sec-fetch-mode"):
-        return modes[0] == b"navigate"
+        # If a service worker passes a page load on, Firefox changes its mode. Only page loads have the other field.
+        is_passed_on = modes[0] == b"same-origin" and len(head.field(b"upgrade-insecure-requests")) > 0
+        return modes[0] == b"navigate" or is_passed_on
     is_script = head.rare.upgrade or b"XMLHttpRequest" in head.field(b"x-requested-with")
     return not is_script and any(b"text/html" in field for field in head.field(b"accept"))

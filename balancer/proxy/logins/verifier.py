@@ -62,9 +62,10 @@ class Verifier:
             raise
 
 
-def identity_of(claims: Claims, login: TokenLogin, named: Collection[str], until: float) -> Identity:
-    """`named` are the claims that texts of the configuration contain."""
-    reason, usable = denial(claims, login), trusted(claims, login)
+def identity_of(claims: Claims, login: TokenLogin, named: Collection[str], until: float, denied: str = "") -> Identity:
+    """`named` are the claims that texts of the configuration contain. `denied` is the refusal of another rule."""
+    reason = denial(claims, login) or denied
+    usable = trusted(claims, login)
 
     def value(name: str) -> bytes:
         # Without its control characters or outer spaces, a name could be that of another user.

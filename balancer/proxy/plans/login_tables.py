@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from balancer.config import model
-from balancer.config.model.identity_fields import routing_logins
+from balancer.config.model.identity_fields import NO_ROUTE, routing_logins
 from balancer.config.model.tokens import token_logins
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
@@ -12,7 +12,7 @@ from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.login_plans import LoginPlans
 from balancer.proxy.logins.own_path_table import OwnPathTable
-from balancer.proxy.logins.own_paths import Callback, Logout
+from balancer.proxy.logins.own_paths import GATES, OwnPath
 from balancer.proxy.logins.token_gate import TokenGate
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
 
-_NO_ROUTE = model.Route(name="-", action=model.RespondAction(status=404))
+_NO_ROUTE = model.Route(name=NO_ROUTE, action=model.RespondAction(status=404))
 
 
 class ClaimTable:
@@ -91,26 +91,26 @@ def with_logins(
 ) -> AnyTable:
     """`table` has `routes`, in this order. `plan` makes the plan of a further route, with its gates."""
     if (own := routing_logins(listener, routes)) is not None:
-        exempt = {route.name for route in routes if _provider(token_logins(listener, route)) != _provider(own)}
+        exempt = {
+            route.name for route in routes if _providers(own).isdisjoint(_providers(token_logins(listener, route)))
+        }
         by_session = {route.name for route in routes if own.jwt and own.oidc and _has_only_oidc(listener, route)}
-        token_gate = logins.token_gate(own)
+        token_gate = logins.token_gate(own, (listener.name, NO_ROUTE))
         table = ClaimTable(table, token_gate, plan(_NO_ROUTE), plan(_NO_ROUTE), exempt=exempt, by_session=by_session)
         routes = [*routes, _NO_ROUTE]
-    plans: dict[bytes, tuple[Callback | Logout, RoutePlan]] = {}
+    plans: dict[bytes, tuple[OwnPath, RoutePlan]] = {}
     whole_hosts: RoutingTable[int] = RoutingTable(strict=False)
     for position, route in enumerate(routes):
         if route.match.takes_whole_hosts:
             whole_hosts.add(route.match, position)
         settings = token_logins(listener, route)
-        if settings is None or (flow := logins.token_gate(settings).flow) is None:
+        if settings is None or settings.oidc is None:
             continue
-        gates: dict[str, Callback | Logout] = {
-            flow.login.callback_path: Callback(whole_hosts),
-            flow.login.logout_path: Logout(whole_hosts),
-        }
-        for path, gate in gates.items():
+        flow = logins.flow(settings.oidc)
+        for path, kind in flow.login.own_paths.items():
             if path.encode() not in plans:
-                # No other gate is needed: only a client that has passed those of the route has a valid `state`.
+                # No other gate is needed: a session opens nothing without the other gates of a route.
+                gate = GATES[kind](whole_hosts)
                 plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate)
             plans[path.encode()][0].add(flow, route.match.hosts, position)
     return OwnPathTable(table, plans) if plans else table
@@ -121,5 +121,5 @@ def _has_only_oidc(listener: model.Listener, route: model.Route) -> bool:
     return logins is not None and logins.jwt is None
 
 
-def _provider(logins: model.TokenLogins | None) -> model.Provider | None:
-    return None if logins is None or logins.jwt is None else logins.jwt.provider
+def _providers(logins: model.TokenLogins | None) -> set[model.Provider]:
+    return set() if logins is None or logins.jwt is None else {each.provider for each in logins.jwt.per_issuer}

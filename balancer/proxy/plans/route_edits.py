@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, cast
 
 from balancer.config import model
 from balancer.errors import ProtocolError
+from balancer.proxy.gates.route_gates import has_hidden_login
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.cors import CorsFields, PreflightFields
 from balancer.routing.edits import RouteEdits
 from balancer.routing.host_edits import with_hosts
 from balancer.routing.late_edits import LateEdits, with_late_edits
+from balancer.routing.private_responses import with_private_responses
 from balancer.routing.values import RequestValues
 from balancer.transport.quic import libraries
 
@@ -37,6 +39,8 @@ def edits_of(
     """
     cors = cors_of(listener, route)
     edits = _configured(listener, route, captures)
+    if route is not None and has_hidden_login(listener, route):
+        edits = with_private_responses(edits)
     late = cors is not None or edits.varying is not None
     asked = route is not None and (_changes_url(route, pools) or (late and route.rewrite_responses == "on"))
     urls = _backend_urls(route, pools) if route is not None and asked else None

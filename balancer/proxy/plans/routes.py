@@ -20,6 +20,7 @@ from balancer.proxy.exchange.session_fields import SessionFields
 from balancer.proxy.files.folder import Folder
 from balancer.proxy.files.internal_files import InternalFiles
 from balancer.proxy.gates.rate_limits import PerClient
+from balancer.proxy.gates.route_gates import has_hidden_login
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
 from balancer.proxy.plans.route_edits import announcement, cors_of, edits_of, preflight_edits, redirect_edits
@@ -175,7 +176,7 @@ class RoutePlanner:
         if any(pool.affinity is not None and pool.affinity.cookies is not None for pool in pools):
             chain = SessionFields(chain)
         if pools and any(map(lets_caches_store, (listener.headers, *listener.hosts.values(), route.headers))):
-            chain = UncachedErrors(chain)
+            chain = UncachedErrors(chain, is_private=has_hidden_login(listener, route))
         if isinstance(edits.varying, LateEdits) and edits.varying.late:
             chain = LateFields(edits.varying, chain)
         return chain

@@ -61,6 +61,9 @@ def seen(answer: Message | None, method: str = "GET") -> Seen:
     if answer.status >= 400:
         return Seen(answer.status)
     fields = {name: value for name in _FIELDS if (value := ", ".join(answer.all(name)))}
+    # Behind a login service, only the balancer adds `private` (docs/how-to/migrating.md).
+    if control := fields.pop("cache-control", "").removesuffix("private").rstrip(", "):
+        fields["cache-control"] = control
     if policies := fields.get("content-security-policy"):  # browsers obey all policies, in any order
         fields["content-security-policy"] = ", ".join(sorted(policies.split(", ")))
     if "location" in fields:

@@ -210,7 +210,7 @@ def test_oauth2_proxy_gets_the_whole_url_and_renews_sessions(scene: Scene) -> No
     ]
     assert passed.field("Cache-Control") == "private"  # no shared cache may store the session
     usual = ask(scene, "oauth2", "/a", LOGGED_IN)
-    assert not usual.all("Set-Cookie") + usual.all("Cache-Control")
+    assert (usual.all("Set-Cookie"), usual.all("Cache-Control")) == ([], ["private"])
 
 
 def test_renewed_sessions_also_reach_clients_that_get_files(scene: Scene) -> None:

@@ -106,7 +106,7 @@ def test_requests_and_uploads_wait_for_a_new_key_and_share_its_fetch(
 def test_a_pool_leads_to_a_provider_with_a_public_name(
     shared: SharedDaemon, provider: Provider, origin: Origin
 ) -> None:
-    provider.issuer = f"http://id.test:{provider.server.port}"
+    provider.issuer = provider.base = f"http://id.test:{provider.server.port}"
     settings = sites(origin, shop={"oidc": provider.oidc(pool="id")})
     settings["pools"]["id"] = {"backends": [provider.address]}
     assert Visitor().open(url(shared.begin(settings), "shop")).status == 200
@@ -139,7 +139,7 @@ def test_a_reload_applies_new_rules_to_known_tokens_and_sessions(
 def test_a_provider_behind_its_own_login_causes_no_loop(
     shared: SharedDaemon, provider: Provider, origin: Origin
 ) -> None:
-    provider.issuer = "http://id.test"
+    provider.issuer = provider.base = "http://id.test"
     settings = sites(origin, id={"oidc": provider.oidc(pool="id"), "pool": "id"})
     settings["pools"]["id"] = {"backends": [provider.address]}
     with Talk(socket.create_connection(shared.begin(settings).address("web"), PATIENCE)) as talk:

@@ -1,10 +1,11 @@
 // npm's oidc-provider with its forms for development, which accept any name. Prints its issuer when it listens.
 import {createServer} from 'node:http';
+import {createServer as createTlsServer} from 'node:https';
 import Provider from 'oidc-provider';
 
-const {client} = JSON.parse(process.argv[2]);
-const server = createServer().listen(0, '127.0.0.1', () => {
-  const issuer = `http://127.0.0.1:${server.address().port}`;
+const {client, tls} = JSON.parse(process.argv[2]);
+const server = (tls ? createTlsServer(tls) : createServer()).listen(0, '127.0.0.1', () => {
+  const issuer = `${tls ? 'https://id.test' : 'http://127.0.0.1'}:${server.address().port}`;
   const provider = new Provider(issuer, {
     clients: [client],
     pkce: {required: () => true},

@@ -14,6 +14,7 @@ from jwt.algorithms import RSAAlgorithm
 from tests.support.daemons.scripted import eventually
 from tests.support.logins.provider import CLIENT, SECRET, private_key
 from tests.support.logins.visitor import Visitor
+from tests.support.network.certificates import Pair
 from tests.support.network.ports import free_ports
 from tests.support.real_parts.grpc_programs import printed, started
 from tests.support.real_parts.programs import require_program
@@ -41,14 +42,19 @@ database={{type="sqlite3"; path="{folder}/glewlwyd.db";}};
 """
 
 
-@contextmanager
-def oidc_provider(folder: Path, site: str) -> Iterator[str]:
-    """Install it in `folder`, and yield its issuer. `site` is the origin of the client."""
+def install_oidc_provider(folder: Path) -> str:
+    """Return its script."""
     install = [str(require_program("npm")), "install", "--prefix", str(folder), "--no-audit", "--no-fund"]
     subprocess.run([*install, "--ignore-scripts", "oidc-provider@9.16.1"], check=True, capture_output=True, timeout=200)
-    script = shutil.copy(Path(__file__).with_name("oidc_provider.mjs"), folder)  # modules ignore NODE_PATH
+    return str(shutil.copy(Path(__file__).with_name("oidc_provider.mjs"), folder))  # modules ignore NODE_PATH
+
+
+@contextmanager
+def oidc_provider(script: str, site: str, pair: Pair | None = None) -> Iterator[str]:
+    """Yield its issuer. `site` is the origin of the client. With a certificate, it calls itself https://id.test."""
+    tls = pair and {"cert": pair.cert.decode(), "key": pair.key.decode()}
     urls = {"redirect_uris": [f"{site}/oauth2/callback"], "post_logout_redirect_uris": [f"{site}/bye"]}
-    with started(["node"], str(script), client={"client_id": CLIENT, "client_secret": SECRET, **urls}) as process:
+    with started(["node"], script, tls=tls, client={"client_id": CLIENT, "client_secret": SECRET, **urls}) as process:
         yield printed(process)
 
 

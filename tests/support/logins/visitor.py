@@ -4,6 +4,7 @@ import json
 import socket
 import ssl
 from collections import defaultdict
+from collections.abc import Callable
 from urllib.parse import parse_qsl, urljoin, urlsplit
 
 from tests.support.daemons.scripted import PATIENCE, Message, Talk
@@ -44,7 +45,8 @@ def forwarded(answer: Message) -> Message:
 class Visitor:
     """Cookies belong to a host; their paths and domains are ignored. `url` is that of the last request."""
 
-    def __init__(self) -> None:
+    def __init__(self, fetch: Callable[..., Message] = ask) -> None:
+        self._fetch = fetch
         self._jars: dict[str | None, dict[str, str]] = defaultdict(dict)
         self.url = ""
 
@@ -53,7 +55,7 @@ class Visitor:
 
     def ask(self, url: str, *fields: str, method: str = "GET", body: bytes = b"") -> Message:
         self.url, jar = url, self._jars[urlsplit(url).hostname]
-        answer = ask(url, *fields, *([f"Cookie: {self.cookies(url)}"] if jar else []), method=method, body=body)
+        answer = self._fetch(url, *fields, *([f"Cookie: {self.cookies(url)}"] if jar else []), method=method, body=body)
         for cookie in answer.all("Set-Cookie"):
             pair, *attributes = cookie.split("; ")
             name, _, value = pair.partition("=")

@@ -23,6 +23,10 @@ def oidc(more: str = "") -> str:
     return f"oidc: {{issuer: '{ISSUER}', client_id: wiki, groups: staff, {more}}}"
 
 
+def issuers(*logins: str) -> str:
+    return f"jwt: [{', '.join(login.removeprefix('jwt: ') for login in logins)}]"
+
+
 def loaded(route: str, listener: str = "", rest: str = "") -> Loaded:
     text = f"""
 listeners: {{web: {{bind: "127.0.0.1:80", {listener}}}}}
@@ -81,6 +85,18 @@ def errors(route: str, listener: str = "", rest: str = "") -> list[str]:
         (oidc("after_logout: //a.example"), "not a fixed path"),
         (oidc("cookie_domain: example.com") + ", match: {hosts: [badexample.com]}", "browsers refuse"),
         (jwt() + ", match: {not: {values: {'{claim.role}': a}}}", "only the claims of the listener"),
+        ("jwt: []", "has no issuer"),
+        (issuers("jwt: off", jwt()), "remove this item"),
+        (issuers(jwt(), jwt()), "twice"),
+        (issuers(jwt(), jwt("from_cookie: a", "https://ci.example")), "the same from_header"),
+        (issuers(jwt(), jwt(issuer="http://ci.example")), "jwt[1].issuer: with plain http"),
+        (jwt("discovery_url: 'http://id.example/a'"), "plain http"),
+        (jwt(f"discovery_url: '{ISSUER}/a', keys_url: '{ISSUER}/b'"), "no effect with keys_url"),
+        (oidc("parameters: {redirect_uri: a}"), "decides redirect_uri itself"),
+        (oidc("callback_url: /back"), "not a plain URL"),
+        (oidc("callback_url: 'https://a.example/a', callback_path: /b"), "another path"),
+        (oidc("logout_url: 'https://a.example/{host}'"), "no values but"),
+        (oidc("logout_url: 'https://a.example/?to={after_logout}'"), "after_logout: is missing"),
         ("auth_jwt: shop", "write jwt"),
     ],
 )
@@ -108,6 +124,10 @@ def test_mistakes_across_sections() -> None:
 @pytest.mark.parametrize(
     ("route", "listener", "message"),
     [
+        (jwt().replace("shop", "wiki"), oidc(), "every user of the client wiki"),
+        (jwt().replace("shop", "'*'"), "", "every user of each client"),
+        (jwt("require: {sub: 'repo:work/*'}"), "", "is no pattern"),
+        (oidc("callback_url: 'https://a.example/back'"), "", "add match.hosts"),
         ("", oidc("pool: app"), "write oidc: off"),
         ("match: {hosts: [id.example.com]}", jwt(), "write jwt: off"),
         ("jwt: off, headers: {request: {set: {X-Role: '{claim.role}'}}}", jwt(), "always empty"),
@@ -122,6 +142,9 @@ def test_warnings(route: str, listener: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("route", "listener", "rest"),
     [
+        (jwt("groups: staff").replace("shop", "wiki"), oidc(), ""),
+        (f"{oidc()}, {jwt().replace('shop', 'wiki')}", "", ""),
+        (oidc("logout_url: 'https://a.example/?a={id_token}&b={after_logout}', after_logout: /"), "", ""),
         (jwt(issuer="http://[::1]:8080"), "", ""),
         (jwt("keys_file: keys", "shop"), "access_log: {format: '{claim.sub}'}", ""),
         (jwt("pool: id", "http://id"), "", "  id: {backends: ['127.0.0.1:2']}"),

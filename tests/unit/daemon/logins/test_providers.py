@@ -20,7 +20,7 @@ from structlog.testing import capture_logs
 from balancer.config import model
 from balancer.config.model import Jwt, Oidc, Provider
 from balancer.daemon.logins import callback_probes, findings, known_provider, oidc_client, provider_http, providers
-from balancer.daemon.logins.documents import ProviderError, lacks_claims, read_metadata
+from balancer.daemon.logins.documents import ProviderError, missing_claims, read_metadata
 from balancer.daemon.workers.messages import Message, Prepare
 from balancer.health.standing import Standing
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, Redeemed, Stage, WantProvider
@@ -349,7 +349,7 @@ async def test_the_client_authenticates_as_discovery_says(
 
 
 async def test_userinfo_is_fetched_only_for_missing_claims(tmp_path: Path) -> None:
-    assert not lacks_claims("unreadable", ["email"])
+    assert not missing_claims("unreadable", ["email"])
     async with running(tmp_path) as scene:
         await scene.start()
         assert not (await scene.redeem("sub", "realm.roles")).userinfo

@@ -72,7 +72,8 @@ def test_addresses_and_domains_match_as_a_whole(email, enters):
 
 def test_an_unverified_address_counts_only_on_request():
     claims = {"email": "a@work.example"}
-    assert "unverified_emails" in denial(claims, STAFF)
+    assert "unmarked_emails" in denial(claims, STAFF)
+    assert "unverified_emails" in denial(claims | {"email_verified": False}, replace(STAFF, unmarked_emails=True))
     assert denial(claims, replace(STAFF, unverified_emails=True)) == ""
 
 

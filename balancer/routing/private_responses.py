@@ -1,0 +1,74 @@
+"""Keeps the responses behind a login out of shared caches in front, such as a CDN.
+
+Such a cache recognises only Authorization as a login (RFC 9111 section 3.5).
+Invariant: after all configured changes, the Cache-Control of a response has `public`, `private` or `no-store`.
+"""
+
+import re
+from typing import Final
+
+from balancer.protocols.http1.forwarding import Edit
+from balancer.routing.edits import (
+    RouteEdits,
+    VaryingEdits,
+    as_private,
+    is_private,
+    lines_of,
+    one_after_the_other,
+    restore_cache_fields,
+    without_lines,
+)
+from balancer.routing.values import RequestValues
+
+_CONTROL: Final = re.compile(rb"\r\ncache-control:([^\r]*)")
+_DIRECTIVE: Final = re.compile(rb'(?:[^,"]|"[^"]*"?)+')
+# Caches prefer the fields that are meant for them to Cache-Control.
+_REPLACED: Final = lines_of(
+    (
+        *("cache-control", "cdn-cache-control", "cloudflare-cdn-cache-control"),
+        *("edge-control", "surrogate-control", "x-accel-expires"),
+    )
+)
+
+
+def private_unless_public(lines: bytes) -> bytes:
+    directives = _directives(lines)
+    is_unshared = b"private" in directives or b"no-store" in directives
+    if b"public" in directives and not is_unshared:
+        return lines
+    kept = [each for each in directives if not each.startswith((b"public", b"s-maxage", b"private="))]
+    value = b", ".join(kept if is_unshared else [*kept, b"private"])
+    return without_lines(lines, _REPLACED) + b"\r\nCache-Control: " + value
+
+
+def _directives(lines: bytes) -> list[bytes]:
+    directives = _DIRECTIVE.findall(b",".join(_CONTROL.findall(lines.lower())))
+    return [each.strip() for each in directives if not each.isspace()]
+
+
+def with_private_responses(edits: RouteEdits) -> RouteEdits:
+    response = one_after_the_other(edits.edit_response, private_unless_public)
+    varying = None if edits.varying is None else _Varying(edits.varying)
+    return RouteEdits(edits.edit_request, response, edits.edit_error, varying)
+
+
+def for_private_errors(edit: Edit) -> Edit:
+    """Like `with_own_cache_fields`, which would take our own `private` for a wish of the route."""
+
+    def apply(lines: bytes) -> bytes:
+        edited = edit(lines)
+        if {b"no-store", b"no-cache"}.isdisjoint(_directives(edited)):
+            restored = restore_cache_fields(edited, lines)
+            return private_unless_public(as_private(restored) if is_private(edited) else restored)
+        return edited
+
+    return apply
+
+
+class _Varying:
+    def __init__(self, inner: VaryingEdits) -> None:
+        self._inner = inner
+        self.late = inner.late
+
+    def for_request(self, values: RequestValues) -> RouteEdits:
+        return with_private_responses(self._inner.for_request(values))
