@@ -23,6 +23,7 @@ import sys
 import sysconfig
 import tempfile
 from collections import Counter
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
     from tests.fuzz.numbered import Campaign
 
 PROJECT = Path(__file__).parents[2]
+EXTENSIONS = {
+    ".".join(source.relative_to(PROJECT).with_suffix("").parts): source
+    for source in sorted((PROJECT / "balancer").rglob("*.c"))
+}
 # For each peer, the extension that talks with it and the module with the campaign.
 PEERS = {
     "client": ("balancer.protocols.http2._session", "tests.fuzz.http2_sessions"),
@@ -39,6 +44,7 @@ PEERS = {
     "quic": ("balancer.transport.quic._quic", "tests.fuzz.quic_connections"),
 }
 GROWTH = 100_000  # bytes that Python may keep in its caches
+_WARNINGS = ("-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter")  # libraries dictate the parameters of callbacks
 _FLAGS = ("-g", "-O1", "-fsanitize=address,undefined", "-fno-sanitize-recover=undefined", "-fPIC", "-shared")
 
 
@@ -51,37 +57,72 @@ def runtime() -> str:
     return path if os.path.isabs(path) else ""
 
 
-def build(extension: str, target: str, *flags: str) -> None:
-    """Compile the module `extension` with the sanitizers, into the file `target`."""
-    source, headers = PROJECT / f"{extension.replace('.', '/')}.c", sysconfig.get_paths()["include"]
-    subprocess.run(["gcc", *_FLAGS, *flags, f"-I{headers}", source, "-o", target, "-ldl"], check=True)
+def build(source: Path, target: Path, *flags: str) -> None:
+    """Compile an extension with the sanitizers. A warning is an error."""
+    headers = sysconfig.get_paths()["include"]
+    subprocess.run(["gcc", *_FLAGS, *_WARNINGS, *flags, f"-I{headers}", source, "-o", target, "-ldl"], check=True)
+
+
+class _BuildFinder:
+    """An import hook for a folder whose files are named MODULE.so."""
+
+    def __init__(self, folder: Path) -> None:
+        self.files = {file.stem: file for file in folder.glob("*.so")}
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name not in self.files:
+            return None
+        return importlib.util.spec_from_file_location(name, self.files[name])
+
+
+def use_builds(folder: Path) -> None:
+    """Let this process import the extensions in `folder` instead of those in the package."""
+    finder = _BuildFinder(folder)
+    sys.meta_path.insert(0, finder)
+    importlib.import_module("balancer")  # it blocks the names of extensions whose usual builds are outdated
+    for name in finder.files:
+        loaded = sys.modules.pop(name, None)
+        assert loaded is None, f"{name} was imported too early"
+
+
+def python(*arguments: str, quick: bool = False, leaks: bool = False) -> subprocess.CompletedProcess[str]:
+    """Run Python with the sanitizer's library. With `leaks`, the process can search for lost memory.
+
+    If not `quick`, the sanitizer also knows the bounds of Python's small objects. This takes twice as long.
+    """
+    frames = 8 if leaks else 0  # each allocation records them
+    environ = os.environ | {
+        "LD_PRELOAD": runtime(),
+        "PYTHONMALLOC": "pymalloc" if quick else "malloc",
+        "ASAN_OPTIONS": f"detect_leaks={int(leaks)}:leak_check_at_exit=0:malloc_context_size={frames}",
+        # gcc 12's runtime guesses the bounds of thread-local storage, and a wrong guess crashes its search for leaks.
+        "LSAN_OPTIONS": "intercept_tls_get_addr=0",
+        "UBSAN_OPTIONS": "print_stacktrace=1",
+    }
+    command = [sys.executable, *arguments]
+    return subprocess.run(
+        command, env=environ, cwd=PROJECT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
 
 
 def run(
     count: int, seed: int, library: str = "", *, quick: bool = False, peer: str = "client"
 ) -> subprocess.CompletedProcess[str]:
-    """Run a campaign in another process. Its exit status is 0 if there was no finding.
-
-    If not `quick`, the sanitizer also knows the bounds of Python's small objects. This takes twice as long.
-    """
+    """Run a campaign in another process. Its exit status is 0 if there was no finding."""
+    extension, _ = PEERS[peer]
     with tempfile.TemporaryDirectory() as folder:
-        compiled = f"{folder}/extension.so"
-        build(PEERS[peer][0], compiled)
-        options = {"compiled": compiled, "library": library, "count": count, "seed": seed, "peer": peer}
-        return subprocess.run(
-            [sys.executable, "-m", "tests.fuzz.sanitized", *(f"--{name}={value}" for name, value in options.items())],
-            env={
-                **os.environ,
-                "LD_PRELOAD": runtime(),
-                "PYTHONMALLOC": "pymalloc" if quick else "malloc",
-                # The search for lost memory does not see what Python's own allocator refers to.
-                "ASAN_OPTIONS": f"detect_leaks={int(not quick)}:leak_check_at_exit=0:malloc_context_size=8",
-                "UBSAN_OPTIONS": "print_stacktrace=1",
-            },
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
+        build(EXTENSIONS[extension], Path(folder, f"{extension}.so"))
+        return run_built(Path(folder), count, seed, library, quick=quick, peer=peer)
+
+
+def run_built(
+    folder: Path, count: int, seed: int, library: str = "", *, quick: bool = False, peer: str
+) -> subprocess.CompletedProcess[str]:
+    """Like `run`, with the extensions in `folder`."""
+    options = {"compiled": folder, "library": library, "count": count, "seed": seed, "peer": peer}
+    words = [f"--{name}={value}" for name, value in options.items()]
+    # The search for lost memory does not see what Python's own allocator refers to.
+    return python("-m", "tests.fuzz.sanitized", *words, quick=quick, leaks=not quick)
 
 
 def _run_measured(campaign: "Campaign", arguments: argparse.Namespace) -> tuple[Counter[str], bool]:
@@ -101,17 +142,12 @@ def _run_measured(campaign: "Campaign", arguments: argparse.Namespace) -> tuple[
 def _run_here(arguments: argparse.Namespace) -> int:
     """Run the campaign in this process, which has loaded the sanitizer's library."""
     module, fuzzer = PEERS[arguments.peer]
-    assert module.rpartition(".")[0] not in sys.modules  # otherwise it may already use the extension without sanitizers
-    spec = importlib.util.spec_from_file_location(module, arguments.compiled)
-    assert spec is not None
-    assert spec.loader is not None
-    compiled = sys.modules[module] = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(compiled)
+    use_builds(Path(arguments.compiled))
     ctypes.CDLL(None).__lsan_disable()  # `cryptography` loses some memory when it is imported
     campaign: Campaign = importlib.import_module(fuzzer).CAMPAIGN
     ctypes.CDLL(None).__lsan_enable()
     if arguments.library:
-        compiled.load(arguments.library)
+        sys.modules[module].load(arguments.library)
     campaign.run(arguments.seed, min(arguments.count, 1000))
     lost = ctypes.CDLL(None).__lsan_do_recoverable_leak_check
     lost()  # what Python itself loses, which is reported only once

@@ -1,6 +1,6 @@
 """`python -m tests.fuzz.sanitized_daemons [PYTEST ARGUMENTS]`: test whole balancers whose C code has sanitizers.
 
-The tests run in a copy of the checkout, with sanitized builds of the EXTENSIONS. A sanitizer writes its report to
+The tests run in a copy of the checkout, with sanitized builds of all extensions. A sanitizer writes its report to
 a file, and any such file fails the run. So a worker's crash is noticed even if its test passes.
 """
 
@@ -13,7 +13,6 @@ from pathlib import Path
 from tests.fuzz import sanitized
 from tests.installed import copy_checkout
 
-EXTENSIONS = (*(name for name, _ in sanitized.PEERS.values()), "balancer.transport.sockets._datagram_calls")
 USUAL = (
     *("tests/unit/transport/sockets/test_datagram_calls.py", "tests/integration/udp/test_reply_address.py"),
     "tests/unit/transport/sockets/test_spare_sockets.py",
@@ -21,7 +20,6 @@ USUAL = (
     *("tests/integration/http/test_exchanges.py", "tests/integration/http/test_large_bodies.py"),
     *("tests/integration/http/test_zero_copy.py", "tests/integration/sites/test_files.py"),
     *("tests/integration/http2/test_http2_like_http1.py", "tests/fuzz/test_endings.py"),
-    "tests/integration/sites/test_files.py",
     "--ignore=tests/integration/tcp/test_stream_servers.py",  # PostgreSQL's initdb hangs with the sanitizer's library
     *("-k", "not uses_limited_memory"),  # the sanitizer holds back freed memory
 )
@@ -30,10 +28,10 @@ USUAL = (
 def prepare(copy: Path, reports: Path) -> dict[str, str]:
     """Make the copy of the checkout. Returns the environment in which Python uses it."""
     environ = copy_checkout(copy)
-    for extension in EXTENSIONS:
+    for extension, source in sanitized.EXTENSIONS.items():
         target = copy / (extension.replace(".", "/") + sysconfig.get_config_var("EXT_SUFFIX"))
         # gcc's sanitizer for undefined behaviour ignores `log_path`. The other one reports a trap as SIGILL.
-        sanitized.build(extension, str(target), "-fsanitize-undefined-trap-on-error")
+        sanitized.build(source, target, "-fsanitize-undefined-trap-on-error")
     options = f"log_path={reports}/report:handle_sigill=1:detect_leaks=0:malloc_context_size=2:quarantine_size_mb=16"
     environ |= {"LD_PRELOAD": sanitized.runtime(), "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": options}
     asked = [sys.executable, "-m", "balancer", "--version"]

@@ -29,9 +29,10 @@ def test_rare_inputs_cause_no_fault(number: int) -> None:
     assert CAMPAIGN.judge(SEED, number)
 
 
-@pytest.mark.ci
+@pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
+@pytest.mark.timeout(0)
 @pytest.mark.skipif(not sanitized.runtime(), reason="gcc has no sanitizers here")
-@pytest.mark.parametrize("count", [1000, pytest.param(1_000_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize("count", [1_000_000])
 def test_the_sanitizers_find_nothing(count: int) -> None:
     done = sanitized.run(count, SEED, quick=count > 100_000, peer="backend")
     assert done.returncode == 0, done.stdout

@@ -14,9 +14,10 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
     assert "valid: open" in CAMPAIGN.run(SEED, 40)
 
 
-@pytest.mark.ci
+@pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
+@pytest.mark.timeout(0)
 @pytest.mark.skipif(not sanitized.runtime(), reason="gcc has no sanitizers here")
-@pytest.mark.parametrize("count", [12, pytest.param(10_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize("count", [10_000])
 def test_the_sanitizers_find_nothing(count: int) -> None:
     done = sanitized.run(count, SEED, peer="quic")
     assert done.returncode == 0, done.stdout

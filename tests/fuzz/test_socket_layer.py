@@ -17,9 +17,10 @@ def test_a_short_run_of_random_operations_causes_no_fault() -> None:
     assert {label.partition(":")[0] for label in labels} == {"plain", "1.2", "1.3"}
 
 
-@pytest.mark.ci
+@pytest.mark.full(small="test_a_short_run_of_random_operations_causes_no_fault")
+@pytest.mark.timeout(0)
 @pytest.mark.skipif(not sanitized.runtime(), reason="gcc has no sanitizers here")
-@pytest.mark.parametrize("count", [60, pytest.param(20_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize("count", [20_000])
 def test_the_sanitizers_find_nothing(count: int) -> None:
     done = sanitized.run(count, SEED, peer="socket")
     assert done.returncode == 0, done.stdout

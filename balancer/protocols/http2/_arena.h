@@ -32,7 +32,8 @@ typedef struct Arena {
     char filling;     /* allocations go into the arena */
 } Arena;
 
-static Arena recent = {&recent, &recent}; /* both ends of the list: `recent.newer` is the least recently used arena */
+/* Both ends of the list: `recent.newer` is the least recently used arena. */
+static Arena recent = {.older = &recent, .newer = &recent};
 static uint64_t ticks;                    /* calls of `compact_idle` */
 static void **free_arenas;                /* a stack, with room for all arenas that were mapped */
 static size_t free_count, mapped_count;
