@@ -4,7 +4,16 @@ import pytest
 from msgspec.structs import replace
 
 from balancer.config.model import Jwt, Oidc, Provider
-from balancer.protocols.logins.claims import TokenError, denial, reduced, text_of, user_claims, valid_until
+from balancer.protocols.logins.claims import (
+    TokenError,
+    client_denial,
+    denial,
+    reduced,
+    roles_in,
+    text_of,
+    user_claims,
+    valid_until,
+)
 
 NOW = 1_800_000_000
 PROVIDER = Provider(issuer="https://id.example")
@@ -98,3 +107,32 @@ def test_a_session_keeps_only_what_the_configuration_names():
 def test_a_shorter_name_does_not_hide_a_nested_claim():
     claims = {"clients": {"shop": {"roles": ["a"]}, "shop.example": {"roles": ["b"]}}}
     assert text_of(claims, "clients.shop.example.roles") == "b"
+
+
+@pytest.mark.parametrize(
+    ("change", "rules", "enters"),
+    [
+        ({"nonce": "n"}, {}, False),
+        ({"nonce": "n"}, {"sub": ("*",)}, False),
+        ({}, {}, False),
+        ({}, {"sub": ("*",)}, True),
+        ({"aud": "api"}, {}, True),
+        ({"groups": ["guests"]}, {}, True),
+    ],
+)
+def test_a_token_for_a_client_needs_the_rules_of_one_of_its_logins(change, rules, enters):
+    clients = [STAFF, replace(STAFF, groups=("guests",))]
+    reason = client_denial({"aud": "shop", "sub": "alice"} | change, Jwt(provider=PROVIDER, require=rules), clients)
+    assert (reason == "") is enters
+
+
+def test_an_access_token_gives_only_roles_and_only_to_its_own_user():
+    roles = {"realm_access": {"roles": ["admin"]}}
+    assert roles_in(CLAIMS | roles, CLAIMS) == roles
+    assert roles_in(CLAIMS | roles | {"sub": "bob"}, CLAIMS) == {}
+
+
+def test_the_values_of_an_object_are_its_keys():
+    login = Jwt(groups=("admin",))
+    assert denial({"groups": {"admin": {"1": "work.example"}}}, login) == ""
+    assert "`groups`" in denial({"groups": {"admin": False}}, login)

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from balancer.config.model import Oidc, Provider
 from balancer.protocols.http1.client_view import ClientView
-from balancer.protocols.logins.cookies import Cookies, Session
+from balancer.protocols.logins.cookies import COOKIE_MAX, Cookies, Session
 
 LOGIN = Oidc(provider=Provider(issuer="https://id.example"), client_id="shop", groups=("a",))
 SESSION = Session(1.0, "", {"sub": "alice"})
@@ -46,3 +46,13 @@ def test_a_seal_is_bound_to_its_client_and_purpose_and_survives_a_rotation():
 def test_one_cookie_serves_the_rules_of_all_routes_with_its_client():
     cookies = Cookies([LOGIN, replace(LOGIN, groups=("b",), domains=("work.example",))], b"one", ["name"])
     assert cookies.kept == {"groups": {"a", "b"}} | {name: {"*"} for name in ("sub", "name", "email", "email_verified")}
+
+
+def test_a_large_session_is_compressed():
+    cookies, view = Cookies([LOGIN], b"one", ["groups"]), at(b"a.work.example")
+    groups = [f"/departments/sales/team-{number}" for number in range(200)]
+    session = cookies.new_session({"sub": "1", "name": "Alice", "groups": groups}, 1.0)
+    cookie = cookies.seal("session", view).close(session)
+    assert (session.account, session.claims["groups"]) == ("Alice", groups)
+    assert len(cookie) < COOKIE_MAX
+    assert cookies.session(cookie, view) == session
