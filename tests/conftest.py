@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from importlib import import_module
@@ -63,6 +64,7 @@ _LONG = ("tests/simulation/", "tests/property/", "tests/fuzz/", "tests/architect
 
 _DEFAULT = "not full and not ci"
 """The tests that `-m` selects if the command line does not say otherwise (pyproject.toml)."""
+_FILE_FILTERS = {_DEFAULT: tiers.may_have_default_tests, "ci and not full": tiers.may_have_ci_tests}
 
 
 class Spread(LoadFileScheduling):
@@ -172,6 +174,14 @@ def _names_tests(config: pytest.Config) -> bool:
     return config.args_source is pytest.Config.ArgsSource.ARGS
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out the files that have no test of the chosen tier."""
+    may_have_tests = _FILE_FILTERS.get(config.option.markexpr)
+    if may_have_tests is None or not collection_path.match("test_*.py"):
+        return None
+    return None if may_have_tests(collection_path.relative_to(config.rootpath).as_posix()) else True
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Assign tiers before `-m` selects. Tests of Raft alone are skipped with other engines.
@@ -180,6 +190,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """
     for item in items:
         tiers.assign(item)
+    if config.option.markexpr == _DEFAULT and (hidden := tiers.hidden_from_ci(items)):
+        raise pytest.UsageError(f"`-m ci` would miss tests: write `pytest.mark.ci` in {', '.join(sorted(hidden))}")
     if config.option.engine != DEFAULT:
         for item in items:
             for marker in item.iter_markers("raft_only"):
@@ -191,7 +203,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _import_in_turn(config: pytest.Config) -> None:
-    """Import all test files, each process from another one on.
+    """Import the tier's test files, each process from another one on.
 
     So in a fresh clone, each process compiles some of them and finds the others compiled. This halves the CPU time
     until the first test.
@@ -199,7 +211,8 @@ def _import_in_turn(config: pytest.Config) -> None:
     process = getattr(config, "workerinput", None)
     if process is None or _names_tests(config):
         return
-    files = sorted(path.relative_to(config.rootpath) for path in Path(__file__).parent.rglob("test_*.py"))
+    paths = sorted(Path(__file__).parent.rglob("test_*.py"))
+    files = [path.relative_to(config.rootpath) for path in paths if not pytest_ignore_collect(path, config)]
     first = len(files) * int(process["workerid"].removeprefix("gw")) // process["workercount"]
     for path in files[first:] + files[:first]:
         with suppress(Exception, pytest.skip.Exception):  # pytest imports it again and reports the error
@@ -240,6 +253,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("real_part"):
         for name in marker.args:
             _require_program(name)
+
+
+def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+    """One line for each reason of skipped tests. With `-rs`, pytest also lists their places."""
+    skipped = terminalreporter.stats.get("skipped", [])
+    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ") for report in skipped)
+    for reason, count in reasons.most_common():
+        terminalreporter.write_line(f"SKIPPED [{count}] {reason}", yellow=True)
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:

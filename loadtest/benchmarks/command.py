@@ -67,7 +67,7 @@ def _programs(names: Sequence[str], newer: Mapping[str, str]) -> dict[str, dict[
         if b"http_v3_module" not in subprocess.run([nginx, "-V"], capture_output=True, check=False).stderr:
             raise RunError(f"{nginx} has no HTTP/3; name another build with --nginx-http3")
         if find_spec("pycurl") is None:
-            raise RunError("the part http3 needs pycurl: pip install -e '.[dev]'")
+            raise RunError("the part http3 needs pycurl: pip install -e '.[dev,ci]'")
     if "uneven" in programs:
         version = _version_of("nginx", programs["uneven"]["nginx"])
         if tuple(map(int, version.split("."))) < _FIRST_LEAST_TIME:

@@ -8,10 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from tests.conftest import pytest_terminal_summary
 from tests.support.running import tiers
 
 TESTS = Path(__file__).resolve().parent.parent
@@ -101,6 +103,7 @@ def only_in_full() -> Iterator[tuple[str, str, str | None]]:
                     yield file, name, next((mark.kwargs.get("small") for mark in marks if mark.name == "full"), None)
 
 
+@pytest.mark.ci  # the files that it imports need the extra `ci`
 def test_a_test_in_full_names_its_small_form_or_is_a_listed_exception() -> None:
     found: dict[str, list[str]] = {}
     for file, name, small in only_in_full():
@@ -111,6 +114,7 @@ def test_a_test_in_full_names_its_small_form_or_is_a_listed_exception() -> None:
     assert differing == {}, "write `full(small=...)`, or correct EXCEPTIONS"
 
 
+@pytest.mark.ci
 def test_each_small_form_stands_in_the_same_file_and_runs_in_ci() -> None:
     named = [(file, small) for file, _, small in only_in_full() if small is not None]
     assert named
@@ -122,6 +126,21 @@ def test_each_small_form_stands_in_the_same_file_and_runs_in_ci() -> None:
 def test_each_smoke_test_exists_and_runs_by_default(protocol: str) -> None:
     file, _, name = tiers.SMOKE[protocol].partition("::")
     assert not has_only(marks_by_test(f"integration/{file}")[name], "ci", "full")
+    assert tiers.may_have_default_tests(f"tests/integration/{file}")
+
+
+def test_a_mark_that_the_text_of_its_file_does_not_show_is_noticed() -> None:
+    files = ["tests/architecture/test_acceptance.py", "tests/architecture/test_tiers.py", "tests/integration/test_a.py"]
+    marked = [SimpleNamespace(nodeid=f"{file}::test_a", get_closest_marker=lambda _: True) for file in files]
+    assert tiers.hidden_from_ci(marked) == {files[0]}
+
+
+def test_skipped_tests_have_one_line_for_each_reason() -> None:
+    skips = [("a.py", 1, "Skipped: no nginx"), ("a.py", 2, "Skipped: no QUIC"), ("b.py", 3, "Skipped: no QUIC")]
+    stats = {"skipped": [SimpleNamespace(longrepr=skip) for skip in skips]}
+    lines: list[str] = []
+    pytest_terminal_summary(SimpleNamespace(stats=stats, write_line=lambda line, **_: lines.append(line)))
+    assert lines == ["SKIPPED [2] no QUIC", "SKIPPED [1] no nginx"]
 
 
 @pytest.mark.parametrize(

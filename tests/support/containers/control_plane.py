@@ -63,7 +63,7 @@ class ControlPlane:
 
     def _is_ready(self) -> bool:
         try:
-            return self._client.get("/readyz").is_success
+            return bool(self._client.get("/readyz").is_success)
         except httpx.TransportError:
             return False
 

@@ -4,10 +4,12 @@ Invariant: a default test runs in one process, unless `SMOKE` names it.
 """
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from threading import current_thread
@@ -36,6 +38,8 @@ SMOKE = {
 }
 """The default tests with a real daemon, below tests/integration: one for each protocol and each API of the cluster."""
 
+_SMOKE_FILES = {f"tests/integration/{test.partition('::')[0]}" for test in SMOKE.values()}
+_MARKS_CI = re.compile(rb"mark\.ci\b|others_in_ci")
 _TOOLS = ("openssl", "git")  # they only prepare a test's input, and end at once
 _PROJECT = Path(__file__).resolve().parents[3]
 _OWN_CODE = tuple(f"{_PROJECT / folder}/" for folder in ("balancer", "loadtest", "tests"))
@@ -45,6 +49,23 @@ def others_in_ci(cases: Iterable[Any], default: int = 1) -> list[Any]:
     """The first cases as they are, and all others with the marker `ci`. For `parametrize` and `params`."""
     rest = iter(cases)
     return [*islice(rest, default), *(pytest.param(case, marks=pytest.mark.ci) for case in rest)]
+
+
+def may_have_default_tests(file: str) -> bool:
+    """`file` is relative to the project. A default run imports no other file, so those may need the extra `ci`."""
+    return not file.startswith(WITH_PROCESSES) or file in _SMOKE_FILES
+
+
+@cache
+def may_have_ci_tests(file: str) -> bool:
+    """Decides by the text, because an import costs much more. `hidden_from_ci` finds the tests that this misses."""
+    return file.startswith(WITH_PROCESSES) or bool(_MARKS_CI.search((_PROJECT / file).read_bytes()))
+
+
+def hidden_from_ci(items: Iterable[pytest.Item]) -> set[str]:
+    """The files that `-m ci` would not collect, although they get the mark from another module."""
+    files = {item.nodeid.partition("::")[0] for item in items if item.get_closest_marker("ci")}
+    return {file for file in files if not may_have_ci_tests(file)}
 
 
 def assign(item: pytest.Item) -> None:
