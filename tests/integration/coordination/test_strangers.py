@@ -320,7 +320,8 @@ def test_recorded_messages_are_refused_when_they_are_sent_again(cluster: Cluster
     answer_to(cluster.client_port, bytes(cluster.clients.sent[-1]))
     assert cluster.logged("member.client_refused", reason="its handshake failed")
     cluster.guarded.daemons["n1"].forget()
-    answer_to(cluster.guarded.peers["n1"], bytes(cluster.relays["n1"].sent[0]))
+    established = max(cluster.relays["n1"].sent, key=len)  # a member gives up a handshake that takes too long
+    answer_to(cluster.guarded.peers["n1"], bytes(established[:16_384]))
     assert cluster.logged("peer.refused", refused_by="us", reason="TLS")
 
 

@@ -63,7 +63,7 @@ def configuration(origin: Origin, service: Origin, refusing: int, site: Path) ->
                 "files": {"root": str(site)},
             },
             {
-                **protected("own", headers={"set": {"X-Policy": "{host}"}, "remove": ["Cookie"]}, **own),
+                **protected("own", headers={"set": {"X-Policy": "{host}"}, "remove": ["Cookie"]}, timeout="1m", **own),
                 "headers": {"request": {"set": {"X-Route": "1", "X-Name": "{user}"}}},
             },
             {**protected("office", **own), "allow": "198.51.100.0/24", "satisfy": "any"},
