@@ -1,6 +1,5 @@
 """Rolling upgrades of real daemons: from the last release without ZooKeeper's protocol, and from the first with it."""
 
-import compileall
 import shutil
 from pathlib import Path
 from typing import Any
@@ -32,7 +31,6 @@ class Upgrading(Three):
         self._had_port = release != RELEASED
         self._released = Installation(folder / "released")
         self._released.put_commit(release)
-        compileall.compile_dir(self._released.package, quiet=1)  # once, and not at each start
         self._upgraded: set[str] = set()
         self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(3), strict=True)}
         super().__init__(folder, extra=self._settings)
@@ -45,7 +43,7 @@ class Upgrading(Three):
         (self._upgraded.discard if old else self._upgraded.add)(name)
         package = self.folder / name / "balancer"
         shutil.rmtree(package, ignore_errors=True)
-        shutil.copytree(self._released.package if old else SOURCES, package)
+        shutil.copytree(self._released.package if old else SOURCES, package, symlinks=True)
 
     def start(self, name: str, *, old: bool = True) -> Daemon:
         self._install(name, old=old)

@@ -9,6 +9,7 @@ import pytest
 import balancer
 
 SOURCES = Path(balancer.__file__).parent
+_BYTE_CODE = Path(__file__).with_name("__pycache__") / "commits"
 
 
 class Installation:
@@ -23,7 +24,7 @@ class Installation:
     def put(self, version: str, *, broken: str = "") -> None:
         """Install today's code with this version. `broken` is code that runs when a supervisor starts."""
         shutil.rmtree(self.package, ignore_errors=True)
-        shutil.copytree(SOURCES, self.package, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(SOURCES, self.package)
         with (self.package / "__init__.py").open("a") as file:
             file.write(f"\n__version__ = {version!r}\n")
         if broken:
@@ -37,3 +38,11 @@ class Installation:
         if archive.returncode:
             pytest.skip(f"this clone lacks {commit}: {archive.stderr.decode().strip()}")
         subprocess.run(["tar", "x"], cwd=self.folder, input=archive.stdout, check=True)
+        self._share_byte_code(_BYTE_CODE / commit)
+
+    def _share_byte_code(self, cache: Path) -> None:
+        """Without byte code, a daemon's start costs several times as much."""
+        for folder in {source.parent for source in self.package.rglob("*.py")}:
+            shared = cache / ".".join(folder.relative_to(self.folder).parts)
+            shared.mkdir(parents=True, exist_ok=True)
+            (folder / "__pycache__").symlink_to(shared)
