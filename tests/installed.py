@@ -1,8 +1,7 @@
 """`python -m tests.installed [PYTEST ARGUMENTS]`: test the package as pip installs it, with a compiled data path.
 
-The tests run in a copy of the checkout that contains the installed package. By default, these are the tests that use
-whole balancers: `tests/conformance` and `tests/integration`. Unit tests replace parts of the data path, which compiled
-code does not allow. If the environment variable BALANCER_COMPILED names a folder, the package is installed there.
+The tests run in a copy of the checkout that contains the installed package. Without arguments, they are the tier `ci`.
+If the environment variable BALANCER_COMPILED names a folder, the package is already installed there.
 """
 
 import os
@@ -10,10 +9,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parent.parent
-WHOLE = ("tests/conformance", "tests/integration")
+WITH_DAEMONS = ("tests/conformance", "tests/integration", "tests/fuzz/test_endings.py")
+"""Other tests read the sources or replace parts of the data path, which compiled code does not allow."""
+_PROCESSES = 6  # these tests wait more than they compute
+_PYTEST = (sys.executable, "-m", "pytest", "-p", "no:cacheprovider")
 _LEFT_OUT = shutil.ignore_patterns(".venv", ".git", ".*_cache", "__pycache__", "*.egg-info")
 
 
@@ -42,14 +45,21 @@ def install(folder: Path) -> dict[str, str]:
     return environ
 
 
-def main() -> int:
+def run_installed(arguments: Sequence[str]) -> int:
     """Return the exit status of pytest."""
     with tempfile.TemporaryDirectory(prefix="balancer-installed-") as folder:
         Path(folder).chmod(0o755)  # some daemons run as another user
         environ = install(Path(folder))
-        pytest = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *(sys.argv[1:] or ("-n", "4", *WHOLE))]
-        return subprocess.run(pytest, env=environ, cwd=Path(folder, "checkout")).returncode
+        return subprocess.run([*_PYTEST, *arguments], env=environ, cwd=Path(folder, "checkout")).returncode
+
+
+def run_tier() -> int:
+    """Run all tests WITH_DAEMONS against the package, and the rest of `ci` in the checkout."""
+    installed = run_installed([f"-n{_PROCESSES}", *WITH_DAEMONS])
+    ignored = [f"--ignore={path}" for path in WITH_DAEMONS]
+    in_checkout = subprocess.run([*_PYTEST, "-m", "ci", *ignored], cwd=PROJECT)
+    return installed or in_checkout.returncode
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_installed(sys.argv[1:]) if sys.argv[1:] else run_tier())

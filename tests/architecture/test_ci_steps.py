@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 FAKE = '#!/bin/sh\ncall="${0##*/} $*"\necho "$call" >>"$CALLS"\ncase "$call" in "$FAILING"*) exit 7;; esac\n'
+ONLY_BY_NAME = ("extras", "venv", "lowest")
 FAKES = (
     *("bin/python3", "bin/id", "bin/apt-get", ".ci/release"),
     *(f".venv/bin/{name}" for name in ("python", "pip", "ruff", "mypy", "mkdocs", "pytest")),
@@ -33,7 +34,7 @@ def test_all_steps_run_and_the_docs_name_them(project: Path, tmp_path: Path) -> 
     code, table, _ = run(project, tmp_path, "nothing")
     assert (code, set(table.values())) == (0, {"passed"})
     steps = re.findall(r"^step_(\w+)\(\)", (project / ".ci" / "run").read_text(), re.MULTILINE)
-    assert list(table) == [*(step for step in steps if step != "extras"), "all"]  # only the full tier needs the extras
+    assert list(table) == [*(step for step in steps if step not in ONLY_BY_NAME), "all"]
     page = (project / "docs" / "internals" / "testing.md").read_text()
     assert [step for step in steps if f"`{step}`" not in page] == []
 
@@ -43,8 +44,8 @@ def test_all_steps_run_and_the_docs_name_them(project: Path, tmp_path: Path) -> 
     ("failing", "steps", "skipped"),
     [
         ("ruff check", {"ruff"}, "ruff format"),
-        ("release", {"compiled"}, "python -m tests.installed"),
-        ("python3 -m venv", {"venv", "tests"}, "pip install -q -e"),
+        ("release", {"package"}, "pip install -q --no-deps"),
+        ("python3 -m venv", {"tests"}, "pip install -q -e"),
     ],
 )
 def test_a_step_ends_at_its_first_failure_and_later_steps_run(
@@ -54,7 +55,7 @@ def test_a_step_ends_at_its_first_failure_and_later_steps_run(
     assert code == 1
     assert {step for step, result in table.items() if result == "FAILED"} == {*steps, "all"}
     assert not any(call.startswith(skipped) for call in calls)
-    assert calls[-1].startswith("pytest -m ci")
+    assert calls[-1] == "python -m tests.installed"
 
 
 @pytest.mark.ci
