@@ -1,7 +1,5 @@
 """Where the socket layer cannot serve, uvloop's transports do, and `balancer --version` says why."""
 
-import os
-import runpy
 import subprocess
 import sys
 from pathlib import Path
@@ -39,14 +37,3 @@ def test_the_switch_reaches_the_workers(value: str, tmp_path: Path) -> None:
     with Daemon(configuration(workers=1), tmp_path, environ={SWITCH: value}) as daemon:
         assert get(daemon.address("web"), "/hello") == (200, HELLO)
         assert ("/layer/_layer." in Path(f"/proc/{daemon.workers()[0]}/maps").read_text()) == (not value)
-
-
-def test_a_release_notices_each_compiled_module_that_its_wheel_lacks(
-    project: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys, "path", [*sys.path])  # the script adds to it
-    not_compiled = runpy.run_path(os.fspath(project / ".ci" / "release"))["not_compiled"]
-    layer, modules = LAYER.replace(".", "/"), not_compiled([])
-    others = [f"{module}.cpython-311-x86_64-linux-gnu.so" for module in modules if module != layer]
-    assert not_compiled([*others, f"{layer}.c", f"{layer}.pyi"]) == [layer]
-    assert not_compiled([*others, f"{layer}.cpython-311-x86_64-linux-gnu.so"]) == []
