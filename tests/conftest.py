@@ -58,8 +58,11 @@ if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
 
 _WAITING = tiers.WITH_PROCESSES
 """Folders whose tests wait for real processes and timeouts most of the time."""
-_LONG = ("tests/simulation/", "tests/property/", "tests/fuzz/", "tests/architecture/")
-"""Folders with few tests that compute for seconds each."""
+_LONG = (
+    *("tests/simulation/", "tests/property/", "tests/fuzz/", "tests/architecture/"),
+    *("tests/integration/coordination/", "tests/integration/sites/test_visitors.py"),
+)
+"""Folders and files with few tests that take many seconds each."""
 
 
 _DEFAULT = "not full and not ci"

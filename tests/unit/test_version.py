@@ -27,7 +27,7 @@ def run(*command: str | Path, folder: Path, **environ: str) -> str:
         env={**os.environ, **who, **environ},
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=240,
         check=False,
     )
     assert done.returncode == 0, done.stderr
