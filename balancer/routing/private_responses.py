@@ -46,10 +46,12 @@ def _directives(lines: bytes) -> list[bytes]:
     return [each.strip() for each in directives if not each.isspace()]
 
 
-def with_private_responses(edits: RouteEdits) -> RouteEdits:
+def with_private_responses(edits: RouteEdits, *, own_errors: bool = False) -> RouteEdits:
+    """`own_errors` includes the refusals: the stored 401 of a stranger would lock users out."""
     response = one_after_the_other(edits.edit_response, private_unless_public)
-    varying = None if edits.varying is None else _Varying(edits.varying)
-    return RouteEdits(edits.edit_request, response, edits.edit_error, varying)
+    error = one_after_the_other(edits.edit_error, private_unless_public if own_errors else None)
+    varying = None if edits.varying is None else _Varying(edits.varying, own_errors=own_errors)
+    return RouteEdits(edits.edit_request, response, error, varying)
 
 
 def for_private_errors(edit: Edit) -> Edit:
@@ -66,9 +68,10 @@ def for_private_errors(edit: Edit) -> Edit:
 
 
 class _Varying:
-    def __init__(self, inner: VaryingEdits) -> None:
+    def __init__(self, inner: VaryingEdits, *, own_errors: bool) -> None:
+        self._own_errors = own_errors
         self._inner = inner
         self.late = inner.late
 
     def for_request(self, values: RequestValues) -> RouteEdits:
-        return with_private_responses(self._inner.for_request(values))
+        return with_private_responses(self._inner.for_request(values), own_errors=self._own_errors)

@@ -259,3 +259,24 @@ def test_the_cookies_of_a_release_stay_valid(
     assert sites.forwarded("X-Forwarded-Email") == "alice@example.com"
     assert sites.ask(f"{SHOP}/oauth2/callback?state={released['state']}", cookies).field("Location") == f"{SHOP}/back"
     assert "id_token_hint=the.id.token" in sites.ask(f"{SHOP}/oauth2/logout", cookies).field("Location")
+
+
+def test_a_refused_network_cannot_begin_a_login(sites: Sites, provider: VirtualProvider) -> None:
+    sites.listener |= {"allow": "10.0.0.0/8", "oidc": provider.oidc()}
+    part = {"match": {"hosts": "mixed.test", "path": "/guests"}, "allow": "all"}
+    sites.serve(shop={}, part=part, mixed={}, near={"allow": "198.51.100.0/24"}, either={"satisfy": "any"})
+    for path in "/oauth2/start", "/oauth2/sign_in":
+        statuses = [sites.ask(f"http://{name}.test{path}").status for name in ("shop", "mixed", "near", "either")]
+        assert statuses == [403, 302, 302, 302]
+
+
+def test_refusals_and_the_names_of_files_are_private(sites: Sites, provider: VirtualProvider, tmp_path: Path) -> None:
+    (tmp_path / "public/folder").mkdir(parents=True)
+    varying = {"response": {"set": {"X-Id": "{request_id}"}}}
+    keys = {"oidc": provider.oidc(), "files": str(tmp_path / "public")}
+    sites.serve(shop=keys, wiki={**keys, "headers": varying})
+    for site in SHOP, "http://wiki.test":
+        visitor = sites.visitor()
+        answers = visitor.ask(site), visitor.open(f"{site}/missing"), visitor.ask(f"{site}/folder")
+        seen = {answer.status: answer.field("Cache-Control") for answer in answers}
+        assert seen == dict.fromkeys((401, 404, 301), "private")

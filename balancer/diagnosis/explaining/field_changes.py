@@ -19,6 +19,7 @@ NEW_ID: Final = b"(a new ID)"
 """A placeholder for the X-Request-Id that a worker would create."""
 
 _OF_BACKEND: Final = b"of-the-backend"  # a placeholder for any value in the response of a backend
+_MADE_PRIVATE: Final = f"{_OF_BACKEND.decode()}, private"  # its Cache-Control behind a login
 
 Fields = dict[str, tuple[str, list[str]]]
 """Maps the lower-case name of each field to its name as written, and its values."""
@@ -62,9 +63,17 @@ class FieldChanges:
             # The backend's unchanged field has displaced one line. CORS merges its Vary with that field instead.
             if key in kept and _OF_BACKEND.decode() in after[key][1] and len(after[key][1]) <= len(values):
                 changes += self._written("default", name, values, self._response)
+            elif key in kept and after[key][1] == [_MADE_PRIVATE] and self._has_default(key):
+                configured = [value.removesuffix(", private") for value in values]
+                changes += self._written("default", name, configured, self._response)
+                if configured != values:
+                    changes.append(FieldChange("add", name, "private"))
             else:
                 changes += self._written("add" if key in kept else "set", name, values, self._response)
         return changes
+
+    def _has_default(self, key: str) -> bool:
+        return any(name.lower() == key for edits in self._response for name in edits.default)
 
     def of_own_response(self, fields: bytes) -> list[FieldChange]:
         """Return the `fields` of a response that the balancer writes itself. Each line ends with CRLF."""

@@ -86,4 +86,7 @@ def callback_or_logout(
 def _own_answer(route: model.Route, login: model.Oidc, path: str) -> Action:
     deeds = {"login": "begins a login at", "callback": "completes a login at", "logout": "ends the session from"}
     what = deeds[login.own_paths[path]]
-    return Action(kind="respond", text=f"`oidc` of the route {route.name} {what} {login.provider.issuer}")
+    text = f"`oidc` of the route {route.name} {what} {login.provider.issuer}"
+    if login.own_paths[path] == "login":
+        text += ", unless all routes of this host with that login refuse the client's network"
+    return Action(kind="respond", text=text)

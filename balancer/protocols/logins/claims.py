@@ -128,7 +128,7 @@ def email_mark(claims: Claims) -> bool | None:
     """Whether the address is verified, or None if the provider does not say. Entra ID has a claim of its own."""
     for name in ("email_verified", "xms_edov"):
         if claims.get(name) is not None:
-            return values_of(claims, name) == ["true"]
+            return text_of(claims, name).lower() == "true"
     return None
 
 

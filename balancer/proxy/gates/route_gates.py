@@ -70,6 +70,11 @@ def _forward_auth(listener: model.Listener, route: model.Route) -> model.Forward
     return service if service is not None and service.pool is not None else None
 
 
+def required_networks(listener: model.Listener, route: model.Route) -> AccessList | None:
+    """Return the clients that may log in at a route, or None if all may."""
+    return None if one_is_enough(listener, route) else clients_of(listener, route)
+
+
 def has_hidden_login(listener: model.Listener, route: model.Route) -> bool:
     """Whether the route has a login that a request can pass without Authorization, unseen by a cache in front."""
     tokens = token_logins(listener, route) or model.TokenLogins()

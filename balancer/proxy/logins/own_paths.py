@@ -7,10 +7,11 @@ from urllib.parse import parse_qsl, quote
 
 from balancer.config.model import Match
 from balancer.config.model.tokens import PathKind
-from balancer.errors import COMPLETED
+from balancer.errors import CLIENT_DENIED, COMPLETED
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.logins import pages
 from balancer.proxy.logins.code_flow import FIELDS_MAX, CodeFlow
+from balancer.routing.networks import AccessList
 from balancer.routing.table import RoutingTable
 
 if TYPE_CHECKING:
@@ -45,10 +46,25 @@ class OwnPath:
 
 
 class Start(OwnPath):
-    """Begins a login, whatever fields and cookies the request has."""
+    """Begins a login, whatever fields and cookies the request has. A route of the host must admit the client."""
+
+    def __init__(self, whole_hosts: RoutingTable[int]) -> None:
+        super().__init__(whole_hosts)
+        self._admitted: dict[CodeFlow, dict[AccessList | None, RoutingTable[bool]]] = {}
+
+    def admit(self, flow: CodeFlow, hosts: Sequence[str], clients: AccessList | None) -> None:
+        """None means all clients."""
+        table = self._admitted.setdefault(flow, {}).setdefault(clients, RoutingTable(strict=False))
+        table.add(Match(hosts=tuple(hosts)), True)
+
+    def _admits(self, flow: CodeFlow, exchange: "BaseExchange") -> bool:
+        lists = (clients for clients, hosts in self._admitted[flow].items() if hosts.find(exchange.head, ""))
+        return any(clients is None or clients.admits(exchange.values().view.address) for clients in lists)
 
     async def check(self, exchange: "BaseExchange") -> "LocalReply":
-        flows = self.flows_for(exchange.head)
+        flows = [flow for flow in self.flows_for(exchange.head) if self._admits(flow, exchange)]
+        if not flows:
+            return exchange.refusal(CLIENT_DENIED)
         query = _query(exchange.head)
         flow = next((each for each in flows if each.login.client_id == query.get("client_id")), flows[0])
         target = query.get("rd", "").removeprefix(pages.own_url(exchange.values().view, ""))

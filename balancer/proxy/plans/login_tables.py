@@ -9,10 +9,11 @@ from balancer.config.model.tokens import token_logins
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
 from balancer.proxy.exchange.route_plan import RoutePlan
+from balancer.proxy.gates.route_gates import required_networks
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.login_plans import LoginPlans
 from balancer.proxy.logins.own_path_table import OwnPathTable
-from balancer.proxy.logins.own_paths import GATES, OwnPath
+from balancer.proxy.logins.own_paths import GATES, OwnPath, Start
 from balancer.proxy.logins.token_gate import TokenGate
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
@@ -112,7 +113,10 @@ def with_logins(
                 # No other gate is needed: a session opens nothing without the other gates of a route.
                 gate = GATES[kind](whole_hosts)
                 plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate)
-            plans[path.encode()][0].add(flow, route.match.hosts, position)
+            gate = plans[path.encode()][0]
+            gate.add(flow, route.match.hosts, position)
+            if isinstance(gate, Start):
+                gate.admit(flow, route.match.hosts, required_networks(listener, route))
     return OwnPathTable(table, plans) if plans else table
 
 

@@ -1,5 +1,7 @@
 """Explanations of `jwt` and `oidc`."""
 
+import pytest
+
 from balancer.cli.explanation_lines import lines_of
 from balancer.config.load import load
 from balancer.diagnosis.explaining.explanation import Explanation
@@ -70,3 +72,19 @@ def test_an_earlier_route_for_a_whole_host_keeps_the_callback() -> None:
     file = FILE.replace(b"{path: /open}", b"{hosts: [id]}").replace(b"hosts: [wiki], ", b"")
     question = checked(Question(url="http://id/oauth2/callback"))
     assert explain(load(file, "test.yaml", {}).config, question, None).route == "open"
+
+
+@pytest.mark.parametrize(
+    ("edits", "changes"),
+    [
+        (b"", ["add private"]),
+        (b"default: {Cache-Control: max-age=9}", ["default max-age=9", "add private"]),
+        (b"default: {Cache-Control: public}", ["default public"]),
+        (b"add: {Cache-Control: max-age=9}", ["add max-age=9, private"]),
+        (b"set: {Cache-Control: max-age=9}", ["set max-age=9, private"]),
+    ],
+)
+def test_the_cache_control_of_a_private_route(edits: bytes, changes: list[str]) -> None:
+    file = FILE.replace(b"name: wiki\n", b"name: wiki\n    headers: {response: {%b}}\n" % edits)
+    found = explain(load(file, "test.yaml", {}).config, checked(Question(url="http://wiki/", user="alice")), None)
+    assert [f"{each.action} {each.value}" for each in found.response_fields] == changes

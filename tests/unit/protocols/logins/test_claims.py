@@ -8,6 +8,7 @@ from balancer.protocols.logins.claims import (
     TokenError,
     client_denial,
     denial,
+    email_mark,
     reduced,
     roles_in,
     text_of,
@@ -136,3 +137,8 @@ def test_the_values_of_an_object_are_its_keys():
     login = Jwt(groups=("admin",))
     assert denial({"groups": {"admin": {"1": "work.example"}}}, login) == ""
     assert "`groups`" in denial({"groups": {"admin": False}}, login)
+
+
+def test_the_mark_of_an_address_can_be_a_text_in_any_case():
+    marks = [email_mark({"email_verified": mark}) for mark in ("true", "True", "False", "")]
+    assert marks == [True, True, False, False]
