@@ -21,6 +21,7 @@ from balancer.config.reading.include import include
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.misplaced_keys import right_place
 from balancer.config.reading.name_forms import unify_names
+from balancer.config.reading.shorthands import drop_extensions, name_routes
 from balancer.config.reading.source import KEY, Path, Source
 from balancer.config.reading.yaml_nodes import PROBLEMS_MAX, WHOLE_FILE, compose
 from balancer.config.schema.base import model_at
@@ -29,6 +30,7 @@ from balancer.config.schema.file import INSTEAD, File
 from balancer.config.schema.scalars import is_off, shown, with_space
 from balancer.errors import ConfigError, Problem
 
+_KEY_LIKENESS = 0.72  # a key that is less similar is usually another word, and no misspelling
 _ROUNDS_MAX = 10  # each round removes at least one level of invalid parts, and the schema has 7 levels
 
 
@@ -68,9 +70,11 @@ def load(
     Raises ConfigError with all problems and warnings, in the order of the file.
     """
     document = compose(text, name)
+    drop_extensions(document)
     correct_indentation(document, name)
     unify_names(document, name)
     include(document, name, environ, included)
+    name_routes(document)
     source = Source(document, name, environ)
     file = _parse(source)
     problems = list(source.problems)
@@ -216,7 +220,7 @@ def _unknown_key(path: Path) -> str:
     if not elsewhere and not is_typo(key, names):
         elsewhere = key_here(key) or _longer(key, names) or right_place(path)
     letter = "" if key.isascii() or in_value(key) else f", in Latin letters ({_foreign_letter(key)})"
-    return f"unknown key {shown(key)}; {elsewhere or did_you_mean(key, names)}{letter}"
+    return f"unknown key {shown(key)}; {elsewhere or did_you_mean(key, names, likeness=_KEY_LIKENESS)}{letter}"
 
 
 def _longer(key: str, names: list[str]) -> str:

@@ -8,7 +8,7 @@ from typing import Any, get_args
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
-from balancer.config.schema.base import Base, OrOff, element
+from balancer.config.schema.base import DERIVED, Base, OrOff, element
 from balancer.config.schema.fields import Kind
 from balancer.config.schema.file import File
 from balancer.config.schema.headers import HeaderEdits, RouteHeaders
@@ -33,7 +33,8 @@ _VALUES = """
 ## How to write values
 
 - **File.** The file is a single YAML 1.2 document of at most 4 MiB, in UTF-8, UTF-16 or UTF-32. Unknown and duplicate
-  keys are errors. Aliases (`*name`) are supported, merge keys (`<<`) are not.
+  keys are errors. Aliases (`*name`) and merge keys (`<<: *name`) are supported. A merge is not deep: an own key
+  replaces the whole merged value. Top-level keys that begin with `x-` are ignored, so they can hold anchors.
 - **Booleans** are `true` and `false`. They may be in quotes.
 - **Numbers** are decimal, hexadecimal (`0x1f`) or octal (`0o17`). They may be in quotes. Leading zeros are ignored,
   except in a file mode, which is always octal.
@@ -93,7 +94,7 @@ def _plural(inner: Any) -> str:
 
 def _default(field: FieldInfo) -> str:
     if field.is_required():
-        return "*required*"
+        return "*unset*" if DERIVED in field.metadata else "*required*"
     if field.default is PydanticUndefined:
         return "*see its keys*" if element(field.annotation)[0] == "model" else "*empty*"
     if field.default is None:

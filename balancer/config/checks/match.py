@@ -1,5 +1,6 @@
 """Checks of the conditions for requests, in routes and in the `conditions` of the file."""
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
 
@@ -31,6 +32,8 @@ Each mapping counts as MAPPING_PARTS parts, because it needs that much memory.
 """
 MAPPING_PARTS = 10
 _PATTERNS = ("headers_regex", "query_regex", "cookies_regex", "values_regex")
+_ANCHORED_START = re.compile(r"(?:\((?:\?[a-z]*[:)])?)*\^")
+_EXPLICIT_END = re.compile(r"(?<![\\|])(?:\$|\\z)\)*$|(?<!\\)\.[*+][)?]*(?:\|\$\))?$")
 _LONG_TEXTS = ("user-agent", "referer")
 """Fields whose values usually have more than one word."""
 
@@ -121,6 +124,14 @@ def check_path_regex(pattern: str, refused: bool, place: Path, source: Source) -
             place,
             f"no path matches {shown(pattern)}: it has to cover the whole path, which begins with /; write such as "
             f"{shown(with_any_beginning(pattern))}",
+            warning=True,
+        )
+    elif _ANCHORED_START.match(pattern) and not _EXPLICIT_END.search(pattern) and not refused:
+        longer = f"(?:{pattern}).*" if "|" in pattern else f"{pattern}.*"
+        yield source.problem(
+            place,
+            f"{shown(pattern)} has to cover the whole path, so longer paths do not match; write {shown(longer)} for "
+            "all paths that begin so, or end it with $",
             warning=True,
         )
 

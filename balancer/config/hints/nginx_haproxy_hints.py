@@ -334,6 +334,11 @@ IN_SECTION = {
     "listeners": {
         **_NAMED,
         **_ACCESS,
+        **dict.fromkeys(
+            ("port", "ports", "address", "addr", "host", "ip", "interface"), 'write bind, such as bind: "0.0.0.0:8080"'
+        ),
+        **dict.fromkeys(("domain", "domains", "hosts", "hostname"), "write match.hosts of a route"),
+        **dict.fromkeys(("cert", "key", "certificate", "https"), "write tls.certificates of a listener"),
         **dict.fromkeys(("pool", "backends"), "write pool of a route; only a listener with tcp names its pool"),
         **dict.fromkeys(("mode", "protocol", "type"), "write tcp: POOL for TCP; without it, a listener serves HTTP"),
         **dict.fromkeys(
@@ -345,8 +350,24 @@ IN_SECTION = {
         **dict.fromkeys(("hsts", "strict_transport_security"), "write headers.response.set"),
         "websocket": _WEBSOCKET,
     },
-    "routes": {**_ACCESS, **dict.fromkeys(("websocket", "websockets", "upgrade"), _WEBSOCKET)},
+    "routes": {
+        **_ACCESS,
+        **dict.fromkeys(("websocket", "websockets", "upgrade"), _WEBSOCKET),
+        **dict.fromkeys(("domain", "domains", "hostname", "hostnames", "host"), "write match.hosts of a route"),
+        **dict.fromkeys(
+            ("path", "paths", "prefix"), "write match.path_prefix of a route, or match.path for only this path"
+        ),
+        **dict.fromkeys(("regex", "pattern"), "write match.path_regex of a route"),
+        "method": "write match.methods of a route",
+        **dict.fromkeys(("to", "target", "url", "proxy", "forward", "destination"), "write pool, or redirect"),
+    },
     "pools": {
+        "path": "write health_check.path of a pool, or match.path_prefix of a route",
+        "interval": "write health_check.interval of a pool",
+        **dict.fromkeys(("method", "algorithm", "policy", "balancing", "load_balancing", "lb"), "write strategy"),
+        **dict.fromkeys(
+            ("hosts", "targets", "members", "nodes", "endpoints", "urls", "port"), "write backends, each as host:port"
+        ),
         **_NAMED,
         "websocket": _WEBSOCKET,
         **dict.fromkeys(
@@ -354,7 +375,10 @@ IN_SECTION = {
             "write protocol: http2; http2 of a listener is for clients",
         ),
         "rate_limits": f"write {_RATES}",
-        **dict.fromkeys(("affinity", "session_affinity", "persistence", "stick_on"), "write sticky: cookie or address"),
+        **dict.fromkeys(
+            ("affinity", "session_affinity", "sticky_sessions", "persistence", "stick_on"),
+            "write sticky: cookie or address",
+        ),
     },
     "basic_auth": {
         **dict.fromkeys(("usersfile", "users_file", "htpasswd", "path"), "write file"),
@@ -386,6 +410,7 @@ IN_SECTION = {
             "redirect_to_https of a listener",
         ),
         "cookie": "write cookies",
+        **dict.fromkeys(("domain", "domains", "hostname"), "write hosts"),
         **dict.fromkeys(("ip", "ips", "source", "source_ip", "remote_ip", "remote_addr", "src"), "write client"),
         **dict.fromkeys(("except", "unless"), "write not"),
         "header_regexp": "write headers_regex",
@@ -414,7 +439,7 @@ IN_SECTION = {
         "queue": "write queue_timeout of a pool",
     },
     "backends": {
-        **dict.fromkeys(("host", "ip", "server", "url", "port"), "write address: host:port"),
+        **dict.fromkeys(("host", "hostname", "ip", "server", "url", "port"), "write address: host:port"),
         **dict.fromkeys(("enabled", "disabled", "state"), "write weight: 0, or run `balancer drain`"),
     },
     "health_check": {
@@ -589,17 +614,9 @@ def key_here(word: str) -> str:
 
 
 _STRATEGIES = {
-    **dict.fromkeys(
-        ("least_conn", "leastconn", "random two", "random(2)", "least_request", "p2c"), "write least_connections"
-    ),
+    **dict.fromkeys(("random two", "random(2)", "p2c"), "write least_connections"),
     **dict.fromkeys(("least_time", "leasttime", "ewma", "peak_ewma"), "write adaptive"),
     "power_of_two": "write adaptive, or least_connections to ignore response times",
-    **dict.fromkeys(
-        # In other products, these strategies respect weights. Our round_robin ignores them, so the advice names both
-        # choices.
-        ("roundrobin", "static_rr", "wrr"),
-        "write weighted, or round_robin to ignore weights",
-    ),
 }
 _PROTOCOLS = {
     **dict.fromkeys(("h2c", "2", "2.0", "http2", "http2.0"), "write http2"),

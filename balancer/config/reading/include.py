@@ -12,6 +12,7 @@ from balancer.config.hints.nginx_haproxy_hints import key_here
 from balancer.config.reading.files import BYTES_MAX, FILES_MAX, Found, Reader, UnreadableError
 from balancer.config.reading.misindented_sections import correct_indentation
 from balancer.config.reading.name_forms import unify_names
+from balancer.config.reading.shorthands import drop_extensions
 from balancer.config.reading.source import Path
 from balancer.config.reading.yaml_nodes import (
     NODES_MAX,
@@ -111,6 +112,7 @@ def _composed(files: list[Found], nodes: int, main: str, place: Node) -> list[tu
             raise ConfigError(
                 [_problem(main, place, ("include",), f"leads to more than {NODES_MAX:,} values in all files")]
             )
+        drop_extensions(part)
         correct_indentation(part, name)
         unify_names(part, name)
         parts.append((name, part))

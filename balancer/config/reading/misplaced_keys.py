@@ -14,6 +14,8 @@ _OWNERS: dict[str, Path] = {
     "a pool": ("pools", "*"),
     "a backend": ("pools", "*", "backends", 0),
 }
+# A single word such as `port` means different things in different sections. Only these sections are a safe guess.
+_PLAIN_SECTIONS = ("", "match.", "tls.", "limits.", "timeouts.", "log.")
 _PLACES_MAX = 2  # if more places than this are possible for a key, none is suggested
 
 
@@ -45,7 +47,8 @@ def _places(owner: str) -> dict[str, list[str]]:
 
 def _keys(model: type[Base], above: str) -> Iterator[tuple[str, str]]:
     for name, field in model.model_fields.items():
-        yield name, above + name
+        if "_" in name or above in _PLAIN_SECTIONS:
+            yield name, above + name
         kind, inner = element(field.annotation)
         if kind == "model":
             yield from _keys(inner, f"{above}{name}.")

@@ -31,6 +31,9 @@ _WORD = re.compile(r"[A-Za-z0-9_<*-]+", re.ASCII)
 _TAG_PREFIX = "tag:yaml.org,2002:"
 # Tags that have no effect.
 _CORE_TAGS = frozenset(_TAG_PREFIX + name for name in ("str", "int", "float", "bool", "map", "seq"))
+_RESET = "!reset"
+_COMPOSE_TAGS = frozenset((_RESET, "!override"))
+_MERGE = "<<"
 _BLOCKS = frozenset("|>")
 _NO_LIBYAML = (
     "cannot be read: the PyYAML installed here was built without libyaml; "
@@ -113,8 +116,9 @@ def path_text(path: Iterable[str | int]) -> str:
 class _Composer:
     """Builds the tree from the events of libyaml. DEPTH_MAX limits the recursion."""
 
-    def __init__(self, text: str, name: str) -> None:
+    def __init__(self, text: str, name: str, tags: frozenset[str]) -> None:
         self._name = name
+        self._tags = tags
         self._anchors: dict[str, Node | None] = {}  # None while the anchored node is still being read
         self._nodes = 0
         self._aliased = 0  # the number of nodes that come from aliases
@@ -159,7 +163,7 @@ class _Composer:
             self._count(node.size, spot)
             return node
         tag = getattr(event, "tag", None)
-        if tag not in (None, "!") and tag not in _CORE_TAGS:
+        if tag not in (None, "!") and tag not in self._tags:
             raise self._fatal(spot, f"the tag {shown(tag.replace(_TAG_PREFIX, '!!'))} is not supported; remove it")
         self._count(1, spot)
         if event.anchor is not None:
@@ -210,6 +214,7 @@ class _Composer:
 
     def _mapping(self, spot: Spot, depth: int) -> Mapping:
         node = Mapping(*spot)
+        reset = []
         while not isinstance(event := next(self._events), yaml.MappingEndEvent):
             key = self._node(event, depth + 1)
             if not isinstance(key, Scalar):
@@ -219,7 +224,10 @@ class _Composer:
                     "template first",
                 )
             self._path.append(key.text)
-            value = self._node(next(self._events), depth + 1)
+            start = next(self._events)
+            value = self._node(start, depth + 1)
+            if getattr(start, "tag", None) == _RESET:
+                reset.append(key.text)
             if isinstance(value, Scalar) and value.plain and not value.text and value.line > key.line:
                 # The value is missing. libyaml would place the empty value on a later line, so use the position of the
                 # key.
@@ -227,12 +235,27 @@ class _Composer:
             node.size += key.size + value.size
             self._enter(node, key, value)
             self._path.pop()
+        if _MERGE in node.entries and node.entries[_MERGE][0].plain:
+            self._merge(node)
+        for name in reset:
+            node.entries.pop(name, None)
         return node
 
+    def _merge(self, node: Mapping) -> None:
+        """Replace the merge key by the entries of its mappings. Own keys win, and then those of earlier mappings."""
+        key, value = node.entries.pop(_MERGE)
+        merged: dict[str, tuple[Scalar, Node]] = {}
+        for source in value.items if isinstance(value, Sequence) else [value]:
+            if not isinstance(source, Mapping):
+                self._problem(key, "<< merges only mappings; write <<: *name, or <<: [*first, *second]")
+                continue
+            for name, entry in source.entries.items():
+                if name not in node.entries:
+                    merged.setdefault(name, entry)
+        node.entries = merged | node.entries
+
     def _enter(self, node: Mapping, key: Scalar, value: Node) -> None:
-        if key.plain and key.text == "<<":
-            self._problem(key, "merge keys (<<) are not part of YAML 1.2; write the keys out, or alias a whole value")
-        elif key.text in node.entries:
+        if key.text in node.entries:
             first = node.entries[key.text][0]
             self._problem(
                 key, f"the key {shown(key.text)} occurs twice, here and in line {first.line}; remove one of the two"
@@ -245,8 +268,11 @@ class _Composer:
             self._problems.append(Problem(self._name, key.line, key.column, path_text(self._path), message))
 
 
-def compose(data: bytes, name: str) -> Document:
-    """Parse a file, whose name in messages is `name`. Raises ConfigError if there is no valid tree. O(bytes)."""
+def compose(data: bytes, name: str, *, compose_tags: bool = False) -> Document:
+    """Parse a file, whose name in messages is `name`. Raises ConfigError if there is no valid tree. O(bytes).
+
+    `compose_tags` allows the tags of Docker Compose: `!reset` removes its key, and `!override` has no effect.
+    """
     if len(data) > BYTES_MAX:
         raise _unreadable(name, (1, 1), f"has {len(data):,} bytes; a configuration has at most {BYTES_MAX:,}")
     if not yaml.__with_libyaml__:
@@ -259,7 +285,7 @@ def compose(data: bytes, name: str) -> Document:
     except EncodingError as error:
         raise _unreadable(name, (error.line, error.column), str(error)) from error
     try:
-        return _composed(text, name)
+        return _composed(text, name, _CORE_TAGS | _COMPOSE_TAGS if compose_tags else _CORE_TAGS)
     except yaml.MarkedYAMLError as error:
         pasted = before_each_line(text)
         raise _unreadable(name, *(((1, 1), pasted) if pasted else syntax_problem(text, error))) from error
@@ -267,19 +293,19 @@ def compose(data: bytes, name: str) -> Document:
         raise _unreadable(name, *character_problem(text, error)) from error
 
 
-def _composed(text: str, name: str) -> Document:
+def _composed(text: str, name: str, tags: frozenset[str]) -> Document:
     """Parse `text`. Raises yaml.YAMLError for invalid YAML, and ConfigError."""
     try:
         ready = yaml12.marked(text)
     except ValueError as error:
         raise _unreadable(name, (1, 1), str(error)) from error
     try:
-        return _Composer(ready, name).document()
+        return _Composer(ready, name, tags).document()
     except yaml.MarkedYAMLError:
         again = yaml12.with_marked_indicators(ready)
         if again == ready:
             raise
-        return _Composer(again, name).document()
+        return _Composer(again, name, tags).document()
 
 
 def _unreadable(name: str, spot: Spot, message: str) -> ConfigError:

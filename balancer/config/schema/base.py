@@ -12,6 +12,9 @@ from pydantic_core import CoreSchema, core_schema
 from balancer.config import model
 from balancer.config.schema.scalars import is_off
 
+DERIVED = object()
+"""Marks a key that users may leave out, because the loader adds it before the schema sees the file."""
+
 
 class Base(BaseModel):
     """A mapping in the file. The file may have a single value instead, as in `backends: ["127.0.0.1:1"]`. This value
@@ -38,6 +41,10 @@ class Base(BaseModel):
     @classmethod
     def __get_pydantic_json_schema__(cls, schema: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
         made = handler(schema)
+        for name, field in cls.model_fields.items():
+            if DERIVED in field.metadata:
+                keys = handler.resolve_ref_schema(made)
+                keys["required"] = [each for each in keys["required"] if each != name]
         if not cls.short:
             return made
         mapping = handler.resolve_ref_schema(made)

@@ -26,9 +26,9 @@ def described(value: object) -> str:
     return shown(str(value))
 
 
-def did_you_mean(text: str, choices: Collection[str]) -> str:
+def did_you_mean(text: str, choices: Collection[str], *, likeness: float = 0.6) -> str:
     """Return advice for a wrong `text`: the most similar of `choices`, or else a list of all of them. O(choices)."""
-    near = get_close_matches(text.lower(), choices, n=1, cutoff=0.6)
+    near = get_close_matches(text.lower(), choices, n=1, cutoff=likeness)
     if near and not near[0][-1].isdigit():  # no guess for numbers: `1.1` is as near to 1.2 as to 1.3
         return f"did you mean {near[0]}?"
     return f"possible here: {', '.join(choices)}"

@@ -271,6 +271,7 @@ def json_schema() -> dict[str, Any]:
     made = _without_noise(File.model_json_schema())
     # The included files may contain the listeners, and a machine that is only a member of a cluster needs none.
     made["anyOf"] = [{"required": [name]} for name in ("listeners", "include", "coordination")]
+    made["patternProperties"] = {"^x-": {}}
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "balancer configuration",

@@ -33,11 +33,17 @@ from balancer.config.schema.sticky import Sticky
 
 PREFIX_MAX = 256
 _PROTOCOLS = ("http1", "http2")
+_STRATEGIES: dict[str, str] = {
+    **{spelling: name for name in STRATEGY_NAMES for spelling in (name, name.replace("_", ""))},
+    **dict.fromkeys(("least_conn", "leastconn", "least_connection", "least_request"), "least_connections"),
+    # HAProxy's `roundrobin` respects weights. Without weights, both of our strategies take turns.
+    **dict.fromkeys(("roundrobin", "static_rr", "wrr", "weighted_round_robin"), "weighted"),
+}
 
 
 def _strategy(text: str) -> str:
-    if text.lower() in STRATEGY_NAMES:
-        return text.lower()
+    if name := _STRATEGIES.get(text.lower().replace("-", "_")):
+        return name
     hint = strategy_here(text) or did_you_mean(text, STRATEGY_NAMES)
     raise ValueError(f"{shown(text)} is not a strategy; {hint}")
 
@@ -54,6 +60,8 @@ def _host(text: str) -> str:
 
 def _backend_address(text: str) -> str:
     scheme, is_url, rest = text.partition("://")
+    if is_url and scheme.lower() == "http":
+        return _http_address(rest)
     if text.startswith(SERVICE):
         addresses.service(text.removeprefix(SERVICE))
     elif is_url and scheme.lower() in addresses.SCHEMES:
@@ -64,6 +72,18 @@ def _backend_address(text: str) -> str:
     elif not text.startswith("unix:"):
         addresses.backend_address(text)
     return text
+
+
+def _http_address(rest: str) -> str:
+    """Return the host and port of a URL. `rest` follows its `http://`."""
+    authority, _, path = rest.partition("/")
+    address = authority if ":" in authority.rpartition("]")[2] else f"{authority}:80"
+    addresses.backend_address(address)
+    if path:
+        raise ValueError(
+            f"a backend has no path; write {address}, and put {shown('/' + path)} into rewrite of the route"
+        )
+    return address
 
 
 def _prefix(text: str) -> str:

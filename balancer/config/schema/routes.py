@@ -8,7 +8,7 @@ from balancer.config.model.value_names import PLACEHOLDER, named
 from balancer.config.schema import addresses
 from balancer.config.schema.access import BasicAuth, Clients
 from balancer.config.schema.access_log import AccessLog
-from balancer.config.schema.base import Base, OneOrMany, OrOff, key
+from balancer.config.schema.base import DERIVED, Base, OneOrMany, OrOff, key
 from balancer.config.schema.cache import Cache
 from balancer.config.schema.compression import Compression
 from balancer.config.schema.cors import Cors
@@ -245,7 +245,11 @@ class Route(Base):
     combined with pool, which then gets the requests without a file.
     """
 
-    name: Name = key(description="Unique name for metrics, logs and the lists of listeners.", example="api")
+    name: Annotated[Name, DERIVED] = key(
+        description="Unique name for metrics, logs and the lists of listeners. Unset: it is made from the first host "
+        "and path of `match`, or else from `pool`, such as shop.example-api. Equal names get a number.",
+        example="api",
+    )
     enabled: Boolean = key(
         True,
         description="false: the route takes no requests, and later routes get them. It is still checked, and "

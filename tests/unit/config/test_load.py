@@ -331,7 +331,7 @@ def test_each_of_several_problems_has_the_right_line_number() -> None:
         routes:
           - name: a b
             pool: app
-          - pool: app
+          - {name: c d, pool: app}
           - name: good
             pool: nope
         pools:

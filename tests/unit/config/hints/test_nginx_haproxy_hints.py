@@ -107,6 +107,11 @@ def test_the_error_for_a_key_at_the_wrong_place_shows_the_correct_place() -> Non
 
     rows = [
         ("route", "hosts", "write match.hosts of a route"),
+        *(("listener", key, "write bind") for key in ("port", "address", "host")),
+        *(("route", key, "write match.hosts") for key in ("domain", "host")),
+        *(("route", key, "write match.path_prefix") for key in ("prefix", "path")),
+        *(("pool", key, "write strategy") for key in ("method", "algorithm")),
+        ("route", "namespace", "possible here: "),
         ("route", "strategy", "write strategy of a pool"),
         ("listener", "certificates", "write tls.certificates of a listener"),
         ("listener", "name", "the key above it is the name"),
@@ -151,14 +156,10 @@ def test_the_error_for_a_strategy_of_another_product_shows_our_strategy() -> Non
         assert right in said
 
     rows = [
-        ("least_conn", "write least_connections"),
-        ("leastconn", "write least_connections"),
         ("random two least_conn", "write least_connections"),
         ("random two", "write least_connections"),
         ("random(2)", "write least_connections"),
         *((word, "write adaptive") for word in ("least_time", "least_time header", "leasttime", "ewma", "peak-ewma")),
-        ("roundrobin", "write weighted, or round_robin to ignore weights"),
-        ("static-rr", "write weighted, or round_robin to ignore weights"),
         *((word, "remove it, and write sticky: address") for word in ("ip_hash", "source", "client_ip_hash")),
         *((word, "remove it, and write sticky: cookie") for word in ("sticky", "cookie")),
         *(
@@ -167,8 +168,6 @@ def test_the_error_for_a_strategy_of_another_product_shows_our_strategy() -> Non
         ),
         ("hdr(host)", 'write consistent_hash, with hash_by: "{header.NAME}"'),
         ("weigthed", "did you mean weighted?"),
-        ("round-robin", "did you mean round_robin?"),
-        ("least_connection", "did you mean least_connections?"),
     ]
     assert failing(check, rows) == []
 

@@ -106,7 +106,7 @@ def test_the_error_for_a_duplicate_key_shows_both_lines() -> None:
 
 
 def test_merge_keys_are_refused_but_a_quoted_merge_key_is_a_normal_key() -> None:
-    assert "merge keys" in compose(b"a: &x {b: 1}\nc: {<<: *x}\n", "f").problems[0].message
+    assert "merges only mappings" in compose(b"a: &x [b]\nc: {<<: *x}\n", "f").problems[0].message
     assert compose(b"'<<': 1\n", "f").problems == []
 
 
