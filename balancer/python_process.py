@@ -11,6 +11,7 @@ import site
 import sys
 from contextlib import suppress
 
+IS_LINUX = sys.platform == "linux"
 URGENT = -10
 """The priority of cluster members (nice). Ordinary processes have 0."""
 _HOME = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))

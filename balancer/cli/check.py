@@ -1,16 +1,19 @@
 """`balancer check`: print all problems of a configuration file, with their places and corrections."""
 
 import sys
+from collections.abc import Callable
 
 import click
 import msgspec
 
+from balancer.config.load import Loaded, nothing_further
 from balancer.daemon.loading.config_file import UnusableFileError, read_config
-from balancer.daemon.starting.start_checks import StartChecks
 from balancer.errors import ConfigError, Problem
+from balancer.python_process import IS_LINUX
 
 BAD = 1
 UNUSABLE = 2
+_NOT_LINUX = "outside Linux, the files, addresses and users that the configuration names are not checked"
 _CONTAINERS = "the labels of containers are not checked here; `balancer containers` shows their routes and problems"
 
 
@@ -39,17 +42,27 @@ def _counted(number: int, word: str) -> str:
     return f"{number} {word}" if number == 1 else f"{number} {word}s"
 
 
+def _machine_checks(path: str) -> tuple[Callable[[Loaded], list[Problem]], list[str]]:
+    """Return the checks that depend on this machine, and the list that gets their notes."""
+    if not IS_LINUX:
+        return nothing_further, [_NOT_LINUX]
+    from balancer.daemon.starting.start_checks import StartChecks
+
+    checks = StartChecks(path)
+    return checks, checks.notes
+
+
 def problems_of(path: str) -> tuple[list[Problem], list[str]]:
     """Return all problems of the configuration at `path`, and notes about what this command cannot check."""
-    checks = StartChecks(path)
+    checks, notes = _machine_checks(path)
     try:
         loaded = read_config(path, checks)
         found = loaded.warnings
         if loaded.config.containers is not None:
-            checks.notes.append(_CONTAINERS)
+            notes.append(_CONTAINERS)
     except ConfigError as error:
         found = error.problems
-    return [msgspec.structs.replace(each, warning=each.warning and not each.tolerated) for each in found], checks.notes
+    return [msgspec.structs.replace(each, warning=each.warning and not each.tolerated) for each in found], notes
 
 
 @click.command(short_help="Check a configuration file.")

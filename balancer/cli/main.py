@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from balancer.python_process import collect_rarely, use_installed_modules
+from balancer.python_process import IS_LINUX, collect_rarely, use_installed_modules
 
 # For each command, the module that defines it as a click command named `command`.
 _COMMANDS = {
@@ -33,6 +33,19 @@ _COMMANDS = {
     "systemd-unit": "balancer.cli.systemd_unit",
     "demo": "balancer.cli.demo",
 }
+_PORTABLE = ("check", "example", "schema")  # the modules of the other commands import parts that only Linux has
+
+
+def _placeholder(name: str) -> click.Command:
+    """Return the command that stands for `name` on other systems than Linux."""
+
+    def refuse() -> None:
+        raise click.ClickException(f"`balancer {name}` needs Linux; run it in a container, or on Windows in WSL 2.")
+
+    settings = {"ignore_unknown_options": True, "allow_extra_args": True}
+    return click.Command(
+        name, settings, refuse, short_help="Needs Linux: use a container or WSL 2.", add_help_option=False
+    )
 
 
 class LazyGroup(click.Group):
@@ -73,6 +86,8 @@ class LazyGroup(click.Group):
         module = _COMMANDS.get(cmd_name)
         if module is None:
             return None
+        if not IS_LINUX and cmd_name not in _PORTABLE:
+            return _placeholder(cmd_name)
         command: click.Command = import_module(module).command
         return command
 
@@ -80,6 +95,10 @@ class LazyGroup(click.Group):
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:
     if wanted:
         from balancer import __version__
+
+        if not IS_LINUX:
+            click.echo(f"balancer, version {__version__} (outside Linux, it has only {', '.join(_PORTABLE)})")
+            context.exit()
         from balancer.admin.compiled_parts import COMPILED_PARTS, in_words
         from balancer.protocols.http2 import client_session, session
         from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING

@@ -16,7 +16,9 @@ Read = Callable[[str], str]
 
 
 def usable_cores() -> int:
-    return count_cores(len(os.sched_getaffinity(0)), _read)
+    # `balancer check` also runs on systems without CPU affinity.
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    return count_cores(cores or 1, _read)
 
 
 def _read(path: str) -> str:
