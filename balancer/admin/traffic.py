@@ -111,20 +111,20 @@ class Traffic:
         self.backend_bytes = LastMinute(counted, now, metrics.BACKEND_BYTES)
         of_backends = (self.attempts, self.failed_attempts, self.backend_bytes)
         self.counts = (self.requests, self._failed, self._durations, self._bytes, *of_backends)
-        self._addresses: Mapping[tuple[str, ...], str] = {}
+        self.addresses: Mapping[tuple[str, ...], str] = {}
 
     def use_addresses(self, addresses: Mapping[tuple[str, ...], str]) -> None:
         """Set the address of each backend, by its pool and name."""
-        self._addresses = addresses
+        self.addresses = addresses
 
     def last_minute(self, into: Tallies) -> Iterator[None]:
         """Add the traffic of the last minute to `into`. Yields often, so that the event loop can run."""
         yield from self.of_clients(into)
         yield from self._add_attempts(into, *_of_minute(self.attempts, self.failed_attempts))
         for place, ((pool, name, direction), cells) in enumerate(self.backend_bytes.each(), start=1):
-            if cells and (pool, name) in self._addresses:
+            if cells and (pool, name) in self.addresses:
                 into["pool"][pool].add_bytes(direction, cells[0])
-                into["backend"][self._addresses[pool, name]].add_bytes(direction, cells[0])
+                into["backend"][self.addresses[pool, name]].add_bytes(direction, cells[0])
             if place % _PER_TURN == 0:
                 yield
 
@@ -151,8 +151,8 @@ class Traffic:
             errors = failures_of(codes, failed(labels))
             if cells or errors:
                 into["pool"][labels[0]].add(0, 0, durations)
-                if labels in self._addresses:
-                    into["backend"][self._addresses[labels]].count(codes, errors, durations)
+                if labels in self.addresses:
+                    into["backend"][self.addresses[labels]].count(codes, errors, durations)
             if place % _PER_TURN == 0:
                 yield
 

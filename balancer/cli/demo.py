@@ -1,7 +1,7 @@
 """`balancer demo`: run three small backends and the real daemon in front of them, on loopback, until Ctrl-C.
 
-At first, the demo itself sends requests. During this time, it kills a backend and starts it again. Users can then see
-how such a failure affects clients.
+The demo itself sends requests all the time. At first, it kills a backend and starts it again. Users can then see how
+such a failure affects clients, in the terminal and on the dashboard.
 """
 
 import ctypes
@@ -60,6 +60,8 @@ pools:
 """
 
 _TRY = """
+Open the dashboard: {admin}/
+
 Try this in another terminal:
   curl {url}/            # several times: the backends take turns
   curl {url}/headers     # the request as a backend gets it
@@ -257,13 +259,15 @@ class Demo:
         self._configuration = _write_configuration(folder, port, admin_port, self._ports)
         self._process, self._output = children.start("balancer", "run", str(self._configuration))
         self._url, self._admin = _wait_for_balancer(self._process, self._output)
+        self._client = http.client.HTTPConnection(self._url.removeprefix("http://"), timeout=_START_SECONDS)
+        self._due = time.monotonic()  # when the last request was due
 
     def introduce(self) -> None:
         program = sys.argv[0] if Path(sys.argv[0]).name == "balancer" else shlex.join(python_process.balancer())
         values = {"url": self._url, "admin": self._admin, "program": program, "configuration": self._configuration}
         click.echo(_TRY.format(**values, per_second=_PER_SECOND))
 
-    def print_requests(self, until: float | None = None) -> None:
+    def _print_requests(self, until: float) -> None:
         """Print a line for each request that the user sends. Returns at the time `until` on the monotonic clock."""
         try:
             while (line := self._output.line(until)) is not None:
@@ -277,9 +281,7 @@ class Demo:
         """Send requests while a backend is killed and started again. Print each second which backends answer."""
         name = _NAMES[0]
         columns = (*_NAMES, "failed")
-        client = http.client.HTTPConnection(self._url.removeprefix("http://"), timeout=_START_SECONDS)
         totals: Counter[str] = Counter()
-        due = time.monotonic()
         click.echo("".join(f"{column:>8}" for column in columns))
         for second in range(_SECONDS):
             if second == _KILL_AT:
@@ -292,15 +294,21 @@ class Demo:
             elif second == _START_AT:
                 self._children.start("balancer.demo_backends", f"{name}:{self._ports[name]}")
                 click.echo(f"{name} is started again")
-            answers: Counter[str] = Counter()
-            for _ in range(_PER_SECOND):
-                due += 1 / _PER_SECOND
-                self.print_requests(due)
-                answers[_ask(client)] += 1
+            answers = self.send_for_a_second()
             totals += answers
             click.echo("".join(f"{answers[column]:>8}" for column in columns))
-        client.close()
-        click.echo(f"{totals.total()} requests, {totals['failed']} failed. The demo goes on: send your own requests.")
+        click.echo(f"{totals.total()} requests, {totals['failed']} failed. The traffic goes on until Ctrl-C.")
+        click.echo(f"The dashboard shows what happened: {self._admin}/")
+
+    def send_for_a_second(self) -> Counter[str]:
+        """Return how many requests each backend has answered."""
+        answers: Counter[str] = Counter()
+        self._due = max(self._due, time.monotonic())  # after a pause, a burst would distort the plots
+        for _ in range(_PER_SECOND):
+            self._due += 1 / _PER_SECOND
+            self._print_requests(self._due)
+            answers[_ask(self._client)] += 1
+        return answers
 
 
 @click.command("demo")
@@ -313,7 +321,8 @@ class Demo:
 def command(port: int | None, admin_port: int | None) -> None:
     """Run three small backends, and a balancer in front of them, on loopback. This needs no configuration file.
 
-    The demo kills a backend and starts it again, to show what clients notice.
+    The demo kills a backend and starts it again, to show what clients notice. It prints the address of the dashboard,
+    and sends requests until Ctrl-C.
     """
     for number in (signal.SIGTERM, signal.SIGHUP):
         # A signal that is already ignored, for example because of nohup, stays ignored.
@@ -327,7 +336,8 @@ def command(port: int | None, admin_port: int | None) -> None:
             demo = Demo(children, Path(folder), *chosen)
             demo.introduce()
             demo.lose_a_backend()
-            demo.print_requests()
+            while True:
+                demo.send_for_a_second()
         except KeyboardInterrupt:
             click.echo("ending")
         except (NoDaemonError, RefusedError) as error:

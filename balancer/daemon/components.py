@@ -50,6 +50,7 @@ from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers.log_rotation import RotationWatch
 from balancer.daemon.workers.messages import BackendStates, Counters, EndTunnels, LogLevel, Prepare
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import ROWS_MIN, Area, SharedMemory
@@ -197,6 +198,7 @@ class Components:
             kubernetes=self._kubernetes,
             parts=self.coordination,
         )
+        self._rotation = RotationWatch(lambda path: access_log_file.reopen_one(path, self.workers.living()))
         self._traffic = TrafficView(self.view, self.workers.pull_counters)
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
@@ -226,6 +228,9 @@ class Components:
                 tasks.create_task(part.run())
             if self.coordination is not None:
                 tasks.create_task(self.coordination.run())
+            await self.workers.started.wait()
+            tasks.create_task(self._traffic.record_start())
+            tasks.create_task(self._rotation.run())
 
     # ---- the configuration
 
@@ -238,6 +243,7 @@ class Components:
         config, backends = generation.config, generation.backends
         log_before, self.config = self.config.log, config
         self._live.configure(config)
+        self._rotation.configure(config)
         self.traces.configure(config.tracing)
         self.workers.cache.configure(config)
         self.view.serve_generation(generation.generation, config, backends)

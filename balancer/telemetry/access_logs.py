@@ -117,9 +117,10 @@ class AccessLogs:
         self._finishing.append(log)
         self._share_memory()
 
-    def reopen(self, *, if_moved: bool = False) -> None:
-        for log in self.by_path.values():
-            log.reopen(if_moved=if_moved)
+    def reopen(self, *, if_moved: bool = False, only: str | None = None) -> None:
+        for path, log in self.by_path.items():
+            if only in (None, path):
+                log.reopen(if_moved=if_moved)
 
     def close(self, deadline: float) -> None:
         """Write the queued lines of all logs, for at most `deadline` seconds, and close them. This blocks."""

@@ -26,7 +26,8 @@ export class History {
     if (performance.now() >= this.#expires) this.#beginStep();
     for (const [kind, all] of Object.entries(names)) {
       for (const batch of batches(all.filter((name) => !this.#fetched.has(`${kind} ${name}`)))) {
-        this.#keep(kind, await read("history", [["kind", kind], ...batch.map((name) => ["name", name])]), now);
+        const query = [["kind", kind], ["fine", 1], ...batch.map((name) => ["name", name])];
+        this.#keep(kind, await read("history", query), now);
       }
     }
   }

@@ -6,7 +6,7 @@ import { element } from "./elements.js";
 import { clock, counted, duration, rate } from "./texts.js";
 
 export const MINUTE_MS = 60_000;
-const SPAN_MIN = 3 * MINUTE_MS; // the few points of a newly started daemon should not fill the whole width
+const SPAN_MIN = 10_000;
 const SPAN_MAX = 60 * MINUTE_MS;
 const WIDTH = 1000; // in the units of the drawing, which is stretched to the size of its element
 const HEIGHT = 200;
@@ -19,13 +19,14 @@ export const MEASURES = [
   { name: "latency", title: "Latency p99", lists: ["p99_ms", "p50_ms"], format: duration },
 ];
 
-/** The time from `earliest` until `now`, but at least a few minutes and at most an hour. */
+/** The time from `earliest` until `now`, but at least ten seconds and at most an hour. */
 export class Axis {
   constructor(earliest, now) {
     this.span = Math.min(Math.max(now - earliest, SPAN_MIN), SPAN_MAX);
     this.start = now - this.span;
     this.end = now;
-    this.text = `last ${counted(Math.round(this.span / MINUTE_MS), "minute")}`;
+    const [unit, name] = this.span < 2 * MINUTE_MS ? [1000, "second"] : [MINUTE_MS, "minute"];
+    this.text = `last ${counted(Math.round(this.span / unit), name)}`;
   }
 
   /** Return where a time is, from 0 at the left to 1 at the right. */

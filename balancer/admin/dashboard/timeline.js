@@ -9,7 +9,7 @@ const LANES = 3; // text lines for the labels of changes; if a label does not fi
 const LANE_PX = 15;
 const LETTER_PX = 6.4; // the estimated width of one letter in a label
 const TICK_PX = 70; // the minimum width for one time label on the axis
-const TICK_MINUTES = [1, 2, 5, 10, 15, 30];
+const TICK_SECONDS = [5, 10, 30, 60, 120, 300, 600, 900, 1800];
 
 const percent = (place) => `${(place * 100).toFixed(2)}%`;
 
@@ -100,12 +100,13 @@ function room(taken, x, length, width) {
 }
 
 function ticks(axis, width) {
-  const fits = (minutes) => ((minutes * MINUTE_MS) / axis.span) * width >= TICK_PX;
-  const step = (TICK_MINUTES.find(fits) ?? TICK_MINUTES.at(-1)) * MINUTE_MS;
+  const fits = (seconds) => ((seconds * 1000) / axis.span) * width >= TICK_PX;
+  const step = (TICK_SECONDS.find(fits) ?? TICK_SECONDS.at(-1)) * 1000;
+  const format = step < MINUTE_MS ? clock : minute;
   const labels = [];
   for (let time = Math.ceil(axis.start / step) * step; time <= axis.end; time += step) {
     const x = percent(axis.place(time));
-    labels.push(element("line", { x1: x, x2: x, y1: 0, y2: 4 }), element("text", { x, y: 16 }, minute(time)));
+    labels.push(element("line", { x1: x, x2: x, y1: 0, y2: 4 }), element("text", { x, y: 16 }, format(time)));
   }
   return element("svg", { key: "ticks", class: "ticks", height: 18, "aria-hidden": "true" }, labels);
 }

@@ -15,7 +15,7 @@ from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, T
 from balancer.admin.query import Query, bad_query
 from balancer.admin.status import time_text
 from balancer.admin.tokens import without_values
-from balancer.admin.traffic import PARTS, no_tallies, total
+from balancer.admin.traffic import PARTS, Traffic, no_tallies, total
 from balancer.clock import monotonic, wall
 from balancer.config.model import Route
 from balancer.daemon.admin.admin_view import AdminView
@@ -30,6 +30,9 @@ ROWS_MAX = 1000  # the maximum number of rows of each kind in one overview, whic
 CURVES_MAX = 200  # the maximum number of names in one request for history; the answer then has about 1 MB
 EVENTS_MAX = 1000  # the maximum number of events in one answer or one message
 _CURVES_PER_TURN = 10  # after the curves of this many names (about 4 ms), other tasks can run
+# A young daemon also has a history with short periods, until the usual one has enough points for a plot.
+FINE_SECONDS = 2.0
+FINE_POINTS = 60
 
 
 class TrafficView:
@@ -42,6 +45,7 @@ class TrafficView:
         self._view = view
         self._pull_counters = pull_counters
         self._history = History()
+        self._fine: History | None = History()
         self.paths: Paths = {
             "/api/v1/overview": reading(self._overview),
             "/api/v1/history": reading(self._curves),
@@ -61,6 +65,26 @@ class TrafficView:
             if self._view.problem_view.is_due():
                 await self._view.survey()
 
+    async def record_start(self) -> None:
+        """Record the fine history. Large configurations have none, because each point visits all their series."""
+        traffic = Traffic(self._view.counted, monotonic())
+        began = None  # the first round only takes the totals
+        for _ in range(FINE_POINTS + 1):
+            history = self._fine
+            if history is None or refresh_seconds(self._view.config) > FINE_SECONDS:
+                break
+            await self._pull_counters()
+            now = monotonic()
+            for counts in traffic.counts:
+                await _in_turns(counts.turn(now))
+            if began is not None:
+                tallies = no_tallies()
+                traffic.use_addresses(self._view.traffic.addresses)
+                await _in_turns(chain(traffic.last_period(tallies), history.add(wall(), now - began, tallies)))
+            began = now
+            await asyncio.sleep(FINE_SECONDS)
+        self._fine = None
+
     def past(self) -> Iterator[Past]:
         """Yield the history and the events for a successor."""
         yield from (Past(history=msgspec.msgpack.encode(piece)) for piece in self._history.pieces())
@@ -74,6 +98,7 @@ class TrafficView:
         RECENT.add(past.events)
         self._view.problem_view.onsets.inherit(past.onsets, wall())
         if past.history:
+            self._fine = None
             self._history.continue_from(msgspec.msgpack.decode(past.history, type=Piece))
 
     async def _overview(self, request: Request) -> Response:
@@ -106,18 +131,21 @@ class TrafficView:
         return rule_of(route.match, values=values), action_of(route, values=values)
 
     async def _curves(self, request: Request) -> Response:
-        query = Query(request, "kind", "name")
+        query = Query(request, "kind", "name", "fine")
         part, names = query.choice("kind", PARTS), list(dict.fromkeys(query.texts("name")))
         if not 1 <= len(names) <= CURVES_MAX:
             raise bad_query(f"give 1 to {CURVES_MAX} names, as in ?kind=pool&name=web&name=api")
+        fine = self._fine if query.choice("fine", ("0", "1"), "0") == "1" else None
+        history = fine or self._history
+        step = FINE_SECONDS if fine else SECONDS
         while True:  # begin again if a point is added meanwhile
-            times, curves = list(self._history.times), {}
+            times, curves = list(history.times), {}
             for place, name in enumerate(names, start=1):
-                curves[name] = msgspec.Raw(msgspec.json.encode(self._history.of(part, name)))
+                curves[name] = msgspec.Raw(msgspec.json.encode(history.of(part, name)))
                 if place % _CURVES_PER_TURN == 0:
                     await asyncio.sleep(0)
-            if times == list(self._history.times):
-                return json_response({"step_s": SECONDS, "times": [time_text(at) for at in times], "curves": curves})
+            if times == list(history.times):
+                return json_response({"step_s": step, "times": [time_text(at) for at in times], "curves": curves})
 
     async def _events(self, request: Request) -> Response:
         query, start = Query(request, "limit", "fold"), wall() - HOUR

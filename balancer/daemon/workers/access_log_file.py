@@ -84,13 +84,24 @@ def _root_may_give(path: str, *, rotated: bool = False) -> bool:
 def reopen(config: Config, workers: Iterable[WorkerProcess], *, if_moved: bool = False) -> None:
     """Make the workers open all log files again after a rotation. Log an error for each file that is not writable."""
     for path in log_places(config):
-        try:
-            make_ready(path, rotated=True)
-        except PrivilegeError as error:
-            text = str(error)
-            log.error(events.ACCESS_LOG_REOPEN_FAILED, path=path, error=text)  # noqa: TRY400 - no traceback is needed
+        _take_over(path)
     for child in workers:
         child.send(ReopenLogs(if_moved))
+
+
+def reopen_one(path: str, workers: Iterable[WorkerProcess]) -> None:
+    """Like `reopen` with `if_moved`, for one log. The rotation of the others may not be complete yet."""
+    _take_over(path)
+    for child in workers:
+        child.send(ReopenLogs(if_moved=True, path=path))
+
+
+def _take_over(path: str) -> None:
+    try:
+        make_ready(path, rotated=True)
+    except PrivilegeError as error:
+        text = str(error)
+        log.error(events.ACCESS_LOG_REOPEN_FAILED, path=path, error=text)  # noqa: TRY400 - no traceback is needed
 
 
 def _may_write(path: str) -> bool:

@@ -273,6 +273,7 @@ class ReopenLogs(Struct, frozen=True, tag=True):
     """Open the log files again, because they were rotated. `if_moved` leaves out the files that are still there."""
 
     if_moved: bool = False
+    path: str | None = None  # only this file
 
 
 class LogLevel(Struct, frozen=True, tag=True):

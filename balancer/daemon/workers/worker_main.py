@@ -197,8 +197,8 @@ class Worker:
                 received.close_descriptors()
             case LogLevel(level):
                 logs.set_level(level)
-            case ReopenLogs(if_moved):
-                self._logs.reopen(if_moved=if_moved)
+            case ReopenLogs(if_moved, path):
+                self._logs.reopen(if_moved=if_moved, only=path)
             case BackendStates() as states:
                 self._use_states(states)
             case Drain("finish", grace, tunnel_grace) if self._finishing and self._server is not None:

@@ -82,6 +82,7 @@ class Workers:
         self.limit_use: Callable[[Mapping[int, int]], None] = lambda used: None
         self.on_login: Callable[[Received[Message]], None] = lambda received: None  # likewise, for a LoginMessage
         self.restarts_total = 0
+        self.started = asyncio.Event()  # each slot has had a worker that serves
         self.stopping = False
         self._bindings = bindings
         self._memory = memory
@@ -182,6 +183,7 @@ class Workers:
         finally:
             for attempt in attempts:
                 attempt.cancel()
+        self.started.set()
         for slot in self.slots:
             self._kept.add(slot)
             self._start_task(self._keep(slot))

@@ -153,3 +153,15 @@ def test_a_reload_opens_and_closes_logs(tmp_path: Path) -> None:
         assert f"there is no folder {tmp_path}/missing" in str(daemon.events("config.reload_refused"))
         get(daemon.address("web"), "/4")
         assert lines_of(tmp_path / "b.log", 2) == ["/3", "/4"]
+
+
+def test_a_renamed_log_is_opened_again_without_a_signal(scene: Scene, folder: Path) -> None:
+    path = folder / "own.log"
+    path.rename(folder / "own.log.old")
+    assert wait_until(path.exists, PATIENCE)
+
+    def is_in_use() -> bool:
+        scene.ask("web", "/own/rotated")
+        return "rotated" in path.read_text()
+
+    assert wait_until(is_in_use, PATIENCE)

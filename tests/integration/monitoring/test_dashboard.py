@@ -389,7 +389,7 @@ def test_plots_show_the_history_and_mark_changes_on_the_same_time_axis(page: Pag
     api(daemon, "pools/shop/backends/b", "PATCH", {"weight": 2})
 
     def agrees() -> bool:
-        peak = max(api(daemon, "history?kind=listener&name=web")["curves"]["web"]["per_second"], default=0)
+        peak = max(api(daemon, "history?kind=listener&name=web&fine=1")["curves"]["web"]["per_second"], default=0)
         shown = re.search(r"highest ([\d.,]+)/s", page.text("#timeline .legend.requests"))
         return shown is not None and float(shown[1].replace(",", "")) == pytest.approx(peak, rel=0.006)
 
@@ -405,13 +405,14 @@ def test_plots_show_the_history_and_mark_changes_on_the_same_time_axis(page: Pag
 
     assert wait_until(is_marked, PATIENCE)
     spoken = page.spoken()
-    assert any(re.match(r"Requests, last \d+ minutes: highest .+/s at ", name) for _, name in spoken)
+    assert any(re.match(r"Requests, last \d+ (seconds|minutes): highest .+/s at ", name) for _, name in spoken)
     needs_name = {"image", "button", "link", "combobox", "searchbox", "checkbox", "table", "columnheader"}
     assert [role for role, name in spoken if role in needs_name and not name] == []
 
 
 def test_a_refresh_keeps_the_focus_and_the_selection_and_typed_text(page: Page, daemon: Daemon) -> None:
     began = time.monotonic()
+    step = api(daemon, "history?kind=pool&name=shop&fine=1")["step_s"]
     refuse_a_file(daemon)
     page.wait_for(".problem")
     page.run("""{
@@ -436,7 +437,7 @@ def test_a_refresh_keeps_the_focus_and_the_selection_and_typed_text(page: Page, 
     page.wait_for("#pools tbody a", "admin")
     assert page.run("[...document.querySelectorAll('#pools a')].map((link) => link.text)") == ["admin", "api", "shop"]
     assert page.run("[String(getSelection()), document.activeElement.text]") == ["admin", "admin"]
-    assert sum("history?kind=pool" in url for url in page.requests) <= 3 + (time.monotonic() - began) / 15
+    assert sum("history?kind=pool" in url for url in page.requests) <= 3 + (time.monotonic() - began) / step
 
 
 def test_a_hidden_tab_sends_no_requests(page: Page) -> None:

@@ -44,7 +44,7 @@ def rotate(daemon: Daemon, log: Path, option: str, postrotate: str = "") -> None
     command = [str(require_program("logrotate")), "--force", "--state", f"{rules}.state", str(rules)]
     subprocess.run(command, check=True, timeout=60)
     if postrotate:
-        assert wait_until(lambda: len(daemon.events("access_log.reopened")) == reopened + 1, PATIENCE), daemon.stderr
+        assert wait_until(lambda: len(daemon.events("access_log.reopened")) > reopened, PATIENCE), daemon.stderr
     get(daemon.address("web"), "/after")
     assert wait_until(lambda: "/after" in log.read_text(), PATIENCE), daemon.stderr
     assert (log.read_text()[0], log.read_text().count("\n")) == ("{", 1)

@@ -237,8 +237,7 @@ def test_the_access_log_is_created_and_rotated_in_a_folder_writable_only_by_root
         assert wait_until(lambda: path.read_text().count("\n") == 1, PATIENCE)
         assert (path.stat().st_uid, path.stat().st_mode & 0o777) == (uid, 0o640)
         path.rename(folder / "var" / "access.log.1")
-        path.touch(0o640)  # create 0640 root root
-        daemon.process.send_signal(signal.SIGUSR1)
+        path.touch(0o640)  # create 0640 root root, and no signal
         assert wait_until(lambda: len(daemon.events("access_log.reopened")) == 2, PATIENCE), daemon.stderr
         assert (path.stat().st_uid, path.stat().st_gid) == (uid, 0)
         for _ in range(20):

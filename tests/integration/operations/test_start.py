@@ -135,11 +135,13 @@ def test_sigusr1_reopens_the_access_log_in_every_worker(tmp_path: Path) -> None:
         assert wait_until(lambda: path.exists() and path.read_text().count("\n") == 1, PATIENCE)
         path.rename(tmp_path / "old.log")
         daemon.process.send_signal(signal.SIGUSR1)
-        assert wait_until(lambda: len(daemon.events("access_log.reopened")) == 2, PATIENCE)
+        assert wait_until(lambda: len(daemon.events("access_log.reopened")) >= 2, PATIENCE)
         for _ in range(20):
             get(daemon.address("web"), "/hello")
         assert wait_until(lambda: path.read_text().count("\n") == 20, PATIENCE)
         assert (tmp_path / "old.log").read_text().count("\n") == 1
+        daemon.process.send_signal(signal.SIGUSR1)  # only the signal opens a file again that has not moved
+        assert wait_until(lambda: len(daemon.events("access_log.reopened")) >= 4, PATIENCE)
 
 
 @pytest.mark.ci

@@ -1,6 +1,7 @@
 """`balancer demo` as a person uses it: it serves requests, prints commands to try, and leaves nothing behind."""
 
 import http.client
+import json
 import os
 import re
 import signal
@@ -162,6 +163,12 @@ def test_no_request_fails_while_a_backend_of_the_demo_dies_and_returns() -> None
         *rows, end = lines_until(demo, "420 requests")
         assert end.startswith("420 requests, 0 failed.")
         assert int(rows[-1].split()[0]) > 0, "the backend is in use again"
+        assert f"dashboard: http://{demo.admin}/" in demo.said
+
+        def requests() -> int:
+            return int(json.loads(get(demo.admin, "/api/v1/overview")[2])["last_minute"]["requests"])
+
+        assert wait_until(lambda: requests() > 420, END_SECONDS), "the traffic goes on"
         assert demo.errors() == "", "a first look should meet no warning, not even as root"
 
 

@@ -1,0 +1,77 @@
+"""Notices that an access log was renamed or removed, so that a rotation needs no signal.
+
+The supervisor watches the paths, because only it can take over a file that logrotate has created for another user.
+
+Invariant: each path has at most one `stat` under way, in a thread. So a disk that hangs delays no other log.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from balancer.config.model import Config
+from balancer.config.model.effective_access_log import NO_FILES, log_places
+from balancer.daemon.names.look_up import LookUpThreads
+
+INTERVAL: Final = 1.0
+_THREADS_MAX: Final = 64  # one for each log that a configuration may have
+
+
+class _State(NamedTuple):
+    """`version` changes whenever a new attempt to open the path could have another result."""
+
+    exists: bool
+    version: tuple[int, ...]
+
+
+class RotationWatch:
+    """Calls `reopen` with each path that may no longer lead to the file that the workers have open."""
+
+    def __init__(self, reopen: Callable[[str], None]) -> None:
+        self._reopen = reopen
+        self._paths: set[str] = set()
+        self._configured = asyncio.Event()
+        self._threads = LookUpThreads(_THREADS_MAX)
+
+    def configure(self, config: Config) -> None:
+        self._paths = log_places(config).keys() - NO_FILES
+        self._configured.set()
+
+    async def run(self) -> None:
+        watches: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                await self._configured.wait()
+                self._configured.clear()
+                for path in watches.keys() - self._paths:
+                    watches.pop(path).cancel()
+                for path in sorted(self._paths - watches.keys()):
+                    watches[path] = tasks.create_task(self._watch(path))
+
+    async def _watch(self, path: str) -> None:
+        handled = None
+        was_missing = False
+        while True:
+            await asyncio.sleep(INTERVAL)
+            state = await self._threads.run(partial(_state, path))
+            # logrotate creates the new file just after the rename, and reports an error if we were faster.
+            if state != handled and (state.exists or was_missing):
+                handled = state
+                self._reopen(path)
+            was_missing = not state.exists
+
+
+def _state(path: str) -> _State:
+    if file := _stat(path):
+        return _State(exists=True, version=(file.st_dev, file.st_ino, file.st_uid, file.st_gid, file.st_mode))
+    folder = _stat(os.path.dirname(os.path.realpath(path)))
+    return _State(exists=False, version=(folder.st_ctime_ns,) if folder else ())
+
+
+def _stat(path: str) -> os.stat_result | None:
+    try:
+        return os.stat(path)
+    except OSError:  # the attempt to open the log reports the reason
+        return None
