@@ -11,23 +11,53 @@ from balancer.migration.plan import Plan, Rule
 
 LONGEST_PAUSE: Final = "24h"
 """The timeouts of a listener cannot be switched off. This is their largest value."""
-STRICTER: Final = (
-    "Some defaults stay stricter: 10 s for a request's head, 3.5 s to connect to a backend, and failing backends are "
-    "ejected. Ambiguous requests, TRACE and unknown methods (`extra_methods`) are refused. Only `trusted_proxies` can "
-    "send fields such as X-Forwarded-For. docs/reference/import-defaults.md lists all defaults."
+STRICTER: Final = "Some defaults stay stricter."
+OTHER_DEFAULTS: Final = "Other defaults differ from"
+# Each sentence has the fact that the result needs for it to be true (see `_facts`), or "".
+_STRICTER: Final = (
+    ("head", "Clients have 10 s for a request's head."),
+    ("connect", "Backends have 3.5 s to accept a connection."),
+    ("ejection", "Failing backends are ejected."),
+    ("", "Ambiguous requests, TRACE and unknown methods (`extra_methods`) are refused."),
+    ("pools", "Only `trusted_proxies` can send fields such as X-Forwarded-For."),
+    ("", "docs/reference/import-defaults.md lists all defaults."),
 )
-OTHER_DEFAULTS: Final = {
-    "nginx": "Other defaults differ from nginx: responses are not buffered, and keep the backend's Server field. "
-    "Backends get WebSocket upgrades, fields with `_`, and the port in the client's Host, over reused connections. "
-    "They are ejected after 5 failures, not 1. Quiet WebSockets stay for an hour. Logs are JSON on stdout. "
-    "Paths without a location or `root` get 404, and no file of nginx's folder `html`.",
-    "HAProxy": "Other defaults differ from HAProxy: clients can use HTTP/2 with TLS, and a request ends if its client "
-    "leaves. Idle clients stay for 75 s, and quiet WebSockets for an hour. Conditions ignore the port and case of a "
-    "host. Checks use HTTP/1.1 with Host. A failed connection is retried at another server. Logs are JSON on stdout.",
-    "Caddy": "Other defaults differ from Caddy: there is no HTTP/3 without `http3: on` at a listener, idle clients "
-    "stay for 75 s, and backends get requests in turn. A failed connection is retried.",
-    "Traefik": "Other defaults differ from Traefik: backends get `//` in a path and `;` in a query unchanged, and no "
-    "X-Forwarded-Server. Idle clients stay for 75 s. A failed connection is retried.",
+_IDLE: Final = ("idle", "Idle clients stay for 75 s.")
+_TUNNELS: Final = ("tunnels", "Quiet WebSockets stay for an hour.")
+_RETRY: Final = ("retry", "A failed connection is retried.")
+_LOGS: Final = ("logs", "Logs are JSON on stdout.")
+_OTHER_DEFAULTS: Final = {
+    "nginx": (
+        ("pools", "Responses are not buffered."),
+        ("server", "They keep the backend's Server field."),
+        ("pools", "Backends get WebSocket upgrades and fields with `_`, over reused connections."),
+        ("host", "They get the port in the client's Host."),
+        ("failures", "They are ejected after 5 failures, not 1."),
+        _TUNNELS,
+        _LOGS,
+        ("", "Paths without a location or `root` get 404, and no file of nginx's folder `html`."),
+    ),
+    "HAProxy": (
+        ("http2", "Clients can use HTTP/2 with TLS."),
+        ("", "A request ends if its client leaves."),
+        _IDLE,
+        _TUNNELS,
+        ("", "Conditions ignore the port and case of a host."),
+        ("checks", "Checks by HTTP use HTTP/1.1 with Host."),
+        ("retry", "A failed connection is retried at another server."),
+        _LOGS,
+    ),
+    "Caddy": (
+        ("http3", "There is no HTTP/3 without `http3: on` at a listener."),
+        _IDLE,
+        ("turns", "Backends get requests in turn."),
+        _RETRY,
+    ),
+    "Traefik": (
+        ("pools", "Backends get `//` in a path and `;` in a query unchanged, and no X-Forwarded-Server."),
+        _IDLE,
+        _RETRY,
+    ),
 }
 _COMPRESSION: Final = (
     "`compress` also offers zstd and br, at fixed levels. By default it takes all usual types of text, from 1 KiB."
@@ -48,9 +78,7 @@ _URI_BYTES: Final = "64KiB"  # the default of `head_bytes`, which includes the t
 def write_defaults(plan: Plan, routes: list[Rule]) -> None:
     """Complete the listeners and the pools of `routes`. Values from the original stay."""
     if plan.listeners:
-        plan.remark(STRICTER)
-    if plan.listeners and plan.product in OTHER_DEFAULTS:
-        plan.remark(OTHER_DEFAULTS[plan.product])
+        _note_defaults(plan, routes)
     compresses = any("compress" in each.settings for group in (plan.listeners, routes) for each in group)
     if compresses and plan.product in ("nginx", "HAProxy"):
         plan.remark(_COMPRESSION)
@@ -72,6 +100,43 @@ def write_defaults(plan: Plan, routes: list[Rule]) -> None:
         pool.settings = with_traefik_defaults(pool.settings)
     if "containers" in plan.settings:
         plan.settings["containers"]["defaults"] = "traefik"
+
+
+def _note_defaults(plan: Plan, routes: list[Rule]) -> None:
+    facts = _facts(plan, routes)
+    others = _OTHER_DEFAULTS.get(plan.product, ())
+    for heading, sentences in ((STRICTER, _STRICTER), (f"{OTHER_DEFAULTS} {plan.product}.", others)):
+        if true := [sentence for fact, sentence in sentences if not fact or facts[fact]]:
+            plan.remark(" ".join([heading, *true]))
+
+
+def _facts(plan: Plan, routes: list[Rule]) -> dict[str, bool]:
+    """Return which of our defaults apply to the whole result."""
+    pools = [pool.settings for pool in plan.pools.values()]
+    parts = [*(each.settings for each in plan.listeners), *(rule.settings for rule in routes), *pools]
+    keys = {key for part in parts for key in part}
+    timeouts = {key for part in parts for key in part.get("timeouts", ())}
+    edits = [each.settings.get("headers", {}).get("response", {}) for each in plan.listeners]
+    edits += [rule.headers.response for rule in routes]
+    has_pools = bool(pools) or "containers" in plan.settings
+    has_tls = any(each.secure for each in plan.listeners)
+    return {
+        "pools": has_pools,
+        "head": "head" not in timeouts,
+        "idle": "keepalive_idle" not in timeouts,
+        "connect": has_pools and "connect" not in timeouts,
+        "ejection": has_pools and all(pool.get("outlier_detection") != "off" for pool in pools),
+        "failures": has_pools and "outlier_detection" not in keys,
+        "retry": has_pools and all(pool.get("retry") != "off" for pool in pools),
+        "tunnels": has_pools and "tunnel_idle" not in keys,
+        "turns": has_pools and not keys & {"strategy", "sticky"},
+        "host": any(pool.get("host", "keep") == "keep" for pool in pools),
+        "server": has_pools and all(name.lower() != "server" for fields in edits for name in fields),
+        "checks": "health_check" in keys,
+        "logs": "access_log" not in keys and "access" not in plan.settings.get("log", {}),
+        "http2": has_tls and "http2" not in keys,
+        "http3": has_tls and "http3" not in keys,
+    }
 
 
 def _note_pools(plan: Plan) -> None:

@@ -22,10 +22,11 @@ class Directives(Struct, frozen=True):
 
     - `needless`: directives that the balancer does not need, each with the reason.
 
-    - `missing`: directives that are left out and do not restrict access, each with advice for the user.
+    - `missing`: directives that are left out and neither decide who may enter, nor which application gets a request.
+      Each has advice for the user.
 
-    - `guards`: directives that can refuse clients and have no counterpart. Each has the reason why its part of the site
-      stays closed.
+    - `guards`: directives that can refuse clients or choose a backend, and have no counterpart. Each has the reason why
+      its part of the site stays closed.
     """
 
     translated: frozenset[str]

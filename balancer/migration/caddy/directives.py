@@ -45,6 +45,7 @@ def _table(
 
 
 _ACCOUNT: Final = "write the key into a file, and name it in `tls.acme.external_account`"
+_DISK: Final = "files are read from the disk only"
 _RENEWAL: Final = "the balancer chooses when it renews a certificate"
 SITE: Final = _table(
     """
@@ -59,7 +60,7 @@ SITE: Final = _table(
         **with_one_reason("cache http_cache", "write `cache` into the route"),
         **with_one_reason("rate_limit ratelimit", "write it as `rate_limits`"),
         **with_one_reason("copy_response copy_response_headers", "responses of backends stay as they are"),
-        **with_one_reason("acme_server fs method templates replace mercure", "it has no counterpart"),
+        **with_one_reason("acme_server method templates replace mercure", "it has no counterpart"),
         **with_one_reason("map vars", "write it as `maps`"),
         **with_one_reason("php php_server", "PHP does not run inside the balancer; start php-fpm for it"),
         "intercept": "responses of backends are only replaced by `error_pages`",
@@ -67,6 +68,7 @@ SITE: Final = _table(
         "tracing": "set `tracing` in the new file to send traces",
     },
     guards={
+        "fs": _DISK,
         "import": "its folder is not here, and its files may keep clients out",
         "invoke": "named routes are not read",
     },
@@ -138,7 +140,7 @@ BLOCKS: Final[Mapping[str, Directives]] = {
         },
         missing={
             **with_one_reason("tls_curves tls_renegotiation", "it cannot be chosen"),
-            **with_one_reason("local_address network_proxy", "backends are reached directly"),
+            "local_address": "backends are reached directly",
             "capture_stderr": "errors of PHP are in the log of php-fpm",
             "keepalive_idle_conns": "`keepalive.max_idle` of the pool counts for each backend",
             "max_response_header": "the limit cannot be chosen",
@@ -147,16 +149,17 @@ BLOCKS: Final[Mapping[str, Directives]] = {
             "tls_timeout": "`timeouts.connect` of the pool includes the handshake",
             "write_timeout": _WRITE_TIMEOUT,
         },
+        guards={"network_proxy": "backends are reached directly"},
     ),
     "file_server": _table(
         "browse hide index root",
         needless={"precompressed": "it is always on"},
         missing={
             "disable_canonical_uris": "folders are redirected to the path with a slash",
-            "fs": "files are read from the disk only",
             "pass_thru": "requests without a file get 404",
             "status": "files have the status 200",
         },
+        guards={"fs": _DISK},
     ),
     "encode": _table("br gzip minimum_length zstd", missing={"match": "write the media types as `compress.types`"}),
     "log": _table(
@@ -290,8 +293,8 @@ The number in each entry is the longest allowed duration in seconds. It is 0 if 
 """
 
 _LOSING: Final = """
-acme_server client_ip_headers dynamic fs get_certificate handle_response import intercept load map method metrics
-network_proxy on_demand pass_thru php php_server rewrite status templates try_files vars versions
+acme_server client_ip_headers dynamic get_certificate handle_response import intercept load map method metrics
+on_demand pass_thru php php_server rewrite status templates try_files vars versions
 """
 """If one of these directives is left out, clients lose pages, or cannot use the site."""
 _USUAL: Final = {

@@ -106,7 +106,9 @@ class Handlers:
                 # missing files. So the import need not block their requests.
                 of_files = "`file`" in missing
                 statuses = r"[45]\d\d" if not of_files else "" if _is_for_missing(scope[matcher]) else r"4\d\d"
-                if _protects(each, statuses) or each.refusal:
+                # Without this directive, a later backend would get requests that Caddy keeps away from it.
+                has_backend = not of_files and any(line.name in _PROXIES for line in inside([each]))
+                if has_backend or _protects(each, statuses) or each.refusal:
                     rules.insert(0, refusal(match, each.place, each.refusal or missing, self._plan))
                 elif not of_files or not self._by_files(each, match, scope, rules, outer):
                     self._plan.omit(each.place, missing, Loss.DETAIL if each.name == "header" else Loss.BROKEN)

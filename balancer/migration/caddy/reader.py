@@ -171,6 +171,8 @@ def _listener(server: tuple[str, bool], sites: list[_Site], plan: Plan, proxies:
         rules = handlers.rules(site.block.block, match, {}, [])
         if handlers.has_gaps(rules, match):
             plan.remark("Caddy answers requests for which there is no directive with an empty 200. Here they get 404.")
+            if any(rule.match.methods for rule in rules):
+                plan.remark("If a route would take such a request with another method, it gets 405 instead of 404.")
             later = [each.host for other in sites[index:] for each in other.addresses if each.server == server]
             if any(not apart(match, Match(hosts=[host] * bool(host))) for host in later):  # a request has one site
                 rules.append(Rule(match, {"respond": {"status": 404}}, place=place))

@@ -23,6 +23,7 @@ _OWN_CIPHERS: Final = Difference(f"The settings for ciphers, curves and signatur
 _OLD_TLS: Final = "versions before TLS 1.2 are never used"
 _VERSIONS: Final = "TLS 1.2 and 1.3 are both in use"
 _TICKETS: Final = "clients always get session tickets, whose keys stay in memory and change daily"
+_DESTINATION: Final = "a request cannot choose the address of its backend; write a route for each backend"
 _ERROR_PAGES: Final = "write `error_pages` of the listener"
 _LIMITS: Final = "write `limits` of the listener, or a limit with `connections` into `rate_limits`"
 _LISTS: Final = "lists that change while HAProxy runs have no counterpart"
@@ -80,6 +81,7 @@ GLOBAL: Final = Directives(
         **with_one_reason("cluster-secret limited-quic tune.quic.*", TUNED),
         **with_one_reason("description localpeer node", _NAMES),
         **with_one_reason("ssl-engine ssl-mode-async ssl-propquery ssl-provider ssl-provider-path", _CIPHERS),
+        **with_one_reason("presetenv setenv", "the result has the values of these variables"),
         "debug": "`log.level` chooses how much is logged",
         "external-check": "this only allows programs as checks",
         **with_one_reason("httpclient.* lua-prepend-path tune.lua.*", "this is only for scripts in Lua"),
@@ -121,7 +123,7 @@ GLOBAL: Final = Directives(
         **with_one_reason("lua-load lua-load-per-thread", _LUA),
         "ocsp-update.*": "certificates are sent without OCSP responses",
         "pp2-never-send-local": "health checks have no PROXY protocol",
-        **with_one_reason("presetenv resetenv setenv unsetenv", "set the variables for the balancer, too"),
+        **with_one_reason("resetenv unsetenv", "set the variables for the balancer, too"),
         "set-var": "write the value itself where the variable is used",
     },
     guards={"unix-bind": _SOCKETS},
@@ -133,7 +135,7 @@ SECTION: Final = Directives(
         "errorfiles http-after-response http-check http-request http-response http-reuse log-format maxconn mode "
         "monitor-uri option rate-limit redirect reqadd reqdel reqidel retries retry-on rspadd rspdel rspidel server "
         "server-template stick tcp-check tcp-request tcp-response timeout unique-id-header use_backend "
-        "clitimeout contimeout srvtimeout"
+        "use-server clitimeout contimeout srvtimeout"
     ),
     needless={
         **_LOCAL_LOG,
@@ -192,14 +194,14 @@ SECTION: Final = Directives(
         "filter bwlim-out": "the speed of transfers has no limit",
         "filter opentracing": "set `tracing` in the new file to send traces",
         **with_one_reason(
-            "force-be-switch force-persist ignore-persist use-server",
+            "force-be-switch force-persist ignore-persist",
             "the pool chooses the backend of each request",
         ),
         "http-send-name-header": "backends do not get their names",
         "monitor": _STATUS,
         **dict.fromkeys(
-            ("stats auth", "stats enable", "stats uri"),
-            f"clients get no page of statistics, and its path is routed like others, without this login; {_STATUS}",
+            ("stats auth", "stats enable", "stats http-request", "stats uri"),
+            f"clients get no page of statistics; its path gets 403 if the page is protected; {_STATUS}",
         ),
         "persist": "only `sticky` keeps a client at a backend",
         "source": _TRANSPARENT,
@@ -244,7 +246,6 @@ OPTION: Final = Directives(
                 "pool prevents this for its backends."
             ),
         ),
-        "checkcache": "responses with cookies are not checked; let the application send Cache-Control",
         **with_one_reason(
             "external-check ldap-check mysql-check pgsql-check redis-check smtpchk spop-check ssl-hello-chk", _CHECKS
         ),
@@ -256,11 +257,15 @@ OPTION: Final = Directives(
         ),
         **with_one_reason("http-drop-request-trailers http-drop-response-trailers", "trailers are passed on"),
         "http-restrict-req-hdr-names": "only fields that resemble those of the balancer are removed, such as X_User",
-        **with_one_reason("http_proxy originalto transparent", _TRANSPARENT),
+        "originalto": _TRANSPARENT,
         "persist": "a client of a failed backend gets another one",
         "prefer-last-server": "only `sticky` keeps a client at a backend",
     },
-    guards={},
+    guards={
+        "checkcache": "responses with cookies are not checked; let the application send Cache-Control",
+        "http-restrict-req-hdr-names reject": "requests are not refused for the names of their fields",
+        **with_one_reason("http_proxy transparent", _DESTINATION),
+    },
 )
 
 ACTION: Final = Directives(
@@ -278,7 +283,7 @@ ACTION: Final = Directives(
     },
     missing={
         **with_one_reason("capture do-log", _ACCESS_LOG),
-        **with_one_reason("do-resolve set-dst set-dst-port set-src-port", "addresses of connections are not changed"),
+        **with_one_reason("do-resolve set-src-port", "addresses of connections are not changed"),
         "early-hint": "the application can send 103 itself",
         "normalize-uri": Difference("`normalize-uri` is left out: conditions see normalised paths, backends may not."),
         "normalize-uri query-sort-by-name": "queries stay as they are",
@@ -297,6 +302,7 @@ ACTION: Final = Directives(
     guards={
         **with_one_reason("add-acl del-acl del-map set-map", _LISTS),
         **with_one_reason("attach-srv switch-mode", "connections cannot change their purpose"),
+        **with_one_reason("set-dst set-dst-port", _DESTINATION),
         "close": "responses cannot be refused",
         "del-headers-bin": "write the fields into `headers`",
         "expect-netscaler-cip": "only the PROXY protocol can report clients",
@@ -382,14 +388,16 @@ SERVER: Final = Directives(
         "init-state": "a new backend gets requests as soon as its first check succeeds",
         "log-proto": "the balancer does not forward logs",
         **with_one_reason("maxqueue minconn strict-maxconn", "a backend has one fixed limit, and its pool one queue"),
-        **with_one_reason("interface namespace source usesrc", _TRANSPARENT),
+        **with_one_reason("interface source usesrc", _TRANSPARENT),
         "on-marked-up": "connections to a backup stay until they end",
-        "redir": "write a route with `redirect`",
         "set-proxy-v2-tlv-fmt": "the PROXY protocol reports only addresses",
-        "socks4": "backends cannot be behind a SOCKS proxy",
         "tcp-md5sig": "connections have no signatures",
     },
-    guards={},
+    guards={
+        "namespace": "backends cannot be in another network namespace",
+        "redir": "write a route with `redirect`",
+        "socks4": "backends cannot be behind a SOCKS proxy",
+    },
 )
 
 CACHE: Final = Directives(

@@ -14,9 +14,9 @@ from balancer.migration.haproxy.directives import BIND, GLOBAL, KIND, account, e
 from balancer.migration.haproxy.leftovers import note_leftovers
 from balancer.migration.haproxy.options import Options, number
 from balancer.migration.haproxy.resolvers import read_resolvers
-from balancer.migration.haproxy.rules import Rules
+from balancer.migration.haproxy.rules import STATISTICS, Rules
 from balancer.migration.haproxy.sections import Line, Section, read
-from balancer.migration.haproxy.servers import pools
+from balancer.migration.haproxy.servers import pools, servers_of, with_one_server
 from balancer.migration.haproxy.tls import TlsReader
 from balancer.migration.http2 import choose_http2
 from balancer.migration.layout import join_listeners
@@ -269,10 +269,14 @@ class _Reader:
 
         Servers without a port use the port of the listener. So their backend gets a separate pool for each port.
         """
-        section, tcp = self._backends.get(name), self._others.is_stream
+        section = self._backends.get(name)
         if section is None:
             return None
         self._used[id(section)] = section
+        return self._add_pools(section, routed=routed)
+
+    def _add_pools(self, section: Section, *, routed: bool = False, weighted: bool = True) -> str:
+        tcp = self._others.is_stream
         port = self._others.port or (0 if tcp else 80)
         names = []
         made = pools(section, self._tls, port, self.plan, tcp=tcp, routed=routed)
@@ -280,6 +284,9 @@ class _Reader:
             if any(each.option("http-buffer-request") for each in (self._current, section)) and not tcp:
                 most = size(self._globals.value("tune.bufsize")) or settings.BUFFER_BYTES
                 pool.settings["buffer_requests"] = byte_size(most)
+            for backend in pool.settings["backends"]:
+                if not weighted and isinstance(backend, dict):
+                    backend.pop("weight", None)
             others = {name for name, other in self.plan.pools.items() if other != pool}
             names.append(unique(clean(section.name, "pool") + ending, others))
             self.plan.pools.setdefault(names[-1], pool)
@@ -304,7 +311,7 @@ class _Reader:
         if default is not None and default.args:
             routed += self._to_backend(use(default.args[0]), Match(), default)
         elif section.kind == "listen" and section.all("server", "server-template", "dispatch"):
-            routed += self._to_backend(section.name, Match(), Line("listen", [], section.place), rules=False)
+            routed += self._to_backend(section.name, Match(), Line("listen", [], section.place), own=own)
         else:  # without a default backend, HAProxy answers all other requests with 503
             routed.append(Rule(Match(), {"respond": {"status": 503}}, place=section.place, name="no-backend"))
         for name, other in own.fallbacks.items():
@@ -323,7 +330,9 @@ class _Reader:
             return
         rules, pool = Rules(section, self._others), self._pool(name, routed=True)
         self._used[id(section)] = section
-        if rules.answers or rules.guards or self._spares.get(pool or "") or self._others.is_stream:
+        answers = [rule for rule in rules.answers if rule.name != STATISTICS]  # `defaults` give it to all backends
+        has_rules = answers or rules.guards or section.all("use-server")
+        if has_rules or self._spares.get(pool or "") or self._others.is_stream:
             reason = "only a route has a `fallback`, and only one, without rules of its own"
             self.plan.omit(section.place, f"it does not replace {name}: {reason}", Loss.BROKEN)
             return
@@ -333,10 +342,10 @@ class _Reader:
             if rule.action.get("pool") == pool:
                 rule.settings["fallback"] = self._pool(other)
 
-    def _to_backend(self, name: str, match: Match, line: Line, *, rules: bool = True) -> list[Rule]:
+    def _to_backend(self, name: str, match: Match, line: Line, *, own: Rules | None = None) -> list[Rule]:
         """Return the rules for the requests that `line` sends to the backend `name`.
 
-        They include the backend's own rules.
+        They include the backend's own rules, unless the caller passes these as `own`, and applies them itself.
         """
         section, listener = self._backends.get(name), self._others.listener
         if section is None or section.disabled or (section.value("mode") == "tcp" and not self._others.is_stream):
@@ -345,8 +354,10 @@ class _Reader:
             return [Rule(match, {"respond": {"status": 503}}, place=line.place)]
         pool = self._pool(name, routed=True)
         made = [Rule(Match(), {"pool": pool}, present(fallback=self._spares.get(pool or "")), place=line.place)]
-        if rules:
-            made = Rules(section, self._others).applied(made)
+        rules = own or Rules(section, self._others)
+        made = [*self._to_servers(section, rules), *made]
+        if own is None:
+            made = rules.applied(made)
         if not self._others.is_stream:
             listener.settings |= present(forwarded=section.option("forwarded") is not None)
             usual = listener.settings.get("error_pages", {})
@@ -355,6 +366,21 @@ class _Reader:
                 rule.settings |= settings.compression(section) | present(error_pages=pages != usual and pages)
                 fields.set_aside(rule)
         return [rule.copy(both(match, rule.match)) for rule in made]
+
+    def _to_servers(self, section: Section, rules: Rules) -> Iterator[Rule]:
+        """Yield a rule for each `use-server` line. Its pool has only that server, which serves even with weight 0."""
+        servers = {line.args[0]: (line, options) for line, options in servers_of(section) if line.args}
+        for line in section.all("use-server"):
+            condition, reason = rules.choice(line)
+            if condition is False:
+                continue
+            server, options = servers.get("".join(line.args[:1]), (None, Options()))
+            if reason or server is None:
+                yield rules.refused(line.place, condition, reason or "write a route and a pool for each server")
+            elif not options.flag("disabled"):
+                self.plan.remark("If the server of a `use-server` line is down, its requests go to no other server.")
+                pool = self._add_pools(with_one_server(section, server), weighted=False)
+                yield Rule(Match() if condition is True else condition, {"pool": pool}, place=line.place)
 
     def _by_map(self, text: str, match: Match) -> list[tuple[str, Match]] | None:
         """Return the backends that a `use_backend` line can choose, each with its condition.

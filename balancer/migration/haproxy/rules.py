@@ -8,7 +8,7 @@ from typing import Any, Final
 from balancer.config.labels.draft import in_a_row
 from balancer.config.labels.replacements import regex_rewrite
 from balancer.migration.access_lists import holds, networks
-from balancer.migration.conditions import Condition, UnsupportedConditionError, all_of, opposite
+from balancer.migration.conditions import Condition, UnsupportedConditionError, all_of, compared, opposite
 from balancer.migration.haproxy import cache
 from balancer.migration.haproxy.answers import redirect, response, status_of
 from balancer.migration.haproxy.conditions import UNCHANGED, Acls, Others, Refusal
@@ -33,6 +33,7 @@ from balancer.migration.words import flag, use
 from balancer.routing.edits import is_written
 
 Change = Callable[[Rule], None]
+STATISTICS: Final = "statistics"  # the name of the route for a protected page of statistics
 _REFUSALS: Final = ("deny", "tarpit", "reject", "silent-drop", "close")
 _ANSWERS: Final = (*_REFUSALS, "return", "redirect")
 _ORDER: Final = (
@@ -108,6 +109,17 @@ class Rules:
                 others.behind_proxy.append(line)
             self._line(line)
         self.acls = acls
+        self._refuse_statistics()
+
+    def _refuse_statistics(self) -> None:
+        """Keep the requests for a protected page of statistics away from the backends, as HAProxy does."""
+        line = self.section.last("stats", "auth") or self.section.last("stats", "http-request")
+        if line is None or self.others.is_stream:
+            return
+        uri = self.section.value("stats", "uri") or "/haproxy?stats"
+        subject = ("path", "") if uri.startswith("/") and "?" not in uri else ("values", "{target}")
+        match = compared(subject, "beg", [uri])
+        self.answers.append(Rule(match, {"respond": {"status": 403}}, name=STATISTICS, place=line.place))
 
     def choice(self, line: Line) -> tuple[Condition, str]:
         """Return the condition of a line that chooses a backend.

@@ -19,7 +19,7 @@ _SPECIAL: Final = re.compile(
 )
 """An escape or a variable."""
 _PIECE: Final = re.compile(
-    r"(?P<space>[ \t]+)|(?P<comment>#)|'(?P<strong>[^']*)'|\"(?P<weak>(?:\\.|[^\"\\])*)\""
+    r"(?P<space>[ \t]+)|(?P<comment>#.*)|'(?P<strong>[^']*)'|\"(?P<weak>(?:\\.|[^\"\\])*)\""
     r"|(?P<bare>(?:\\.|[^ \t#'\"\\])+|.)"
 )
 """A part of a line: a space, a comment, or a piece of a word, which can be in quotes."""
@@ -162,9 +162,12 @@ def read(files: SourceFiles, environment: Environment, kinds: Directives) -> lis
     whole = files.read(files.main)
     refuse_template(whole, name)
     for number, text in enumerate(whole.splitlines(), 1):
-        words = tracked(_words(text, environment))
+        expanded = _PIECE.sub(partial(_expanded, environment=environment), text)
+        words = tracked(_words(expanded, environment))
         if not words:
             continue
+        if len(words) == 3 and (words[0] == "setenv" or (words[0] == "presetenv" and not environment.is_set(words[1]))):
+            environment.define(words[1], str(words[2]))
         shown = " ".join(text.split())
         place = Place(name, number, shown if len(shown) <= 80 else shown[:77] + "...")
         if kinds.guard(words[0]):
@@ -191,6 +194,14 @@ def read(files: SourceFiles, environment: Environment, kinds: Directives) -> lis
             latest = defaults[section.name] = section
         sections.append(section)
     return sections
+
+
+def _expanded(piece: re.Match[str], environment: Environment) -> str:
+    """Insert the values that can be several words: `"${NAME[*]}"`, and a `${NAME}` that `envsubst` replaces."""
+    if found := re.fullmatch(r'"\$\{(\w+)\[\*\]\}"', piece[0]):
+        return environment.copy(found[1], "") if environment.is_set(found[1]) else f'"${found[1]}"'
+    found = re.fullmatch(r"\$\{(\w+)\}", piece[0])
+    return environment.copy(found[1], "") if found and environment.is_literal(found[1]) else piece[0]
 
 
 def _words(text: str, environment: Environment) -> list[str]:

@@ -61,6 +61,13 @@ def servers_of(section: Section) -> list[tuple[Line, Options]]:
     return found
 
 
+def with_one_server(section: Section, server: Line) -> Section:
+    """Return the backend without its other servers, and without the lines that choose between servers."""
+    dropped = ("server", "server-template", "dispatch", "balance", "cookie", "stick")
+    lines = [line for line in section.lines if line is server or line.name not in dropped]
+    return replace(section, kind="backend", name=f"{section.name}-{server.args[0]}", place=server.place, lines=lines)
+
+
 def pools(section: Section, tls: TlsReader, port: int, plan: Plan, *, tcp: bool, routed: bool) -> list[Pool]:
     """Return the pool for a backend. Servers without a port get `port`, the port of the listener.
 

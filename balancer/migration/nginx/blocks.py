@@ -35,10 +35,12 @@ UNUSED_WORDS: Final = "unused_words"
 
 _ADDRESS: Final = re.compile(rf"(?:(\[[^\]]+\]|[^:]+):)?(\d+|{REFERENCE})$")
 _WITH_WORDS: Final = ("alias", "error_page", "if", "limit_req_zone", "location", "map")
-_UNQUOTED: Final = (
-    *("listen", "server_name", "server", "proxy_pass", "fastcgi_pass", "root", "alias", "ssl_certificate", "include"),
-    *("ssl_certificate_key", "client_max_body_size", "proxy_read_timeout", "grpc_pass", "index", "try_files"),
-)
+# crossplane joins `${NAME}` with the next word. So it gets other characters in place of these braces.
+_BRACED: Final = re.compile(r"\$\{([^\s{};]*)\}")
+_MASKED: Final = "$\ue003\\1\ue004"
+_UNMASK: Final = str.maketrans("\ue003\ue004", "{}")
+_NEEDLESS_BRACES: Final = re.compile(r"\$\{([a-z]\w*)\}(?!\w|\$\{?[A-Z])")
+_COMMENT_OR_VARIABLE: Final = re.compile(rf"(?m)^[ \t]*#.*|{_TEMPLATE.pattern}")
 
 _Value = TypeVar("_Value")
 
@@ -154,7 +156,13 @@ class _Reader:
         name = self._files.name(path)
         text = self._files.read(path)
         refuse_template(text, name)
+        text = _COMMENT_OR_VARIABLE.sub(self._literal, text)
         return list(self._directives(_parsed(text, name), name, (*around, path)))
+
+    def _literal(self, found: re.Match[str]) -> str:
+        """Insert a value before the text is parsed, as `envsubst` does. It may be several words or directives."""
+        name = found[1] or found[2]
+        return self._environment.copy(name, "") if name and self._environment.is_literal(name) else found[0]
 
     def _directives(self, found: list[dict[str, Any]], name: str, around: tuple[str, ...]) -> Iterator[Directive]:
         if len(around) > _DEPTH_MAX:
@@ -162,8 +170,10 @@ class _Reader:
         for each in found:
             if each["directive"] == "#":  # crossplane reports a comment between two parameters as a directive
                 continue
-            args = tracked(map(self._filled, _arguments(each)))
-            shown = re.sub(r"\s+", " ", " ".join([each["directive"], *each["args"]]))
+            each["directive"] = each["directive"].translate(_UNMASK)
+            words = [word.translate(_UNMASK) for word in each["args"]]
+            args = tracked(map(self._filled, words))
+            shown = re.sub(r"\s+", " ", " ".join([each["directive"], *words]))
             place = Place(name, each["line"], shown if len(shown) <= 80 else shown[:77] + "...")
             if not args and each["directive"] in _WITH_WORDS:
                 raise MigrationError(f"{name}:{place.line}: `{shown}` needs at least one parameter")
@@ -204,6 +214,7 @@ class _Reader:
     def _filled(self, text: str) -> str:
         """Replace escapes, and the variables in capitals that `envsubst` replaces in templates."""
         text = _ESCAPE.sub(lambda found: _CHARACTERS.get(found[1], found[1]), text)
+        text = _NEEDLESS_BRACES.sub(r"$\1", text)  # so the readers know one spelling
         return _TEMPLATE.sub(
             lambda found: self._environment.reference(found[1] or found[2], stand_in=stand_in(found[1] or found[2])),
             text,
@@ -220,13 +231,6 @@ def _missing(path: str, place: Place, *, is_one: bool) -> list[Directive]:
     return [Directive(MISSING_LOGIN, [path], place)] if may_protect else []
 
 
-def _arguments(directive: dict[str, Any]) -> list[str]:
-    """Return the arguments of a directive. crossplane joins `${NAME}` with the next word, so split them again."""
-    if directive["directive"] not in _UNQUOTED:
-        return list(directive["args"])
-    return [word for arg in directive["args"] for word in re.split(r"(?<=\}) ", arg)]
-
-
 def _parsed(text: str, name: str) -> list[dict[str, Any]]:
     try:
         import crossplane  # type: ignore[import-untyped]
@@ -234,7 +238,8 @@ def _parsed(text: str, name: str) -> list[dict[str, Any]]:
         raise MigrationError(
             "files of nginx need the Python package crossplane, which is not installed; run pip install crossplane"
         ) from None
-    with memory_file(text.encode("utf-8")) as path:  # crossplane reads only files in UTF-8
+    masked = _BRACED.sub(_MASKED, text)
+    with memory_file(masked.encode("utf-8")) as path:  # crossplane reads only files in UTF-8
         payload = crossplane.parse(path, single=True, check_ctx=False, check_args=False)
     if payload["errors"]:
         error = payload["errors"][0]

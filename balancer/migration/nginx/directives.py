@@ -330,6 +330,7 @@ _STREAM_TRANSLATED: Final = names(
 )
 _STREAM_GUARDS: Final = {
     **_GUARDS,
+    "server_name": "write `server_names` in `tcp` of one listener",
     "js_preread": "there are no scripts",
     "ssl_reject_handshake": "handshakes cannot be rejected",
 }
@@ -342,7 +343,6 @@ _STREAM_MISSING: Final = {
     "access_log": "connections are written to the access log of the file (`log.access`)",
     "proxy_session_drop": "write `balancer drain --end-tunnels`",
     "proxy_ssl_alpn": "backends are not offered a protocol",
-    "server_name": "write `server_names` in `tcp` of one listener",
     "zone_sync": "all workers share their data, and balancers can form a cluster",
 }
 _STREAM_NEEDLESS: Final = {

@@ -205,7 +205,7 @@ class Locations:
             when = conditions.parse(each, scope, self.context)
         except UnsupportedConditionError as error:
             is_maintenance = isinstance(error, conditions.FileConditionError) and conditions.status(each)[:1] == "5"
-            if is_guard or (conditions.may_refuse(each, self.context) and not is_maintenance):
+            if is_guard or block.own(*PROXIES) or (conditions.may_refuse(each, self.context) and not is_maintenance):
                 return [refusal(match, each.place, error, self.context.plan)]
             self._lost(each.place, f"{error}, so everything in it is left out")
             return []

@@ -25,7 +25,7 @@ from balancer.migration.nginx.access import certificates, client_certificates
 from balancer.migration.nginx.blocks import Directive, Scope, host_and_port, read, whole_number
 from balancer.migration.nginx.cache import divided
 from balancer.migration.nginx.clients import limit_clients, min_version, note_versions, trust_proxies
-from balancer.migration.nginx.directives import dismiss, note_omissions, protects
+from balancer.migration.nginx.directives import dismiss, inside, note_omissions, protects
 from balancer.migration.nginx.headers import headers, hide_server, settle
 from balancer.migration.nginx.jumps import follow
 from balancer.migration.nginx.leftovers import account
@@ -247,7 +247,7 @@ def _grouped(locations: Locations, scope: Scope, outer: Match) -> tuple[list[Rul
         # expressions, and the nested prefixes.
         inner_paths = paths[bisect_right(paths, path) : bisect_left(paths, f"{path}\U0010ffff")]
         others = sorted(inner_paths, key=in_order.__getitem__)
-        others += [inside.args[-1] for inside in inner.own("location") if inside.args[0] == "^~"]
+        others += [child.args[-1] for child in inner.own("location") if child.args[0] == "^~"]
         without = Match(excluded=[Match(path_regex=f"{escaped(other)}.*") for other in others])
         first = nested[0] + [rule.copy(both(rule.match, without)) for rule in nested[2]]
         rest = [*nested[1], *nested[3], *made(each, path, match)]
@@ -292,10 +292,11 @@ def _pattern(locations: Locations, scope: Scope, place: tuple[Directive, str, st
         match = both(path_match(pattern, ignore_case=sign == "~*"), outer)
     except UnsupportedPatternError as error:
         plan = locations.context.plan
-        if not protects(each.block or []):
+        has_backend = any(line.name in PROXIES for line in inside(each.block or []))
+        if not has_backend and not protects(each.block or []):
             plan.omit(each.place, f"{error}, so everything in it is left out", Loss.BROKEN)
             return []
-        # The pattern has no counterpart. It is unknown which paths it protects, so all requests are refused.
+        # The pattern has no counterpart. It is unknown which paths it means, so all requests are refused.
         return [refusal(outer, each.place, error, plan)]
     use(*each.args[:2])
     inner = Scope(each.block or [], scope)

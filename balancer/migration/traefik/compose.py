@@ -16,7 +16,7 @@ from msgspec import Struct, field
 
 from balancer.config.reading.yaml_nodes import Mapping, Node, Scalar, Sequence
 from balancer.migration.source_files import SourceFiles
-from balancer.migration.variables import Environment, filled, stand_in
+from balancer.migration.variables import Environment, stand_in
 
 STREAM: Final = re.compile(r"(?i)traefik\.(?:tcp|udp)\.")
 """The beginning of labels for TCP and UDP."""
@@ -149,7 +149,11 @@ def _filler(known: Callable[[str], str], environment: Environment) -> Callable[[
         name, usual = bare or name, default if sign == "-" else ""
         if sign == "+":
             return default * bool(known(name))
-        return "$" if dollar else known(name) or filled(environment.reference(name, usual, stand_in(name)))
+        if dollar:
+            return "$"
+        if known(name):
+            environment.copied.add(name)
+        return known(name) or usual or environment.guess(name, stand_in(name))
 
     return partial(_VARIABLE.sub, value)
 

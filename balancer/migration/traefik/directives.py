@@ -56,6 +56,8 @@ class Table(Directives, frozen=True):
             if not is_section and (not self.has(name) or (name in self.guards and not is_off)):
                 entry.reason = entry.reason or self.guard(name)
                 continue
+            if name.endswith("headersstrategy") and value.lower() == "reject":
+                entry.reason = entry.reason or "requests are not refused for the names of their fields"
             del entry.settings[option]
             line = entry.lines.get(option, entry.place.line)
             if name in self.missing and not is_off and name not in noted:
@@ -108,11 +110,12 @@ SERVICES: Final = Table(
         ),
     },
     missing={
-        "loadbalancer.servers.preservepath": "write the path as `replace_prefix` in `rewrite` of the routes",
         "highestrandomweight.*": "write one pool with all backends, and `strategy: consistent_hash`",
         "failover.*": "`fallback` of a route applies if its pool has no usable backend, and not after a status",
     },
-    guards={},
+    guards={
+        "loadbalancer.servers.preservepath": "write the path as `replace_prefix` in `rewrite` of the routes",
+    },
 )
 
 MIDDLEWARES: Final = Table(

@@ -19,7 +19,7 @@ from balancer.migration.plan import MigrationError, Place
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.traefik.compose import Option, Service, traefik_service
 from balancer.migration.traefik.templates import chosen_branches
-from balancer.migration.variables import Environment, filled, stand_in
+from balancer.migration.variables import Environment, stand_in
 from balancer.migration.words import Word, use
 
 FILES: Final = "*.[yt]*ml"
@@ -29,7 +29,6 @@ KINDS: Final = (
     *("tls.certificates", "tcp.routers", "udp.routers", "udp.services", "entrypoints", "certificatesresolvers"),
 )
 """The places at which the files have routers and other objects."""
-_MERGE_KEY: Final = re.compile(r"<<(?=\s*:\s*[*\[])")
 _VARIABLE: Final = re.compile(
     r"""\{\{-?\s* (?:(?:default\s+["`](?P<before>[^"`]*)["`]|or)\s+\()? env\s+["'`](?P<name>\w+)["'`] \)?
     (?:\s*(?:\|\s*default)?\s+["`](?P<after>[^"`]*)["`])? (?P<quoted>\s*\|\s*quote)? \s*-?\}\}""",
@@ -197,7 +196,7 @@ def _tree(files: SourceFiles, path: str, environment: Environment) -> Node:
         default, quote = found["before"] or found["after"] or "", '"' * bool(found["quoted"])
         if environment.value(found["name"]):
             return quote + environment.copy(found["name"], default) + quote
-        return quote + filled(environment.reference(found["name"], default, stand_in(found["name"]))) + quote
+        return quote + (default or environment.guess(found["name"], stand_in(found["name"]))) + quote
 
     text = _VARIABLE.sub(value, chosen_branches(text, name, environment))
     template = _TEMPLATE.search(re.sub(r"(?m)^[ \t]*#.*", "", text))
@@ -207,29 +206,14 @@ def _tree(files: SourceFiles, path: str, environment: Environment) -> Node:
     try:
         if name.endswith(".toml"):
             return _node(tomllib.loads(text), text, [0])
-        # Put the merge key in quotes, so that the parser treats it as a normal key. `_merge` resolves it later.
-        document = compose(_MERGE_KEY.sub('"<<"', text).encode(), name)
+        document = compose(text.encode(), name, compose_tags=True)
     except ConfigError as error:
         raise MigrationError(str(error.problems[0])) from None
     except tomllib.TOMLDecodeError as error:
         raise MigrationError(f"{name}: {error}") from None
     if document.problems:
         raise MigrationError(str(document.problems[0]))
-    _merge(document.root)
     return document.root
-
-
-def _merge(node: Node | None) -> None:
-    """Replace merge keys (`<<`), which Compose files often contain, by the entries that they add."""
-    if isinstance(node, Mapping):
-        _, added = node.entries.pop("<<", (None, None))
-        for each in added.items if isinstance(added, Sequence) else [added]:
-            _merge(each)
-            node.entries = {**(each.entries if isinstance(each, Mapping) else {}), **node.entries}
-        for _, child in node.entries.values():
-            _merge(child)
-    for item in node.items if isinstance(node, Sequence) else ():
-        _merge(item)
 
 
 def _node(value: object, text: str, position: list[int]) -> Node:

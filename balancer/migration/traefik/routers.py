@@ -15,6 +15,7 @@ from balancer.config.labels.definitions import Definition, Definitions, LabelPro
 from balancer.config.labels.draft import CLIENT, in_a_row
 from balancer.config.labels.file_names import with_file_names
 from balancer.config.labels.options import LabelError
+from balancer.config.labels.rules import conditions_of
 from balancer.config.labels.services import pool_of
 from balancer.config.labels.translation import EntryPoint, Surroundings, translate, written_routers
 from balancer.config.model.containers import Containers
@@ -118,6 +119,7 @@ class Routers:
             options = {key: value for key, value in entry.settings.items() if key.partition(".")[0] != "tls"}
             options |= {"entrypoints": place, "tls": str(point.tls_of(entry) is not None).lower()}
             self._known.routers[name] = _definition(name, options)
+            yield from self._unreadable(entry)
         problems: list[LabelProblem] = []
         around = self._around(Containers(entry_points={place: place}), joined="forward_auth")
         for router in list(written_routers(self._known, around, self._checker, problems)):
@@ -152,6 +154,16 @@ class Routers:
             at = routers[problem.container].place
             if not any(each.place == at and each.loss is Loss.CLOSED for each in self._plan.omissions):
                 self._plan.omit(at, problem.text, Loss.BROKEN)
+
+    def _unreadable(self, router: Entry) -> Iterator[Rule]:
+        """Close the host of a router whose rule cannot be read. Otherwise, other routers would get its requests."""
+        rule = router.settings.get("rule", "")
+        try:
+            if rule:
+                conditions_of(rule)
+        except LabelError as error:
+            hosts = [] if "||" in rule or "!" in rule else re.findall(r"\bHost\(`([\w.-]+)`\)", rule)
+            yield refusal(Match(hosts=hosts), router.place, error, self._plan)
 
     def _opened(self, name: str, place: Place, around: Surroundings) -> list[Rule]:
         """Return the rules of a closed router without the options and middlewares that close it, if possible."""

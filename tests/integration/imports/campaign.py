@@ -14,7 +14,7 @@ from types import ModuleType
 from balancer.migration.importing import Imported, import_file
 from tests.integration.imports import caddy, empty, haproxy, nginx, traefik
 from tests.integration.imports.closed_parts import offending, opened
-from tests.integration.imports.judge import Result, Seen, compare, seen, with_arrivals
+from tests.integration.imports.judge import Result, Seen, compare, is_named, seen, with_arrivals
 from tests.integration.imports.sites import (
     FAULT,
     KEY,
@@ -63,8 +63,9 @@ class Verdict:
     def is_explained(self) -> bool:
         """Whether the notes of the import name all differences."""
         remarks = " ".join(self.remarks)
-        return bool(self.notes) or all(
-            ("longer names" in remarks and _is_longer(each.asked.target))
+        return all(
+            any(is_named(each.original, each.ours, note) for note in self.notes)
+            or ("longer names" in remarks and _is_longer(each.asked.target))
             or ("upper and lower case" in remarks and each.asked.target.partition("?")[0].isupper())
             or ("Listings answer only GET" in remarks and _is_refused_listing(each))
             for each in self.differences

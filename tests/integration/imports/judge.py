@@ -18,6 +18,7 @@ _RELIED_ON = ("content-length", "x-forwarded-for", "x-forwarded-proto")
 """Backends must get these fields if the original sends them. They may also get them otherwise."""
 _REPEATED = {301: 308, 302: 307}
 """For GET, these redirects mean the same: clients send a GET again, and remember the new URL equally long."""
+_WORDS_FOR = {403: ("stay closed",), 404: ("cannot become",)}  # in notes that do not name their status
 _LISTING = re.compile(rb"<title>Index of |Served with\s+<a ")  # each product has its own look
 _OWN_HOST = re.compile(r"https?://s\d+\.example(:\d+)?(?=/)")
 
@@ -116,6 +117,21 @@ def compare(original: Seen, ours: Seen, path: str, *, refuses_methods: bool = Fa
     if _with_slashes(original) == _with_slashes(replace(ours, relied_on=ours.relied_on & original.relied_on)):
         return Result.SAME
     return Result.CLOSED if ours.is_refused else Result.CHANGED
+
+
+def is_named(original: Seen, ours: Seen, note: str) -> bool:
+    """Whether a note of the import speaks of the way in which two answers differ."""
+    advice = note.partition(": ")[2].lower()
+    if original.status != ours.status:
+        return any(word in advice for word in (str(ours.status), *_WORDS_FOR.get(ours.status, ())))
+    subjects = {name for name, _ in set(original.fields) ^ set(ours.fields)} | (original.relied_on - ours.relied_on)
+    for word in set(original.received.split()) ^ set(ours.received.split()):
+        subjects.add("path" if word.startswith("/") else word.partition("=")[0].lower())
+    if original.body != ours.body:
+        subjects.add("file")
+    if original.arrivals != ours.arrivals:
+        subjects.add("retry")
+    return all(subject in advice for subject in subjects)
 
 
 def _with_slashes(found: Seen) -> Seen:

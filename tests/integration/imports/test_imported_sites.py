@@ -6,6 +6,7 @@ This is the short form of `python -m tests.integration.imports`.
 import pytest
 
 from tests.integration.imports.campaign import PRODUCTS, run, run_empty
+from tests.integration.imports.judge import Seen, is_named
 from tests.integration.imports.report import findings, summary
 
 SEED = 1
@@ -28,3 +29,10 @@ def test_an_import_has_the_defaults_of_the_original(product: str, waits: bool) -
     [verdict] = run_empty(product, waits=waits)
     assert verdict.served == len(verdict.site.requests)
     assert not verdict.differences, "\n".join(text for _, text in findings(verdict, 0))
+
+
+def test_a_note_excuses_only_the_difference_that_it_names() -> None:
+    original = Seen(200, (("x-site", "a"),), received="GET /a")
+    others = [Seen(403), Seen(200, received="GET /a"), Seen(200, original.fields, received="GET /b")]
+    assert [is_named(original, each, "f:1 a: this part answers with 403") for each in others] == [True, False, False]
+    assert [is_named(original, each, "f:1 a: X-Site is not set") for each in others] == [False, True, False]

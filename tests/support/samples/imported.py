@@ -44,14 +44,15 @@ class Result:
         self.imported = imported
         self.text = imported.text
         self.omissions = "\n".join(text for texts in imported.omissions.values() for text in texts)
-        self.remarks = "\n".join(each for each in imported.remarks if each not in (STRICTER, *OTHER_DEFAULTS.values()))
+        self.remarks = "\n".join(each for each in imported.remarks if not each.startswith((STRICTER, OTHER_DEFAULTS)))
         self.tree: dict[str, Any] = yaml.load(imported.text, Loader=yaml.BaseLoader)
         self.listeners: dict[str, Any] = self.tree["listeners"]
         self.pools: dict[str, Any] = self.tree.get("pools", {})
         self.routes: list[dict[str, Any]] = self.tree.get("routes", [])
         self.whole: dict[str, Any] = deepcopy(self.tree)
+        has_http = any(each.startswith(STRICTER) for each in imported.remarks)
         for part in (*self.listeners.values(), *self.pools.values(), self.tree.get("containers", {})):
-            _remove(part, _DEFAULTS[imported.product] if STRICTER in imported.remarks else ("tunnel_idle=off",))
+            _remove(part, _DEFAULTS[imported.product] if has_http else ("tunnel_idle=off",))
         for files in [route["files"] for route in self.routes if "files" in route]:
             if files["links"] == "owner":
                 del files["links"]

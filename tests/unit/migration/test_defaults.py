@@ -63,3 +63,18 @@ def test_a_timeout_that_equals_our_default_replaces_that_of_nginx(tmp_path: Path
 def test_containers_get_the_defaults_of_traefik(tmp_path: Path) -> None:
     made = imported("entryPoints: {web: {address: ':80'}}\nproviders: {docker: {}}\n", tmp_path, "traefik.yml")
     assert made.whole["containers"]["defaults"] == "traefik"
+
+
+@pytest.mark.parametrize(
+    ("line", "claim"),
+    [
+        ("client_header_timeout 500s;", "10 s for a request's head"),
+        ("proxy_connect_timeout 9s;", "3.5 s"),
+        ("access_log /dev/stdout;", "JSON on stdout"),
+        ("server_tokens off;", "Server field"),
+    ],
+)
+def test_a_stock_note_appears_only_where_it_is_true(tmp_path: Path, line: str, claim: str) -> None:
+    for own in ("", line):
+        result = imported(f"server {{ {own} location / {{ proxy_pass http://a; }} }}", tmp_path, "nginx.conf")
+        assert (claim in " ".join(result.imported.remarks)) is (not own)

@@ -79,7 +79,7 @@ def test_hosts_that_newly_get_certificates_are_named(tmp_path: Path, tls: str) -
     result = of_traefik(tmp_path, f"routers: {{{routers}}}")
     assert ("public logs list their hosts: staff.shop.org. " in result.remarks) is (tls == "{}")
     assert result.imported.needless["no router for HTTP uses it"] == ["entry point web"]
-    assert "`//` in a path" in str(result.imported.remarks)
+    assert "`//` in a path" not in str(result.imported.remarks), "there are no backends"
 
 
 @pytest.mark.parametrize("host", ["a:8080", r"a:\d+", "a:([0-9]+)", "a:(?:80|81)", "(?:1a|b)"])

@@ -195,7 +195,7 @@ def test_passwords_are_imported_with_their_paths(site, stored: str) -> None:  # 
 
 
 def test_environment_variables_stay_variables(whole) -> None:  # type: ignore[no-untyped-def]
-    made: Result = whole("{$SITE:localhost} {\n  reverse_proxy {$APP}\n}\n", APP="app:1")
+    made: Result = whole("{$SITE:localhost} {\n  reverse_proxy {$APP}\n}\n", APP="app:1", SITE="shop.org")
     assert made.routes[0]["match"] == {"hosts": ["${SITE:-localhost}"]}
     assert made.pools["app"] == {"backends": ["${APP}"]}
 

@@ -103,7 +103,7 @@ def test_a_frontend_with_statistics_keeps_its_monitor(tmp_path: Path) -> None:
         (f"{TLS};http-request deny if {{ ssl_fc_sni a }}", "test the Host field"),
         ("option http-server-close", "are reused"),
         ("hash-type map-based", "`hash-type`"),
-        ("stats auth a:b", "without this login"),
+        ("stats auth a:b", "its path gets 403"),
         ("http-request redirect prefix https://www.%[hdr(x-site)]", "cannot end the host"),
         ("retry-on 503;server b b:1 backup", "also goes to the backups"),
         ("stick on src", "nothing expires"),

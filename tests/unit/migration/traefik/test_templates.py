@@ -32,7 +32,7 @@ ROUTES = """http:
     ],
 )
 def test_the_variables_choose_the_branch(template: str, expected: str) -> None:
-    assert chosen_branches(template, "routes.yml", Environment({"A": "x", "EMPTY": ""})) == expected
+    assert chosen_branches(template, "routes.yml", Environment({"A": "x", "EMPTY": ""}, {})) == expected
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_the_variables_choose_the_branch(template: str, expected: str) -> None:
     ['{{ if env "A" }}1', "{{ end }}", '{{ if env "A" }}{{ range .x }}{{ end }}{{ end }}', "{{ if .x }}1{{ end }}"],
 )
 def test_other_templates_stay_as_they_are(template: str) -> None:
-    assert chosen_branches(template, "routes.yml", Environment({"A": "x"})) == template
+    assert chosen_branches(template, "routes.yml", Environment({"A": "x"}, {})) == template
 
 
 @pytest.mark.parametrize("value", ["true", ""])

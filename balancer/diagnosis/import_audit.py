@@ -1,0 +1,115 @@
+"""Shows what an imported file does with a stranger's request at each protection of the original.
+
+Invariant: the requests come from the original, and the answers from `explain`. Neither comes from the translation. A
+protection counts as open only if the original certainly refuses the request, or if its place is unknown.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from balancer.config import model
+from balancer.diagnosis.explaining.listener_choice import protocol_of
+from balancer.diagnosis.explaining.question import Question, QuestionError, checked
+from balancer.diagnosis.explaining.way import explain
+from balancer.migration.equivalence import config_of
+from balancer.migration.importing import Imported
+from balancer.migration.plan import Place
+from balancer.migration.protections import caddy, haproxy, nginx, traefik
+from balancer.migration.protections.probes import STRANGER, Pattern, Probe, Protection, leaves, probes
+from balancer.migration.source_files import SourceFiles
+from balancer.migration.variables import Environment, guessed_in
+
+_FINDERS: Final = {
+    "nginx": nginx.protections,
+    "HAProxy": haproxy.protections,
+    "Caddy": caddy.protections,
+    "Traefik": traefik.protections,
+}
+_PROBES_MAX: Final = 16  # for one protection at one address
+# Each explanation visits all routes. So a file with more routes than this gets fewer probes, but at least one.
+_ROUTES_FOR_ALL_PROBES: Final = 50
+_SECRET_MIN: Final = 8  # shorter values also occur by chance
+_UNKNOWN: Final = "the import finds no request that this line certainly refuses"
+
+
+class Verdict(Enum):
+    """Of the verdicts for one line, the user sees the one that comes first here."""
+
+    OPEN = "OPEN"
+    CLOSED = "closed"
+    REDIRECTED = "redirected"
+    UNTESTED = "not tested"
+
+
+class Finding(Struct, frozen=True):
+    place: Place
+    verdict: Verdict
+    text: str
+
+
+def audit(path: str, imported: Imported, environ: Mapping[str, str]) -> list[Finding]:
+    """Return a finding for each protection of the original at `path`. Raises MigrationError."""
+    config = config_of(imported.text, environ)
+    environment = Environment(environ, imported.guesses, fixed=imported.guesses)
+    by_place: dict[Place, list[Finding]] = {}
+    for protection in _FINDERS[imported.product](SourceFiles(path), environment):
+        place = _without_values(protection.place, environment)
+        by_place.setdefault(place, []).extend(_findings(replace(protection, place=place), config, imported.guesses))
+    order = list(Verdict)
+    return [min(findings, key=lambda each: order.index(each.verdict)) for findings in by_place.values()]
+
+
+def _without_values(place: Place, environment: Environment) -> Place:
+    """Put the names of variables back into a line, because their values may be secret."""
+    text = place.text
+    for name in sorted(environment.copied):
+        value = environment.value(name)
+        if len(value) >= _SECRET_MIN:  # the end of a long line is cut off, so the beginning of the value counts, too
+            text = re.sub(rf"{re.escape(value)}|{re.escape(value[:_SECRET_MIN])}\S*\.\.\.", f"${name}", text)
+    return replace(place, text=text)
+
+
+def _findings(protection: Protection, config: model.Config | None, guesses: Mapping[str, str]) -> Iterator[Finding]:
+    place = protection.place
+    patterns = " ".join(each.regex.pattern for each in leaves(protection.refuses) if isinstance(each, Pattern))
+    for name in guessed_in(patterns, guesses):
+        yield Finding(place, Verdict.OPEN, f"the variable {name} says what it protects; set it, and import again")
+    if config is None or protection.untestable:
+        yield Finding(place, Verdict.UNTESTED, protection.untestable or "the new file has errors")
+        return
+    count = max(_PROBES_MAX * _ROUTES_FOR_ALL_PROBES // max(len(config.routes), _ROUTES_FOR_ALL_PROBES), 1)
+    for listener in config.listeners:
+        for bind in listener.bind:
+            start = Probe(listener.name, bind.text, protocol_of(listener))
+            for probe in islice(probes(protection, start), count):
+                yield Finding(place, *_tried(probe, listener, config))
+    yield Finding(place, Verdict.UNTESTED, _UNKNOWN)
+
+
+def _tried(probe: Probe, listener: model.Listener, config: model.Config) -> tuple[Verdict, str]:
+    url = f"{probe.scheme}://{probe.host}{probe.path if listener.is_http else ''}"
+    request = f"{probe.method} {url}" if listener.is_http else url
+    request += f" at {probe.bind}" + ("" if probe.client == STRANGER else f" from {probe.client}")
+    if listener.tls is not None and listener.tls.client_ca and listener.tls.client_auth != "optional":
+        return Verdict.CLOSED, f"{request}: the handshake needs a client certificate"
+    try:
+        found = explain(
+            config, checked(Question(method=probe.method, url=url, client=probe.client, listener=listener.name))
+        )
+    except QuestionError as error:
+        return Verdict.UNTESTED, str(error)
+    action = found.action
+    assert action is not None
+    if any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in found.gates):
+        return Verdict.CLOSED, f"{request}: the login service decides"
+    if action.kind == "redirect":
+        return Verdict.REDIRECTED, f"{request}: {action.status} to {action.location}"
+    if action.kind == "refusal" or (action.status or 0) >= 400:
+        return Verdict.CLOSED, f"{request}: {action.status or 'refused'}"
+    return Verdict.OPEN, f"{request}: route {found.route}, {action.text}"

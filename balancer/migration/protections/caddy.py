@@ -1,0 +1,132 @@
+"""The protections of Caddy: logins, client certificates, and `abort`, `error` or `respond` with a refusal."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+
+from balancer.migration.caddy.blocks import Directive, inside, read
+from balancer.migration.caddy.directives import NESTING, ordered
+from balancer.migration.caddy.first_version import modernize
+from balancer.migration.protections.probes import AllOf, AnyOf, Condition, Not, Protection, clients, one_of, pattern
+from balancer.migration.source_files import SourceFiles
+from balancer.migration.variables import Environment
+
+_ADDRESS: Final = re.compile(r"(?:(https?)://)?(\[.*\]|[^:/]*)(?::(\d+))?(.*)")
+_REFUSALS: Final = ("abort", "basic_auth", "basicauth", "forward_auth")
+_CHANGES: Final = ("rewrite", "uri", "try_files", "method", "request_header")
+_ANSWERS: Final = (*NESTING, "respond", "reverse_proxy", "php_fastcgi", "file_server")
+_PRIVATE: Final = "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 127.0.0.0/8 fd00::/8 ::1"
+
+
+class _Step(Struct):
+    """A directive with its matcher, or "". `paths` are those of the matcher, by which Caddy sorts."""
+
+    line: Directive
+    matcher: str
+    paths: list[str]
+    condition: Condition
+
+
+def protections(files: SourceFiles, environment: Environment) -> Iterator[Protection]:
+    options, blocks = read(files, environment)
+    modernize(blocks)
+    ports = {"http_port": "80", "https_port": "443"} | {each.name: each.args[0] for each in options if each.args}
+    addresses = [(block, text, _address(text, ports)) for block in blocks for text in block.args]
+    for block, text, site in addresses:
+        others = [each for other, name, each in addresses if other is not block and _rank(name) >= _rank(text)]
+        for line in inside(block.block):
+            if line.name == "mode" and line.args == ["require_and_verify"]:
+                yield Protection(line.place, site, one_of("scheme", ["https"]), AnyOf(others))
+        yield from _block(block, Protection(block.place, site, True, AnyOf(others)), {}, "", ordered(options))
+
+
+def _address(text: str, ports: dict[str, str]) -> Condition:
+    scheme, host, port, path = _ADDRESS.findall(text)[0]
+    bind = one_of("bind", [f"*:{port or ports[(scheme or 'https') + '_port']}"])
+    return AllOf([bind, one_of("host", [host]) if host else True, one_of("path", [path]) if path.strip("/") else True])
+
+
+def _rank(address: str) -> int:
+    host = _ADDRESS.findall(address)[0][1]
+    return 0 if not host else 1 if "*" in host else 2
+
+
+def _block(
+    block: Directive, outer: Protection, matchers: dict[str, Directive], stripped: str, order: list[str]
+) -> Iterator[Protection]:
+    """`outer` has the conditions for reaching `block`, and `stripped` is the prefix that `handle_path` has removed."""
+    matchers = matchers | {each.name: each for each in block.block if each.name.startswith("@")}
+    steps = [_step(each, matchers, stripped) for each in block.block if each.name in order]
+    for index, step in enumerate(steps):
+        line = step.line
+        if not _refuses(line) and line.name not in NESTING:
+            continue
+        rivals = [outer.rivals]
+        # A change of the request matters only to conditions.
+        relevant = (*_ANSWERS, *_CHANGES) if step.matcher or line.name in NESTING else _ANSWERS
+        for at, other in enumerate(steps):
+            precedes = at < index if block.name == "route" else _may_precede(other, step, order, is_earlier=at < index)
+            if other is not step and precedes and other.line.name in relevant and not _refuses(other.line):
+                rivals.append(other.condition)
+        protection = Protection(line.place, outer.site, AllOf([outer.refuses, step.condition]), AnyOf(rivals))
+        if line.name in NESTING:
+            removed = step.matcher.rstrip("/*") if line.name == "handle_path" else ""
+            yield from _block(line, protection, matchers, stripped + removed, order)
+        else:
+            yield protection
+
+
+def _refuses(line: Directive) -> bool:
+    return line.name in _REFUSALS or (
+        line.name in ("respond", "error") and any(re.fullmatch("40[1345]", each) for each in line.args)
+    )
+
+
+def _may_precede(one: _Step, other: _Step, order: list[str], *, is_earlier: bool) -> bool:
+    first, second = (order.index(each.line.name.replace("handle_path", "handle")) for each in (one, other))
+    if first != second:
+        return first < second
+    if bool(one.matcher) != bool(other.matcher):
+        return bool(one.matcher)
+    return is_earlier or any(len(mine) >= len(theirs) - 1 for mine in one.paths for theirs in other.paths)
+
+
+def _step(line: Directive, matchers: dict[str, Directive], stripped: str) -> _Step:
+    word = "".join(line.args[:1])
+    has_target_only = line.name == "try_files" or (line.name == "rewrite" and len(line.args) == 1)
+    if has_target_only or not word.startswith(("/", "@")):
+        return _Step(line, "", [], True)
+    if word.startswith("@") and word not in matchers:
+        return _Step(line, word, [], None)
+    tests = matchers[word].inner if word in matchers else [Directive("path", [word], line.place)]
+    paths = [path for each in tests if each.name == "path" for path in each.args]
+    return _Step(line, word, paths, _matcher(tests, stripped))
+
+
+def _matcher(lines: list[Directive], stripped: str) -> Condition:
+    """Lines of one kind are alternatives, except for `not`."""
+    kinds: dict[str, list[Condition]] = {}
+    for index, line in enumerate(lines):
+        kinds.setdefault(f"not {index}" if line.name == "not" else line.name, []).append(_test(line, stripped))
+    return AllOf([AnyOf(each) for each in kinds.values()])
+
+
+def _test(line: Directive, stripped: str) -> Condition:
+    match line.name:
+        case "not":
+            return Not(_matcher(line.inner, stripped))
+        case "path":
+            return one_of("path", [stripped + each for each in line.args], ignore_case=True)
+        case "path_regexp" if line.args and not stripped:
+            return pattern("path", line.args[-1])
+        case "host":
+            return one_of("host", line.args)
+        case "method":
+            return one_of("method", line.args)
+        case "remote_ip" | "client_ip":
+            return clients(" ".join(line.args).replace("private_ranges", _PRIVATE).split())
+        case "header" if len(line.args) == 2 and line.args[0].lower() != "host":
+            return False
+    return None
