@@ -67,22 +67,22 @@ class TrafficView:
 
     async def record_start(self) -> None:
         """Record the fine history. Large configurations have none, because each point visits all their series."""
-        traffic = Traffic(self._view.counted, monotonic())
-        began = None  # the first round only takes the totals
-        for _ in range(FINE_POINTS + 1):
+        began = monotonic()
+        traffic = Traffic(self._view.counted, began)
+        for _ in range(FINE_POINTS):
             history = self._fine
             if history is None or refresh_seconds(self._view.config) > FINE_SECONDS:
                 break
+            await asyncio.sleep(FINE_SECONDS)
             await self._pull_counters()
             now = monotonic()
             for counts in traffic.counts:
                 await _in_turns(counts.turn(now))
-            if began is not None:
-                tallies = no_tallies()
-                traffic.use_addresses(self._view.traffic.addresses)
-                await _in_turns(chain(traffic.last_period(tallies), history.add(wall(), now - began, tallies)))
+            tallies = no_tallies()
+            traffic.use_addresses(self._view.traffic.addresses)
+            await _in_turns(traffic.last_period(tallies))
+            await _in_turns(history.add(wall(), now - began, tallies))
             began = now
-            await asyncio.sleep(FINE_SECONDS)
         self._fine = None
 
     def past(self) -> Iterator[Past]:
