@@ -105,7 +105,9 @@ function ticks(axis, width) {
   const format = step < MINUTE_MS ? clock : minute;
   const labels = [];
   for (let time = Math.ceil(axis.start / step) * step; time <= axis.end; time += step) {
-    const x = percent(axis.place(time));
+    const place = axis.place(time);
+    if (Math.min(place, 1 - place) * width < TICK_PX / 4) continue; // the label would stick out
+    const x = percent(place);
     labels.push(element("line", { x1: x, x2: x, y1: 0, y2: 4 }), element("text", { x, y: 16 }, format(time)));
   }
   return element("svg", { key: "ticks", class: "ticks", height: 18, "aria-hidden": "true" }, labels);
