@@ -68,6 +68,7 @@ class Adaptive:
     name: ClassVar[str] = "adaptive"
     description: ClassVar[str] = "the shares apply while the backends answer equally fast"
     honours_weights: ClassVar[bool] = True
+    rotates: ClassVar[bool] = False
     counts_attempts = False
 
     @staticmethod

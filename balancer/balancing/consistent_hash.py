@@ -53,6 +53,7 @@ class ConsistentHash:
     name: ClassVar[str] = "consistent_hash"
     description: ClassVar[str] = "the shares are parts of all keys"
     honours_weights: ClassVar[bool] = True
+    rotates: ClassVar[bool] = False
     counts_attempts = False
 
     @staticmethod

@@ -50,6 +50,7 @@ class LeastConnections:
     name: ClassVar[str] = "least_connections"
     description: ClassVar[str] = "the shares apply while the backends answer equally fast"
     honours_weights: ClassVar[bool] = True
+    rotates: ClassVar[bool] = False
     counts_attempts = True
 
     @staticmethod

@@ -297,7 +297,7 @@ class PoolState:
         A copy does not advance the round-robin order. Otherwise, with two backends, every pick of the fast backend
         would go to a copy, and every new request would go to the slow backend.
         """
-        if isinstance(self.strategy, (RoundRobin, Weighted)):
+        if self.strategy.rotates:
             return self.pick_at_random(exclude=exclude, rng=rng)
         return self.pick(now=now, key=key, exclude=exclude, rng=rng)
 

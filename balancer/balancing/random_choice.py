@@ -21,6 +21,7 @@ class RandomChoice:
     name: ClassVar[str] = "random"
     description: ClassVar[str] = "each request gets a backend at random"
     honours_weights: ClassVar[bool] = False
+    rotates: ClassVar[bool] = False
     counts_attempts = False
 
     @staticmethod

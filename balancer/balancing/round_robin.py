@@ -22,6 +22,7 @@ class RoundRobin:
     name: ClassVar[str] = "round_robin"
     description: ClassVar[str] = "the backends take turns"
     honours_weights: ClassVar[bool] = False
+    rotates: ClassVar[bool] = True
     counts_attempts = False
 
     @staticmethod

@@ -18,11 +18,13 @@ class Strategy(Protocol):
     or are full.
 
     `counts_attempts` is False if `started` and `finished` do nothing, so that callers can skip them. `honours_weights`
-    means that the strategy uses the weights.
+    means that the strategy uses the weights. `rotates` means that each pick advances a fixed order; the pool then draws
+    the backends for hedged copies itself.
     """
 
     counts_attempts: bool
     honours_weights: ClassVar[bool]
+    rotates: ClassVar[bool]
 
     def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
         """Use a new list of eligible backends. `weights` has their weights in the same order, each at least 1."""

@@ -89,6 +89,7 @@ class Weighted:
     name: ClassVar[str] = "weighted"
     description: ClassVar[str] = "the backends take turns by weight"
     honours_weights: ClassVar[bool] = True
+    rotates: ClassVar[bool] = True
     counts_attempts = False
 
     @staticmethod

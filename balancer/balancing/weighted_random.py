@@ -49,6 +49,7 @@ class WeightedRandom:
     name: ClassVar[str] = "weighted_random"
     description: ClassVar[str] = "each request gets a backend at random, by weight"
     honours_weights: ClassVar[bool] = True
+    rotates: ClassVar[bool] = False
     counts_attempts = False
 
     @staticmethod

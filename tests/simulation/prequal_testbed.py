@@ -126,6 +126,7 @@ class Rule:
 
     counts_attempts = False
     honours_weights = False
+    rotates = False
 
     def __init__(self, machines: Sequence[Machine], loads: LoadTable, rng: Random) -> None:
         self.machines, self.servers = machines, len(machines)

@@ -68,8 +68,17 @@ class Backend(Struct, frozen=True, kw_only=True):
 
 
 # The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.
-_IgnoresWeights = Literal["round_robin", "random"]
-_HonoursWeights = Literal["weighted", "weighted_random", "least_connections", "adaptive", "consistent_hash"]
+_IgnoresWeights = Literal[
+    "round_robin",
+    "random",
+]
+_HonoursWeights = Literal[
+    "weighted",
+    "weighted_random",
+    "least_connections",
+    "adaptive",
+    "consistent_hash",
+]
 StrategyName = Literal[_IgnoresWeights, _HonoursWeights]
 STRATEGY_NAMES: tuple[StrategyName, ...] = get_args(StrategyName)
 IGNORE_WEIGHTS: tuple[StrategyName, ...] = get_args(_IgnoresWeights)

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import textwrap
@@ -20,13 +21,16 @@ from tests.support.origins.address_servers import AddressServers
 
 pytestmark = pytest.mark.ci
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "internals" / "extending.md"
+PROJECT = Path(__file__).resolve().parents[3]
+PAGE = PROJECT / "docs" / "internals" / "extending.md"
 HOSTS = ("127.0.0.1", "127.0.0.2")
 
 
 def recipe() -> dict[str, tuple[str, str]]:
     """The language and the text of each code block, by the path in its first line."""
     section = PAGE.read_text(encoding="utf-8").split("## Add a strategy\n")[1].split("\n## ")[0]
+    # With a name of its own, the example also applies to a package in which somebody has followed the recipe.
+    section = section.replace("first", "sample").replace("First", "Sample")
     blocks = re.findall(r"^ *```(\w+)\n *# (\S+)\n(.*?^ *)```", section, re.DOTALL | re.MULTILINE)
     assert len(blocks) == section.count("```") // 2
     return {path: (language, textwrap.dedent(f"{text}```").removesuffix("```")) for language, path, text in blocks}
@@ -45,11 +49,13 @@ def install(folder: Path, paths: Iterable[str]) -> Installation:
     """A copy of the package with the recipe's changes of these files."""
     copy = Installation(folder)
     copy.put("0.0.0")
+    for compiled in list(copy.package.rglob("*.so")):
+        module = compiled.name.partition(".")[0]
+        if compiled.with_name(f"{module}.py").exists():  # a compiled data path would hide the changes
+            compiled.unlink()
     for path in paths:
         language, text = recipe()[path]
         file = folder / path
-        for compiled in file.parent.glob(f"{file.stem}.*.so"):  # it would hide the change
-            compiled.unlink()
         file.write_text(patched(file.read_text(), text) if language == "diff" else text)
     return copy
 
@@ -57,42 +63,50 @@ def install(folder: Path, paths: Iterable[str]) -> Installation:
 def run(copy: Installation, *arguments: str, status: int = 0) -> str:
     command, environ = [sys.executable, *arguments], {**os.environ, **copy.environ}
     done = subprocess.run(command, cwd=copy.folder, env=environ, capture_output=True, text=True, timeout=PATIENCE)
-    assert done.returncode == status, done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
 
 
-def with_first(port: int, weight: int = 1) -> dict[str, Any]:
+def with_sample(port: int, weight: int = 1) -> dict[str, Any]:
     backends = [{"address": f"{host}:{port}", "weight": weight} for host in HOSTS]
-    return configuration(workers=1, pools={"origins": {"strategy": "first", "backends": backends}})
+    return configuration(workers=1, pools={"origins": {"strategy": "sample", "backends": backends}})
 
 
 @pytest.fixture(scope="module")
 def copy(tmp_path_factory: pytest.TempPathFactory) -> Installation:
     copy = install(tmp_path_factory.mktemp("copy"), recipe())
-    (copy.folder / "first.yaml").write_text(yaml.safe_dump(with_first(9001, weight=2)))
+    (copy.folder / "sample.yaml").write_text(yaml.safe_dump(with_sample(9001, weight=2)))
     return copy
 
 
+def test_the_strategy_keeps_the_contract(copy: Installation) -> None:
+    tests = ("tests/unit/balancing/test_strategy_contract.py", "tests/unit/balancing/test_pool.py")
+    for name in (*tests, "tests/support/samples/backends.py"):
+        (copy.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(PROJECT / name, copy.folder / name)
+    assert " passed" in run(copy, "-m", "pytest", "--disable-plugin-autoload", "-k", "sample", *tests)
+
+
 def test_check_accepts_the_strategy_and_warns_about_its_weights(copy: Installation) -> None:
-    assert "the strategy first ignores all weights" in run(copy, "-m", "balancer", "check", "first.yaml")
+    assert "the strategy sample ignores all weights" in run(copy, "-m", "balancer", "check", "sample.yaml")
 
 
 def test_explain_shows_the_description(copy: Installation) -> None:
-    output = run(copy, "-m", "balancer", "explain", "GET", "http://example.com/", "--file", "first.yaml")
-    assert "first: the first backend with room" in output
+    output = run(copy, "-m", "balancer", "explain", "GET", "http://example.com/", "--file", "sample.yaml")
+    assert "sample: the sample backend with room" in output
 
 
 def test_simulate_uses_the_strategy(copy: Installation) -> None:
     load = {"duration": "2s", "rate": 100, "backends": [{"name": "app", "count": 2, "time": "10ms"}]}
     (copy.folder / "load.yaml").write_text(yaml.safe_dump(load))
-    output = run(copy, "-m", "balancer", "simulate", "load.yaml", "--strategy", "first")
+    output = run(copy, "-m", "balancer", "simulate", "load.yaml", "--strategy", "sample")
     assert re.search(r"app-1\W+100(\.0)? ?%", output), output
 
 
 def test_the_daemon_uses_the_strategy(copy: Installation, tmp_path: Path) -> None:
     with (
         closing(AddressServers(*HOSTS)) as servers,
-        Daemon(with_first(servers.port), tmp_path, environ=copy.environ, current_folder=copy.folder) as daemon,
+        Daemon(with_sample(servers.port), tmp_path, environ=copy.environ, current_folder=copy.folder) as daemon,
     ):
         assert {get(daemon.address("web"), "/") for _ in range(10)} == {(200, HOSTS[0].encode())}
 
@@ -101,5 +115,5 @@ def test_the_daemon_uses_the_strategy(copy: Installation, tmp_path: Path) -> Non
 def test_a_forgotten_step_fails_with_the_file_to_change(tmp_path: Path, forgotten: str) -> None:
     copy = install(tmp_path, recipe().keys() - {forgotten})
     message = run(copy, "-c", "import balancer.balancing.pool", status=1).splitlines()[-1]
-    assert message.startswith("TypeError: the strategy first ")
+    assert message.startswith("TypeError: the strategy sample ")
     assert message.endswith(forgotten)

@@ -10,12 +10,13 @@ from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.consistent_hash import ConsistentHash
 from balancer.balancing.pool import FULL_MET_MAX, PoolState, make_strategy, same_strategy, strategy_of
 from balancer.balancing.round_robin import RoundRobin
-from balancer.config.model import Pool, Sticky, StrategyName
+from balancer.config.model import STRATEGY_NAMES, Pool, Sticky, StrategyName
 from balancer.errors import POOL_DOWN, POOL_EMPTY, POOL_FULL
 from balancer.health.standing import Standing
 from tests.support.samples.backends import make_backends, make_loads
 
-ALL: list[StrategyName] = [
+# The strategies that use all backends of an idle pool. The contract does not demand this.
+SPREADING: list[StrategyName] = [
     *("round_robin", "random", "weighted", "weighted_random", "least_connections", "adaptive", "consistent_hash"),
 ]
 
@@ -36,8 +37,8 @@ def ended(pool: PoolState, backend: BackendState | None) -> BackendState | None:
     return backend
 
 
-@pytest.mark.parametrize("name", ALL)
-def test_every_strategy_picks_only_backends_with_a_weight(name: StrategyName) -> None:
+@pytest.mark.parametrize("name", SPREADING)
+def test_exactly_the_backends_with_a_weight_are_picked(name: StrategyName) -> None:
     backends = make_backends([1, 0, 2])
     pool = pool_of(backends, make_loads(3), name)
     rng = Random(9)
@@ -45,14 +46,14 @@ def test_every_strategy_picks_only_backends_with_a_weight(name: StrategyName) ->
     assert picked == {backends[0], backends[2]}
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", STRATEGY_NAMES)
 def test_an_empty_pool_picks_no_backend_and_returns_the_reason_pool_empty(name: StrategyName) -> None:
     pool = pool_of(make_backends([0, 0]), make_loads(2), name)
     assert pick(pool) is None
     assert pool.explain(0.0) is POOL_EMPTY
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", STRATEGY_NAMES)
 def test_full_backends_are_skipped_and_a_full_pool_picks_no_backend(name: StrategyName) -> None:
     backends = make_backends([1, 1, 1], max_connections=2)
     other_worker = [1, 0, 0]
@@ -81,7 +82,7 @@ def test_reserve_backends_are_picked_by_weight_if_they_have_room() -> None:
     assert pool.pick_reserve(exclude=(backends[3],), rng=rng) is None
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", STRATEGY_NAMES)
 def test_the_last_backend_with_room_is_found_among_many_full_backends(name: StrategyName) -> None:
     count = 10 * FULL_MET_MAX
     backends = make_backends([1] * count, max_connections=1)
@@ -94,7 +95,7 @@ def test_the_last_backend_with_room_is_found_among_many_full_backends(name: Stra
     assert pick(pool, backends[-1]) is None
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", SPREADING)
 def test_two_backends_with_room_are_both_picked_among_many_full_backends(name: StrategyName) -> None:
     count = 10 * FULL_MET_MAX
     backends = make_backends([1] * count, max_connections=1)
@@ -105,7 +106,7 @@ def test_two_backends_with_room_are_both_picked_among_many_full_backends(name: S
     assert min(picked.values()) > 60
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", STRATEGY_NAMES)
 def test_the_backend_without_a_limit_is_found_among_many_full_backends(name: StrategyName) -> None:
     count = 10 * FULL_MET_MAX
     backends = make_backends([1] * count, max_connections=1)
@@ -186,7 +187,7 @@ def test_excluded_backends_are_not_picked_while_full_backends_are_skipped() -> N
 
 def test_only_the_strategy_least_connections_counts_attempts() -> None:
     loads = make_loads(1)
-    wants = [name for name in ALL if pool_of(make_backends([1]), loads, name).counts_attempts]
+    wants = [name for name in SPREADING if pool_of(make_backends([1]), loads, name).counts_attempts]
     assert wants == ["least_connections"]
 
 
@@ -236,7 +237,7 @@ def test_slow_start_yields_when_many_backends_are_in_it(starting: int, portion: 
     assert [each.portion for each in backends] == pytest.approx([portion] * starting + [1.0] * (6 - starting))
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", STRATEGY_NAMES)
 def test_an_overload_suspends_all_protections_and_ends_a_slow_start(name: StrategyName) -> None:
     good, silent, ejected, slow, starting, drained = backends = make_backends([1] * 6)
     ejected.apply(Standing(2, False, 1, doubtful=True, overflow=True))
