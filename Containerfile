@@ -10,9 +10,12 @@ ARG BASE=docker.io/library/python:3.13-slim
 FROM $BASE AS build
 COPY . /src
 WORKDIR /src
+# The wheels of a release are already compiled and pinned.
 RUN set -- *.whl && \
     if [ ! -e "$1" ]; then \
         set -- . && \
+        export BALANCER_COMPILE=required && \
+        export PIP_CONSTRAINT=/src/.ci/constraints.txt PIP_BUILD_CONSTRAINT=/src/.ci/constraints.txt && \
         apt-get update && apt-get install -y --no-install-recommends gcc git libc6-dev; \
     fi && \
     python3 -m venv /pip && \

@@ -16,11 +16,14 @@ from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
-from setuptools.errors import BaseError
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))  # an isolated build does not look here
 
 from balancer.version import COMMIT, commit, version
+
+COMPILE = os.environ.get("BALANCER_COMPILE", "")
+"""With "required", a part that cannot be compiled fails the build. With "no", the data path stays interpreted."""
+CORES = os.cpu_count()
 
 DATA_PATH = """
 clock
@@ -82,6 +85,20 @@ def fill_in_commit(folder: str) -> None:
     copy.write_text(text.replace(f'COMMIT = "{COMMIT}"', f'COMMIT = "{commit()}"'), encoding="utf-8")
 
 
+def c_extensions() -> list[Extension]:
+    """Each C file of the package is one extension, and may include the headers beside it."""
+    return [
+        Extension(
+            ".".join(source.with_suffix("").parts),
+            [str(source)],
+            depends=sorted(map(str, source.parent.glob("*.h"))),
+            libraries=["dl"] if sys.platform == "linux" else [],
+            optional=COMPILE != "required",
+        )
+        for source in sorted(Path("balancer").rglob("*.c"))
+    ]
+
+
 def libnghttp2() -> dict[str, str]:
     """Return the library of this machine and its licence, each with its name in the package.
 
@@ -130,20 +147,34 @@ class BuildDataPath(build_ext):
     def build_extension(self, ext: Extension) -> None:
         """Compile the sources of an extension side by side, because there are many and each takes seconds."""
         if len(ext.sources) > 1:
-            with ThreadPoolExecutor(os.cpu_count()) as threads:
+            self._precompile_headers(ext)
+            with ThreadPoolExecutor(CORES) as threads:
                 ext.extra_objects = list(threads.map(lambda source: self._compile(source, ext), ext.sources))
             ext.sources = []
         super().build_extension(ext)
 
-    def _compile(self, source: str, extension: Extension) -> str:
+    def _precompile_headers(self, extension: Extension) -> None:
+        """Parse the declarations of all modules once, and not for each module. The machine code stays the same.
+
+        gcc reads HEADER.gch in place of a source's first header. Other compilers ignore that file.
+        """
+        folder = Path(extension.include_dirs[1], "balancer")
+        source = folder / "headers.c"
+        source.write_text('#include "__native_data_path.h"\n#include "__native_internal_data_path.h"\n')
+        precompiled = self._compile(str(source), extension, language="c-header")
+        shutil.move(precompiled, folder / "__native_data_path.h.gch")
+
+    def _compile(self, source: str, extension: Extension, language: str = "c") -> str:
         headers = [*extension.include_dirs, f"{extension.include_dirs[1]}/balancer"]  # mypyc forgets the second folder
         options = [*extension.extra_compile_args, *DIRECT_CALLS]
-        (made,) = self.compiler.compile([source], self.build_temp, include_dirs=headers, extra_postargs=options)
+        (made,) = self.compiler.compile(
+            [source], self.build_temp, include_dirs=headers, extra_preargs=["-x", language], extra_postargs=options
+        )
         return str(made)
 
 
 class BuildExtensions(build_ext):
-    """Optional: where they cannot be built (no compiler, no Python headers), the install goes on without them.
+    """The C extensions and the data path. Unless COMPILE requires them, the install goes on without those that fail.
 
     In a clone, those of an earlier build go first: their sources may have been others. The data path stays interpreted
     there, because a compiled module hides later changes of its source.
@@ -155,11 +186,13 @@ class BuildExtensions(build_ext):
             Path(self.get_ext_fullpath(extension.name)).unlink(missing_ok=True)
         super().run()
         works = any(Path(self.get_ext_fullpath(extension.name)).exists() for extension in self.extensions)
-        if works and not self.inplace and os.environ.get("BALANCER_COMPILE") != "no":
+        if works and not self.inplace and COMPILE != "no":
             try:
                 self._compile_data_path()
             # mypyc ends the process if a module cannot be compiled.
-            except (ImportError, SystemExit, BaseError) as problem:
+            except (Exception, SystemExit) as problem:
+                if COMPILE == "required":
+                    raise
                 print(f"warning: the data path stays interpreted: {problem!r}", file=sys.stderr)
 
     def _compile_data_path(self) -> None:
@@ -200,50 +233,8 @@ class SourceArchive(sdist):
 with tempfile.TemporaryDirectory(prefix="balancer-build-") as build_folder:
     setup(
         version=version(),
-        ext_modules=[
-            Extension(
-                "balancer.protocols.http1._plain_heads", ["balancer/protocols/http1/_plain_heads.c"], optional=True
-            ),
-            *(
-                Extension(
-                    f"balancer.protocols.http2.{name}",
-                    [f"balancer/protocols/http2/{name}.c"],
-                    depends=sorted(map(str, Path("balancer/protocols/http2").glob("*.h"))),
-                    libraries=["dl"] if sys.platform == "linux" else [],
-                    optional=True,
-                )
-                for name in ("_session", "_client")
-            ),
-            Extension(
-                "balancer.transport.quic._quic",
-                ["balancer/transport/quic/_quic.c"],
-                depends=sorted(map(str, Path("balancer/transport/quic").glob("*.h"))),
-                libraries=["dl"],
-                optional=True,
-            ),
-            Extension(
-                "balancer.routing.rate_limits._shared_counts",
-                ["balancer/routing/rate_limits/_shared_counts.c"],
-                optional=True,
-            ),
-            Extension(
-                "balancer.transport.sockets.layer._layer",
-                ["balancer/transport/sockets/layer/_layer.c"],
-                depends=sorted(map(str, Path("balancer/transport/sockets/layer").glob("*.h"))),
-                libraries=["dl"] if sys.platform == "linux" else [],
-                optional=True,
-            ),
-            Extension(
-                "balancer.transport.sockets._datagram_calls",
-                ["balancer/transport/sockets/_datagram_calls.c"],
-                optional=True,
-            ),
-            Extension(
-                "balancer.proxy.files.disk._kernel_cache", ["balancer/proxy/files/disk/_kernel_cache.c"], optional=True
-            ),
-            Extension("balancer.telemetry._access_line", ["balancer/telemetry/_access_line.c"], optional=True),
-        ],
+        ext_modules=c_extensions(),
         cmdclass={"build_py": BuildModules, "build_ext": BuildExtensions, "sdist": SourceArchive},
         # Not `build`: setuptools puts into a wheel whatever an earlier build left there.
-        options={"build": {"build_base": build_folder}},
+        options={"build": {"build_base": build_folder, "parallel": CORES}},
     )

@@ -215,6 +215,8 @@ def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
 
 def _version(known: _Answer) -> str:
     running = f"{escape(known.version)}, {in_words(known.compiled_parts)}"
+    if known.compiled_parts.get("data_path") is False:
+        running += "; the data path is not compiled, so requests need more CPU time"
     return running if known.version == __version__ else f"{running}; {__version__} is installed: `balancer upgrade`"
 
 

@@ -3,6 +3,7 @@ requests.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from typing import IO
 
 import pytest
 from packaging.specifiers import SpecifierSet
+from packaging.utils import canonicalize_name
 
 from tests.support.clients.http3_client import Http3Client
 from tests.support.clients.steady_load import SteadyLoad
@@ -29,6 +31,7 @@ pytestmark = [
 ]
 
 RELEASE = Path(__file__).resolve().parents[3] / ".ci" / "release"
+CONSTRAINTS = RELEASE.with_name("constraints.txt")
 CONFIGURATION = """
 admin: {bind: "127.0.0.1:0"}
 shutdown_delay: 10ms
@@ -56,6 +59,9 @@ def folder() -> Iterator[Path]:
 def files(folder: Path) -> Path:
     """The folder with the release files. `BALANCER_RELEASE` can name one with earlier builds."""
     path = Path(os.environ.get("BALANCER_RELEASE") or folder / "files")
+    packaged = Path(sys.prefix, "release")  # by `.ci/run package`; only files of this version are used again
+    if packaged.is_dir() and not path.exists():
+        shutil.copytree(packaged, path)
     release(str(path), "sdist", "wheel", "deb")
     return path
 
@@ -129,6 +135,10 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
         python = shell("python3 --version").split()[-1]
         needs = shell("grep -m1 ^Requires-Python: /usr/lib/balancer/lib/*/site-packages/*/METADATA").splitlines()
         assert [line for line in needs if python not in SpecifierSet(line.rpartition(":")[2])] == []
+        bundled = re.findall(r"(\S+)-(\S+)\.dist-info", shell("ls /usr/lib/balancer/lib/*/site-packages"))
+        pins = {f"{canonicalize_name(name)}=={version}" for name, version in bundled if name != "balancer"}
+        assert pins
+        assert pins <= set(CONSTRAINTS.read_text().splitlines())
         shell("systemctl is-enabled balancer")
         with network_of(systemd.process):
             assert get(("127.0.0.1", 8080), "/")[1].startswith(b"The balancer works.")
@@ -182,7 +192,7 @@ def packages(folder: Path, files: Path, with_python: BareSystem) -> Path:
     """The packages that an installation with the system's Python downloads from the index."""
     path = folder / "packages"
     for_system = ["--python-version", with_python.run("python3 --version").split()[-1], "--only-binary", ":all:"]
-    pip = [sys.executable, "-m", "pip", "download", "-q", *for_system, "--dest", str(path)]
+    pip = [sys.executable, "-m", "pip", "download", "-q", "-c", str(CONSTRAINTS), *for_system, "--dest", str(path)]
     subprocess.run([*pip, str(only(files, "*.whl")), "setuptools", "msgspec", "mypy"], check=True, timeout=600)
     for wheel in path.glob("balancer-*"):
         wheel.unlink()

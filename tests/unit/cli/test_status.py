@@ -217,6 +217,16 @@ def test_the_status_shows_if_the_daemon_has_another_version(
     assert lines[1].endswith("; 99.0 is installed: `balancer upgrade`")
 
 
+@pytest.mark.parametrize("data_path", [False, True])
+def test_the_status_names_the_compiled_parts_that_the_daemon_lacks(
+    admin: str, token_file: str, monkeypatch: pytest.MonkeyPatch, data_path: bool
+) -> None:
+    monkeypatch.setattr("balancer.admin.api.COMPILED_PARTS", {"data_path": data_path, "http2": True, "quic": False})
+    output = run("--admin", admin, "--token-file", token_file).output
+    assert ", without quic" in output
+    assert ("the data path is not compiled" in output) is not data_path
+
+
 def test_a_large_pool_is_shortened_unless_the_option_all_is_given(admin: str, token_file: str) -> None:
     cut = run("--admin", admin, "--token-file", token_file).output
     assert "10.0.0.48:80" in cut

@@ -1,0 +1,85 @@
+"""Builds use pinned versions, and a failed compilation stops only those that require it."""
+
+import os
+import re
+import runpy
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+PROJECT = Path(__file__).resolve().parents[2]
+REQUIREMENTS = runpy.run_path(str(PROJECT / ".ci" / "requirements.py"))
+PINS = (PROJECT / ".ci" / "constraints.txt").read_text().splitlines()[1:]
+
+FAKE_MYPYC = """
+from setuptools import Extension
+def mypycify(*arguments, **options):
+    {}
+"""
+FAULTS = {
+    "in an extension": {"balancer/_part.c": "#error planted"},
+    "of types": {"mypyc/build.py": FAKE_MYPYC.format("raise SystemExit('planted')")},
+    "in generated code": {
+        "mypyc/build.py": FAKE_MYPYC.format("return [Extension('balancer.clock', ['generated.c'])]"),
+        "generated.c": "#error planted",
+    },
+}
+
+
+def test_the_constraints_have_one_version_for_each_name_and_nothing_else() -> None:
+    assert [pin for pin in PINS if not re.fullmatch(r"[a-z0-9-]+==[\w.]+", pin)] == []
+    assert len({pin.partition("==")[0] for pin in PINS}) == len(PINS)
+
+
+def test_each_requirement_is_pinned_within_its_bounds() -> None:
+    versions = dict(pin.split("==") for pin in PINS)
+    for requirement in map(Requirement, REQUIREMENTS["all_requirements"]()):
+        version = versions.get(canonicalize_name(requirement.name))
+        assert version is not None, f"run .ci/pin for {requirement}"
+        assert version in requirement.specifier, f"run .ci/pin for {requirement}"
+
+
+def test_each_requirement_of_the_default_tests_has_a_lower_bound() -> None:
+    assert [line for line in REQUIREMENTS["lowest_constraints"]() if "==" not in line] == []
+
+
+def test_the_client_has_the_bounds_that_are_tested_with_the_daemon() -> None:
+    client = tomllib.loads((PROJECT / ".ci" / "client" / "pyproject.toml").read_text())
+    assert set(client["project"]["dependencies"]) <= set(REQUIREMENTS["RUNTIME"])
+    assert set(client["build-system"]["requires"]) <= set(REQUIREMENTS["BUILD"])
+
+
+@pytest.mark.parametrize("file", ["Containerfile", ".ci/release"])
+def test_what_ships_is_pinned_and_must_compile(file: str) -> None:
+    text = (PROJECT / file).read_text()
+    assert re.search(r"BALANCER_COMPILE\W+required", text)
+    assert {"PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"} <= set(re.findall(r"\w+", text))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(("mode", "status"), [("", 0), ("required", 1)])
+def test_an_error_stops_only_a_build_that_requires_compiled_code(
+    tmp_path: Path, fault: str, mode: str, status: int
+) -> None:
+    files = {
+        "balancer/__init__.py": "",
+        "balancer/version.py": "COMMIT = commit = None\ndef version(): return '1'",
+        "balancer/_part.c": "int part;",
+        "mypyc/__init__.py": "",
+    }
+    for name, text in (files | FAULTS[fault]).items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    shutil.copy(PROJECT / "setup.py", tmp_path)
+    build = [sys.executable, "setup.py", "-q", "build_ext", "--build-lib=built"]
+    environ = os.environ | {"BALANCER_COMPILE": mode}
+    done = subprocess.run(build, cwd=tmp_path, env=environ, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == status, done.stderr
+    assert "planted" in done.stderr
