@@ -10,6 +10,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -60,6 +61,13 @@ def test_what_ships_is_pinned_and_must_compile(file: str) -> None:
     text = (PROJECT / file).read_text()
     assert re.search(r"BALANCER_COMPILE\W+required", text)
     assert {"PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"} <= set(re.findall(r"\w+", text))
+
+
+def test_the_workflow_has_a_job_for_each_step() -> None:
+    workflow = yaml.safe_load((PROJECT / ".github" / "workflows" / "ci.yml").read_text())
+    steps = re.findall(r"^step_(\w+)\(\)", (PROJECT / ".ci" / "run").read_text(), re.MULTILINE)
+    installations = {"programs", "venv", "peers", "extras"}
+    assert set(workflow["jobs"]["step"]["strategy"]["matrix"]["step"]) == set(steps) - installations
 
 
 @pytest.mark.ci
