@@ -8,14 +8,16 @@ import gc
 import inspect
 import logging
 import os
+import pickle
 import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
+from typing import Any
 
 import pytest
 import structlog
@@ -84,10 +86,8 @@ class Spread(LoadFileScheduling):
         super()._assign_work_unit(node)
 
 
-@pytest.fixture(autouse=True)
-def _usual_logs() -> Iterator[None]:
-    """A test can change how this process logs. Later tests must not notice."""
-    yield
+def pytest_runtest_logfinish() -> None:
+    """A test can change how this process logs. Later tests must not notice. A fixture would cost more."""
     if structlog.is_configured():
         structlog.reset_defaults()
     logging.getLogger("balancer.client").setLevel(logging.NOTSET)
@@ -135,7 +135,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     None where the command line names tests, and in the full tier, whose loads need the machine for themselves.
     """
     cores = min(len(os.sched_getaffinity(0)), 6)
-    return 0 if _names_tests(config) else {_DEFAULT: cores + 1, "ci": 4, "not full": 4}.get(config.option.markexpr, 0)
+    return 0 if _names_tests(config) else {_DEFAULT: cores, "ci": 4, "not full": 4}.get(config.option.markexpr, 0)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduling | None:
@@ -153,6 +153,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.markexpr = "not full"
     elif config.option.markexpr == "ci":
         config.option.markexpr = "ci and not full"  # a file of the ci tier can have tests in full size
+    tiers.RUN.has_ci = config.option.markexpr != _DEFAULT
     _choose_examples(explores=config.option.markexpr == "full")
     if config.option.record:
         is_worker = hasattr(config, "workerinput")  # its reports also reach the main process
@@ -214,7 +215,8 @@ def _import_in_turn(config: pytest.Config) -> None:
     process = getattr(config, "workerinput", None)
     if process is None or _names_tests(config):
         return
-    paths = sorted(Path(__file__).parent.rglob("test_*.py"))
+    ignored = tuple(map(os.path.abspath, config.option.ignore or ()))
+    paths = sorted(path for path in Path(__file__).parent.rglob("test_*.py") if not str(path).startswith(ignored))
     files = [path.relative_to(config.rootpath) for path in paths if not pytest_ignore_collect(path, config)]
     first = len(files) * int(process["workerid"].removeprefix("gw")) // process["workercount"]
     for path in files[first:] + files[:first]:
@@ -256,6 +258,19 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("real_part"):
         for name in marker.args:
             _require_program(name)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_report_to_serializable() -> Generator[None, dict[str, Any], dict[str, Any]]:
+    """Each test sends three reports to the main process. xdist's own encoding takes longer than most tests."""
+    report = yield
+    return {"pickled": pickle.dumps(report)}
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_report_from_serializable(data: dict[str, Any]) -> None:
+    if "pickled" in data:
+        data.update(pickle.loads(data.pop("pickled")))
 
 
 def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:

@@ -25,36 +25,37 @@ def test_type_checkers_see_the_types_of_an_installed_package(project: Path) -> N
     assert {"py.typed", "_plain_heads.pyi"} <= found
 
 
-@pytest.mark.ci
-def test_the_examples_are_installed(project: Path, tmp_path: Path) -> None:
-    """`balancer example` prints them."""
+@pytest.fixture(scope="module")
+def built(project: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with the files of an installation, apart from its extensions."""
     pytest.importorskip("setuptools")
-    build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
+    folder = tmp_path_factory.mktemp("built")
+    build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(folder)]
     subprocess.run(build, cwd=project, check=True, timeout=60, capture_output=True)
+    return folder
+
+
+@pytest.mark.ci
+def test_the_examples_are_installed(project: Path, built: Path) -> None:
+    """`balancer example` prints them."""
     sources = sorted([*(project / "config").rglob("*.yaml"), *(project / "config").rglob("*.json")])
-    installed = sorted((tmp_path / "balancer" / "examples").rglob("*.*"))
+    installed = sorted((built / "balancer" / "examples").rglob("*.*"))
     assert len(sources) > 5
     assert [file.read_bytes() for file in installed] == [file.read_bytes() for file in sources]
 
 
 @pytest.mark.ci
-def test_the_files_of_the_dashboard_are_installed(project: Path, tmp_path: Path) -> None:
-    pytest.importorskip("setuptools")
-    build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
-    subprocess.run(build, cwd=project, check=True, timeout=60, capture_output=True)
+def test_the_files_of_the_dashboard_are_installed(project: Path, built: Path) -> None:
     sources, installed = (
-        {file.name for file in (root / "balancer" / "admin" / "dashboard").glob("*.*")} for root in (project, tmp_path)
+        {file.name for file in (root / "balancer" / "admin" / "dashboard").glob("*.*")} for root in (project, built)
     )
     assert {"index.html", "main.js", "page.css", "icon.svg"} <= installed == sources
 
 
 @pytest.mark.ci
-def test_the_library_for_http_2_is_installed_with_its_licence(project: Path, tmp_path: Path) -> None:
+def test_the_library_for_http_2_is_installed_with_its_licence(project: Path, built: Path) -> None:
     """Systems without libnghttp2 use this copy."""
-    pytest.importorskip("setuptools")
-    build = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
-    subprocess.run(build, cwd=project, check=True, timeout=60, capture_output=True)
-    folder = tmp_path / "balancer" / "protocols" / "http2"
+    folder = built / "balancer" / "protocols" / "http2"
     assert "Permission is hereby granted" in (folder / "libnghttp2.LICENCE").read_text()
     code = f"from balancer.protocols.http2 import _session; print(_session.load({str(folder / 'libnghttp2.so.14')!r}))"
     done = subprocess.run([sys.executable, "-c", code], cwd=project, check=True, capture_output=True, text=True)
@@ -102,7 +103,8 @@ def test_no_text_recommends_installing_the_balancer_from_a_package_index(project
     listed = subprocess.run(listing, cwd=project, capture_output=True, text=True, check=True).stdout
     names = [name for name in listed.split("\0") if name and not name.startswith("tests/released/")]
     files = [path for path in map(project.joinpath, names) if path.is_file()]
-    found = [line for path in files for line in command.findall(path.read_text(encoding="utf-8", errors="replace"))]
+    lines = (line for path in files for line in path.read_text(encoding="utf-8", errors="replace").split("\n"))
+    found = [each for line in lines if " install" in line or " add" in line for each in command.findall(line)]
     assert [line for line in found if "--no-index" not in line] == []
 
 

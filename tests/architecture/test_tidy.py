@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
+
 PROJECT = Path(__file__).resolve().parent.parent.parent
 FOLDERS = ("balancer", "loadtest", "tests")
-SOURCES = sorted(path for folder in FOLDERS for path in (PROJECT / folder).rglob("*.py"))
 
 FUNCTION_LINES = 70
 POSITIONAL_PARAMETERS = 5
@@ -44,7 +45,7 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
 }
 ASSERTS: set[str] = set()
 
-UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
+UNFINISHED = {"TODO", "FIXME", "XXX", "HACK"}
 POSSESSIVE_GROUP = re.compile(r"\)(?<![(\\]\))(?:[*+?]|\{[\d,]+\})\+")
 # docs/concepts/cluster.md is one that a reader has.
 UNKNOWN_SOURCES = re.compile(
@@ -66,6 +67,7 @@ RESERVED_FOR = (
 )
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
+BLOCKS = ("body", "handlers", "orelse", "finalbody", "cases")  # the fields of a node that hold statements
 
 
 @lru_cache(maxsize=1)
@@ -74,6 +76,13 @@ def tree_of(source: str) -> ast.Module:
     return ast.parse(source)
 
 
+@lru_cache(maxsize=1)
+def vocabulary(text: str) -> set[str]:
+    """All names and words. With them, a costly check can leave out most files."""
+    return set(re.findall(r"\w+", " ".join(set(text.split()))))
+
+
+@cache
 def where(path: Path) -> str:
     """The path, in the form that the lists above use."""
     return path.relative_to(PROJECT).as_posix() if path.is_relative_to(PROJECT) else path.name
@@ -89,15 +98,14 @@ def statements(tree: ast.Module) -> list[tuple[str, ast.AST]]:
     found: list[tuple[str, ast.AST]] = []
 
     def descend(node: ast.AST, prefix: str, around: str) -> None:
-        for child in ast.iter_child_nodes(node):
-            if isinstance(child, ast.expr):
-                continue
+        for child in (each for block in BLOCKS for each in getattr(node, block, ())):
             inner = around
             if isinstance(child, Function):
                 inner = f"{prefix}{child.name}"
             found.append((inner, child))
-            named = isinstance(child, Function | ast.ClassDef)
-            descend(child, f"{prefix}{child.name}." if named else prefix, inner)
+            if hasattr(child, "body") or isinstance(child, ast.Match):
+                named = isinstance(child, Function | ast.ClassDef)
+                descend(child, f"{prefix}{child.name}." if named else prefix, inner)
 
     descend(tree, "", "")
     return found
@@ -121,8 +129,8 @@ def many_parameters(path: Path, source: str) -> Iterator[str]:
         parameters = [*node.args.posonlyargs, *node.args.args]
         if parameters and parameters[0].arg in {"self", "cls"}:
             parameters = parameters[1:]
-        called_by_name = _is_command(node) or name.startswith("test_")  # click and pytest pass by name
-        if len(parameters) > POSITIONAL_PARAMETERS and not called_by_name:
+        # click and pytest pass by name.
+        if len(parameters) > POSITIONAL_PARAMETERS and not (_is_command(node) or name.startswith("test_")):
             yield f"{where(path)}::{name}"
 
 
@@ -171,16 +179,16 @@ def _narrows_a_type(test: ast.expr) -> bool:
 
 def unfinished(path: Path, source: str) -> Iterator[str]:
     """Comments that postpone work."""
-    if not UNFINISHED.search(source):
+    if not UNFINISHED & vocabulary(source):
         return  # reading tokens costs more than all other checks together
     for token in tokenize.generate_tokens(io.StringIO(source).readline):
-        if token.type == tokenize.COMMENT and UNFINISHED.search(token.string):
+        if token.type == tokenize.COMMENT and UNFINISHED & vocabulary(token.string):
             yield f"{where(path)}:{token.start[0]}"
 
 
 def unknown_sources(path: Path, source: str) -> Iterator[str]:
     """References to texts that are not available to readers of this repository."""
-    if path != Path(__file__):
+    if path != Path(__file__) and any(part in source for part in ("DESIGN", ".md", "/work/")):
         for number, line in enumerate(source.splitlines(), start=1):
             if UNKNOWN_SOURCES.search(line):
                 yield f"{where(path)}:{number}"
@@ -219,24 +227,21 @@ def words(name: str) -> str:
 
 
 @cache
-def banned_in(name: str) -> tuple[str, ...]:
+def banned_in(name: str, reserved: bool) -> tuple[str, ...]:
     """The banned words in a name. A word in a term such as "service manager" (systemd) is allowed."""
     spaced = words(name).replace("_service_manager_", "_")
-    return tuple(word for word in BANNED_WORDS if f"_{word}_" in spaced)
+    banned = (*BANNED_WORDS, RESERVED) if reserved else BANNED_WORDS
+    return tuple(word for word in banned if word in spaced and f"_{word}_" in spaced)
 
 
 def banned_names(path: Path, source: str) -> Iterator[str]:
     """Names of modules and in code that contain a banned word."""
-    text = f"{where(path)} {source}".lower().replace("_", "")
-    if not any(word.replace("_", "") in text for word in (*BANNED_WORDS, RESERVED)):
-        return  # most files: to collect all names costs more than all other checks together
     reserved = not where(path).startswith(RESERVED_FOR)
-    names = [(0, path.stem), *((0, part) for part in where(path).split("/")[:-1]), *defined_names(tree_of(source))]
+    names = [(0, path.stem), *((0, part) for part in where(path).split("/")[:-1])]
+    if any(banned_in(word, reserved) for word in vocabulary(source)):
+        names += defined_names(tree_of(source))  # this costs more than all other checks together
     for line, name in names:
-        found = [*banned_in(name)]
-        if reserved and f"_{RESERVED}_" in words(name):
-            found.append(RESERVED)
-        if found:
+        if found := banned_in(name, reserved):
             yield f"{where(path)}:{line}: {name} (not used here: {', '.join(found)})"
 
 
@@ -254,15 +259,17 @@ LISTED: list[tuple[str, Check, set[str]]] = [
 ]
 
 
-def test_source_files_follow_the_rules_for_code() -> None:
+@pytest.mark.parametrize("folder", others_in_ci(FOLDERS))
+def test_source_files_follow_the_rules_for_code(folder: str) -> None:
     """One test runs all checks, so that it parses each source only once."""
     found: dict[str, set[str]] = {habit: set() for habit, _, _ in LISTED}
-    for path in SOURCES:
+    for path in sorted((PROJECT / folder).rglob("*.py")):
         source = path.read_text(encoding="utf-8")
         for habit, check, _ in LISTED:
             found[habit].update(check(path, source))
     told = []
-    for habit, _, exceptions in LISTED:
+    for habit, _, listed in LISTED:
+        exceptions = {each for each in listed if each.startswith(f"{folder}/")}
         told += [f"{habit}: {each}" for each in sorted(found[habit] - exceptions)]
         told += [f"{habit}: {each} is listed, but no exception any more" for each in sorted(exceptions - found[habit])]
     assert not told, "\n".join(told)
@@ -273,6 +280,9 @@ BREACHES = [
     (many_parameters, "class A:\n    def f(self, a, b, c, d, e, f): ...\n"),
     (blind_excepts, "try:\n    f()\nexcept:\n    pass\n"),
     (blind_excepts, "def f():\n    try:\n        g()\n    except (OSError, Exception):\n        return\n"),
+    (blind_excepts, "match x:\n  case 1:\n    if y: pass\n    else:\n      try: f()\n      except: pass\n"),
+    (unknown_sources, "# see style.md\n"),
+    (unknown_sources, "# see /work/notes\n"),
     (unfinished, "x = 1  # TODO later\n"),
     (unknown_sources, "# as DESIGN 5 says\n"),
     (possessive_groups, "pattern = '(?:ab)*+'\n"),

@@ -11,6 +11,7 @@ import multiprocessing
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Literal
@@ -68,6 +69,7 @@ class Tally:
         return self.valid / max(self.inputs, 1)
 
 
+@cache
 def corpus(kind: Kind) -> dict[str, bytes]:
     """The inputs of the corpus, by file name."""
     return {path.name: path.read_bytes() for path in sorted((CORPUS / kind).glob("*.http"))}

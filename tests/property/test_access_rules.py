@@ -2,12 +2,13 @@
 
 from ipaddress import ip_address, ip_network
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.migration.access_lists import by_client
 from balancer.migration.plan import Match
 from balancer.routing.networks import AccessList
+from tests.support.running.tiers import examples_in_ci
 
 ADDRESSES = st.integers(0, 15).map(lambda low: str(ip_address(0x0A000000 + low)))
 NETWORKS = st.builds(
@@ -25,7 +26,7 @@ def first_match(rules: list[tuple[bool, str]], client: str) -> bool:
 
 
 @given(RULES, ADDRESSES | st.just("192.0.2.1"))
-@settings(deadline=None, max_examples=400)
+@examples_in_ci(400)
 def test_translated_access_rules_allow_the_same_clients(rules: list[tuple[bool, str]], client: str) -> None:
     lists = by_client([[(allowed, who == "all" or Match(client=[who])) for allowed, who in rules]])
     clients = AccessList(lists.get("allow", ()), lists.get("deny", ()))

@@ -27,7 +27,8 @@ class PlainLeastConnections:
         open_to_us = [backend for backend in self.order if backend not in exclude]
         if not open_to_us:
             return None
-        best = min(open_to_us, key=self.rank)
+        turns = {weight: self.turn(weight) for weight in self.turns}
+        best = min(open_to_us, key=lambda backend: self.rank(backend, turns[backend.weight]))
         self.order.remove(best)
         self.order.append(best)
         turn = self.turn(best.weight)
@@ -35,9 +36,9 @@ class PlainLeastConnections:
         self.turns[best.weight] = turn + 1 / sum(each.weight for each in self.order if each.weight == best.weight)
         return best
 
-    def rank(self, backend: BackendState) -> tuple[float, float, int]:
+    def rank(self, backend: BackendState, turn: float) -> tuple[float, float, int]:
         load = self.loads.total(backend.slot) / backend.weight
-        return load + self.turn(backend.weight), load, list(self.turns).index(backend.weight)
+        return load + turn, load, list(self.turns).index(backend.weight)
 
     def turn(self, weight: int) -> float:
         others = [each for each in self.order if each.weight != weight]

@@ -54,6 +54,7 @@ from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Registry
 from tests.simulation.virtual_time import Timeline, WorkerLoop, virtual_clock
 from tests.simulation.wires import BackendWire, Client
+from tests.support.running.tiers import others_in_ci
 
 WORLDS, FULL_WORLDS = 160, 10_000
 STRATEGIES: dict[Any, Any] = {
@@ -452,6 +453,12 @@ def live(seed: int, steps: int = 8) -> Counter[str]:
     return world.seen
 
 
+def test_a_request_fails_only_if_no_backend_is_left_to_try_in_a_short_run() -> None:
+    for seed in range(20):
+        live(seed)
+
+
+@pytest.mark.ci
 def test_a_request_fails_only_if_no_backend_is_left_to_try() -> None:
     seen = sum((live(seed) for seed in range(WORLDS)), Counter[str]())
     kinds = {f"retry {rank}" for rank in range(LAST + 1)} | {"waits", "trial", "doubtful", "fails"}
@@ -464,18 +471,18 @@ def test_a_request_fails_only_if_no_backend_is_left_to_try_in_a_long_run() -> No
         live(seed)
 
 
-def test_requests_are_not_repeated_beyond_the_budget_if_all_servers_fail() -> None:
+@pytest.mark.parametrize("seed", others_in_ci(range(7)))
+def test_requests_are_not_repeated_beyond_the_budget_if_all_servers_fail(seed: int) -> None:
     requests, rate = 250, 50.0
-    for seed in range(7):
-        timeline = Timeline()
-        with virtual_clock(timeline.time), pytest.MonkeyPatch.context() as patch:
-            world = World(seed, timeline, patch)
-            for server in world.servers:
-                server.fails, server.how = 0.98, world.rng.choice((RESETS, 502, 503, 504))
-            for _ in range(requests):
-                world.request()
-                world.sleep(1 / rate)
-        retry = model.Retry()
-        assert retry.budget is not None
-        most = retry.budget * requests + retry.budget_min * (timeline.now + LIFETIME) + 1
-        assert max(world.seen["paid by main"], world.seen["paid by spare"]) <= most
+    timeline = Timeline()
+    with virtual_clock(timeline.time), pytest.MonkeyPatch.context() as patch:
+        world = World(seed, timeline, patch)
+        for server in world.servers:
+            server.fails, server.how = 0.98, world.rng.choice((RESETS, 502, 503, 504))
+        for _ in range(requests):
+            world.request()
+            world.sleep(1 / rate)
+    retry = model.Retry()
+    assert retry.budget is not None
+    most = retry.budget * requests + retry.budget_min * (timeline.now + LIFETIME) + 1
+    assert max(world.seen["paid by main"], world.seen["paid by spare"]) <= most

@@ -17,10 +17,11 @@ from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_o
 from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.load import Load
 from balancer.diagnosis.simulation.result import Result
+from tests.support.running.tiers import others_in_ci
 
 WORKLOADS = Path(__file__).parents[2] / "loadtest" / "workloads_uneven"
 TIME = "time: {median: 50ms, p99: 200ms}"  # the mean is 60 ms
-WORKERS = pytest.mark.parametrize("workers", [1, 4])
+WORKERS = pytest.mark.parametrize("workers", others_in_ci([4, 1]))
 
 
 def run(load: Load, workers: int, strategy: StrategyName = "adaptive") -> Result:
@@ -58,7 +59,7 @@ def test_a_backend_that_fails_at_once_attracts_no_requests(workers: int) -> None
 
 
 @WORKERS
-@pytest.mark.parametrize(("rate", "slow_for", "back_after"), [(50, 2, 20), (2, 300, 45)])
+@pytest.mark.parametrize(("rate", "slow_for", "back_after"), others_in_ci([(50, 2, 20), (2, 300, 45)], unpack=True))
 def test_a_backend_is_used_again_after_it_has_recovered(
     rate: int, slow_for: int, back_after: int, workers: int
 ) -> None:
@@ -69,7 +70,7 @@ def test_a_backend_is_used_again_after_it_has_recovered(
 
 
 @WORKERS
-@pytest.mark.parametrize("busy", [0.2, 0.6, 0.9])
+@pytest.mark.parametrize("busy", others_in_ci([0.2, 0.6, 0.9]))
 def test_equal_backends_get_equal_shares_despite_random_response_times(busy: float, workers: int) -> None:
     load = described(f"{{name: equal, count: 4, slots: 4, {TIME}}}", seconds=15, rate=round(busy * 16 / 0.06))
     result = run(load, workers)
@@ -131,7 +132,7 @@ MIXES = {
 }
 
 
-@pytest.mark.parametrize("name", MIXES)
+@pytest.mark.parametrize("name", others_in_ci(MIXES))
 def test_slow_pages_delay_as_few_fast_pages_of_their_route_as_with_least_connections(name: str) -> None:
     ours, theirs = MIXES[name].run("adaptive")[0], MIXES[name].run("least_connections")[0]
     print(
@@ -140,7 +141,9 @@ def test_slow_pages_delay_as_few_fast_pages_of_their_route_as_with_least_connect
     assert ours <= 1.2 * theirs + 0.2
 
 
-@pytest.mark.parametrize(("backends", "fails", "errors_max"), [(2, 100, 0.1), (4, 100, 0.1), (4, 10, 1.8)])
+@pytest.mark.parametrize(
+    ("backends", "fails", "errors_max"), others_in_ci([(2, 100, 0.1), (4, 100, 0.1), (4, 10, 1.8)], unpack=True)
+)
 def test_a_failing_backend_is_avoided_despite_slow_pages(backends: int, fails: int, errors_max: float) -> None:
     mix = Mix(busy=0.25, backends=backends, odd=f"time: 30ms, changes: [{{from: 0s, for: 1h, fails: {fails}%}}]")
     assert mix.run("adaptive")[1] < errors_max

@@ -13,6 +13,7 @@ from loadtest.balancing.ablation import WORKLOADS
 from loadtest.resilience.harm.campaign import HARM, compare, guessing
 from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES
+from tests.support.running.tiers import others_in_ci
 
 # Release 776e46a served 3 to 71 points fewer requests of these sites than plain settings.
 ONCE_HARMED = {
@@ -22,7 +23,10 @@ ONCE_HARMED = {
 }
 
 
-@pytest.mark.parametrize(("trouble", "seed"), [(name, seed) for name, seeds in ONCE_HARMED.items() for seed in seeds])
+@pytest.mark.parametrize(
+    ("trouble", "seed"),
+    others_in_ci([(name, seed) for name, seeds in ONCE_HARMED.items() for seed in seeds], unpack=True),
+)
 def test_troubles_of_all_backends_do_no_harm(trouble: str, seed: int) -> None:
     result = compare(seed, ordinary_site(seed))
     assert (result.trouble, result.is_harm) == (trouble, False), f"{result}: {described(ordinary_site(seed))}"

@@ -3,6 +3,7 @@
 import pytest
 
 from loadtest.resilience.concurrency import HARMLESS, LONG, LOSS_MAX, OVERLOADS, START, in_time
+from tests.support.running.tiers import others_in_ci
 
 SMALL = ("pause of a slow site", "slow dependency", "slow page", "creeping dependency")
 
@@ -32,8 +33,8 @@ def test_the_limit_does_no_harm_without_an_overload(name):
     assert 100 * result.in_time >= 100 * plain.in_time - LOSS_MAX
 
 
-@pytest.mark.parametrize("workers", [1, 2])
-@pytest.mark.parametrize("name", SMALL[:3])
+@pytest.mark.parametrize("workers", others_in_ci([1, 2]))
+@pytest.mark.parametrize("name", others_in_ci(SMALL[:3]))
 def test_a_pause_or_a_slow_dependency_gets_no_limit(name, workers):
     assert HARMLESS[name].run(workers=workers).limited_s == 0
 
@@ -44,7 +45,9 @@ def test_a_dependency_that_looks_like_a_backlog_gets_only_a_short_trial():
     assert (result.errors, result.overload.missing_backends) == (0, None)
 
 
-@pytest.mark.parametrize(("name", "least"), [("small crowd", 15), ("some are patient", 45), ("slow crowd", 40)])
+@pytest.mark.parametrize(
+    ("name", "least"), others_in_ci([("small crowd", 15), ("some are patient", 45), ("slow crowd", 40)], unpack=True)
+)
 def test_a_small_site_serves_most_of_what_it_can(name, least):
     workload = OVERLOADS[name]._replace(lasts=30, after=0)
     assert in_time(workload.run(workers=2), START + 20, START + 30) > least

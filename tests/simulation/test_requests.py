@@ -62,6 +62,7 @@ def test_the_simulation_finds_a_pick_of_a_removed_backend(monkeypatch: pytest.Mo
     found("which is removed", "waits for nobody")
 
 
+@pytest.mark.ci
 def test_the_simulation_finds_a_trial_of_more_than_one_request(monkeypatch: pytest.MonkeyPatch) -> None:
     right = Attempt._start
 
@@ -74,6 +75,7 @@ def test_the_simulation_finds_a_trial_of_more_than_one_request(monkeypatch: pyte
     found("which is not eligible")
 
 
+@pytest.mark.ci
 def test_the_simulation_finds_a_backend_that_never_gets_its_trial_request(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Failover, "_for_trial", lambda *_: None)
     found("is not tried out")
@@ -94,6 +96,7 @@ def test_the_simulation_finds_a_connection_limit_that_ignores_other_workers(monk
     found("may be")
 
 
+@pytest.mark.ci
 def test_the_simulation_finds_a_connection_limit_that_a_slow_start_lowers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(PoolState, "_limit", lambda _, backend: ceil(backend.max_connections * backend.portion))
     found("although a backend is free", "although there is room")
@@ -118,6 +121,7 @@ def test_the_simulation_finds_two_workers_that_both_take_the_last_free_connectio
     found("may be")
 
 
+@pytest.mark.ci
 def test_the_simulation_finds_a_connection_claim_that_other_workers_see_too_late(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -172,6 +176,7 @@ def test_the_simulation_finds_an_attempt_that_goes_on_without_its_client(monkeyp
     found("in flight, there are", "wait and")
 
 
+@pytest.mark.ci
 def test_the_simulation_finds_counts_left_over_from_a_dead_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SharedMemory, "clear_row", lambda *_: None)
     found("which is dead")

@@ -18,10 +18,11 @@ from balancer.health.known_backend import EventKind
 from balancer.health.outliers import OutlierDetector
 from tests.simulation.finding import found
 from tests.simulation.standings import run
+from tests.support.running.tiers import others_in_ci
 
 SCHEDULES, FULL_SCHEDULES = 20, 2_000
 MANY_EJECTIONS = 69  # a seed
-CHUNK = 10  # schedules per test; the message of a broken law has the seed
+CHUNK = 5  # schedules per test; the message of a broken law has the seed
 
 # Besides the events of the supervisor: how requests ended, and rare situations.
 REQUESTS = {
@@ -51,7 +52,7 @@ def chunks(first: int, last: int) -> list[int]:
     return list(range(first, last, CHUNK))
 
 
-@pytest.mark.parametrize("first", chunks(0, SCHEDULES))
+@pytest.mark.parametrize("first", others_in_ci(chunks(0, SCHEDULES)))
 def test_the_rules_of_standings_hold_under_random_events(first: int) -> None:
     for seed in range(first, first + CHUNK):
         happened_in(seed)
@@ -64,6 +65,7 @@ def test_the_rules_of_standings_hold_under_many_more_random_events(first: int) -
         run(seed)
 
 
+@pytest.mark.ci  # it needs all schedules
 def test_the_random_events_reach_every_state() -> None:
     happened: Counter[str] = Counter()
     for seed in (*range(SCHEDULES), MANY_EJECTIONS):
@@ -181,6 +183,6 @@ def test_the_simulation_finds_a_slot_that_keeps_the_state_of_its_last_backend(mo
     found("eligible", "trials of", "not well", "are ejected", "nobody's", "no other can serve")
 
 
-@pytest.mark.parametrize("seed", [112, 376])
+@pytest.mark.parametrize("seed", others_in_ci([112, 376]))
 def test_a_retry_goes_on_after_a_reload_has_removed_the_queue_in_which_its_request_waited(seed: int) -> None:
     assert run(seed).happened["turn of a retry"]

@@ -5,6 +5,7 @@ import pytest
 from tests.support.clients.frame_client import FrameClient
 from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, frame
 from tests.support.multiplexed.http2_origin import Http2Call
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.http2_peers import Http2Backend
 
@@ -31,7 +32,7 @@ def begin(virtual, backend, kind: str, route: str = "", *, uploads: bool = False
     return client, backend.calls[0]
 
 
-@pytest.mark.parametrize("uploads", [False, True])
+@pytest.mark.parametrize("uploads", others_in_ci([False, True]))
 def test_a_stream_may_be_quiet_before_and_after_its_head(virtual, backend, uploads: bool) -> None:
     client, call = begin(virtual, backend, STREAM, uploads=uploads)
     virtual.advance(100)
@@ -54,7 +55,9 @@ def test_quiet_streams_are_no_sign_of_a_hang(virtual, backend) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "route"), [("application/proto", ""), (STREAM, "timeouts: {body_idle: 5s}")], ids=["unary", "route"]
+    ("kind", "route"),
+    others_in_ci([("application/proto", ""), (STREAM, "timeouts: {body_idle: 5s}")], unpack=True),
+    ids=["unary", "route"],
 )
 def test_unary_calls_and_the_timeouts_of_a_route_keep_their_limit(virtual, backend, kind: str, route: str) -> None:
     backend.on_call = Http2Call.head

@@ -5,6 +5,7 @@ from itertools import pairwise
 import pytest
 
 from tests.support.daemons.scripted import request
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET, SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
@@ -109,7 +110,7 @@ def test_a_backend_that_accepts_no_connection_in_time_is_ejected(virtual: Virtua
     assert (site.up(), site.answers(4)) == ("b", {"b": 4})
 
 
-@pytest.mark.parametrize("trouble", ["error", "crash", "silence", "idle stream", "half an upload"])
+@pytest.mark.parametrize("trouble", others_in_ci(["error", "crash", "silence", "idle stream", "half an upload"]))
 def test_only_the_backend_that_fails_everything_is_ejected(virtual: VirtualDaemon, trouble: str) -> None:
     """The backends take turns, so one of them gets all requests for the broken page, and no others."""
     site = Site(virtual, 2, "timeouts: {first_byte: 1s, body_idle: 1s}")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET, SILENT, Reply
 from tests.support.virtual.clock import on_time
 from tests.support.virtual.daemon import VirtualDaemon
@@ -63,7 +64,10 @@ def test_below_the_panic_threshold_a_failed_request_succeeds_at_another_backend(
     assert site.backends[1].requests, "it has its turns all the same"
 
 
-@pytest.mark.parametrize(("check", "method"), [(SICK, "GET"), (SICK, "DELETE"), (SILENT, "DELETE"), (SILENT, "POST")])
+@pytest.mark.parametrize(
+    ("check", "method"),
+    others_in_ci([(SICK, "GET"), (SICK, "DELETE"), (SILENT, "DELETE"), (SILENT, "POST")], unpack=True),
+)
 def test_a_backend_that_begins_to_fail_its_checks_finishes_its_request(
     virtual: VirtualDaemon, check: Reply, method: str
 ) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.http2_peers import Channel, Http2Backend, subscribe, succeed
 
@@ -28,8 +29,8 @@ def lose_all(backend: Http2Backend) -> None:
         link.is_lost = True
 
 
-@pytest.mark.parametrize("pool", ["", "http2: {share: true, max_streams: 5}"], ids=["own", "shared"])
-@pytest.mark.parametrize("timeout", [b"50m", b"2S", b"1H"])
+@pytest.mark.parametrize("pool", others_in_ci(["", "http2: {share: true, max_streams: 5}"]), ids=["own", "shared"])
+@pytest.mark.parametrize("timeout", others_in_ci([b"50m", b"2S", b"1H"]))
 def test_silent_connections_are_replaced_within_15_s(virtual, backend, timeout: bytes, pool: str) -> None:
     start(virtual, pool)
     channels = [Channel(virtual) for _ in range(40)]
@@ -61,8 +62,8 @@ def test_a_stream_on_a_lost_connection_ends_once_the_backend_answers_elsewhere(v
     assert subscription.status == UNAVAILABLE
 
 
-@pytest.mark.parametrize("port", ["accept", "drop", "refuse"])
-@pytest.mark.parametrize("has_head", [True, False], ids=["with a head", "without"])
+@pytest.mark.parametrize("port", others_in_ci(["accept", "drop", "refuse"]))
+@pytest.mark.parametrize("has_head", others_in_ci([True, False]), ids=["with a head", "without"])
 def test_the_streams_of_a_frozen_backend_end_within_30_s(virtual, backend, has_head: bool, port: str) -> None:
     start(virtual, CHECKED)
     if has_head:
@@ -91,7 +92,9 @@ def test_without_health_checks_a_busy_backend_keeps_its_streams(virtual, backend
     assert not sent.done
 
 
-@pytest.mark.parametrize("fields", [(), ((b"grpc-timeout", b"1H"),)], ids=["no deadline", "a long deadline"])
+@pytest.mark.parametrize(
+    "fields", others_in_ci([(), ((b"grpc-timeout", b"1H"),)]), ids=["no deadline", "a long deadline"]
+)
 def test_quiet_streams_stay_and_cause_one_probe(virtual, backend, fields) -> None:
     start(virtual, CHECKED)
     streams = [Channel(virtual).call(*fields) for _ in range(6)]
@@ -142,7 +145,7 @@ def backend_problems(virtual: VirtualDaemon) -> list[str]:
 
 
 @pytest.mark.usefixtures("three")
-@pytest.mark.parametrize("timeout", [b"3S", b"1H"])
+@pytest.mark.parametrize("timeout", others_in_ci([b"3S", b"1H"]))
 def test_subscriptions_with_a_deadline_are_no_sign_of_a_hang(virtual, timeout: bytes) -> None:
     channel = Channel(virtual)
     for _ in range(4):

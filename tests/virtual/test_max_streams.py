@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from tests.support.clients.frame_client import FrameClient, reset
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 
@@ -25,7 +26,7 @@ def hints(virtual: VirtualDaemon) -> list[dict[str, Any]]:
     return [each for each in virtual.admin("/api/v1/status")["problems"] if each["kind"] == "streams_full"]
 
 
-@pytest.mark.parametrize("relief", ["a stream ends", "the client leaves"])
+@pytest.mark.parametrize("relief", others_in_ci(["a stream ends", "the client leaves"]))
 def test_a_connection_at_its_limit_is_reported_until_a_minute_later(
     virtual: VirtualDaemon, client: FrameClient, relief: str
 ) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
@@ -42,8 +43,8 @@ def test_all_backends_serve_at_once_after_a_shared_outage(virtual: VirtualDaemon
     assert site.answers(24) == dict.fromkeys("abcd", 6)
 
 
-@pytest.mark.parametrize("failure", [Reply(503), RESET], ids=["503", "reset"])
-@pytest.mark.parametrize("method", ["GET", "POST"])
+@pytest.mark.parametrize("failure", others_in_ci([Reply(503), RESET]), ids=["503", "reset"])
+@pytest.mark.parametrize("method", others_in_ci(["GET", "POST"]))
 def test_one_bad_record_sends_no_other_record_to_the_fallback(
     virtual: VirtualDaemon, workers: int, method: str, failure: Reply
 ) -> None:

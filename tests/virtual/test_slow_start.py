@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
 
@@ -23,7 +24,7 @@ def test_the_share_of_an_added_backend_grows_in_proportion_to_time(virtual: Virt
         assert site.answers(20 + share) == {"a": 20, "b": share}
 
 
-@pytest.mark.parametrize(("keys", "workers"), [("", 1), ("health_check: /healthz", 2)])
+@pytest.mark.parametrize(("keys", "workers"), others_in_ci([("", 1), ("health_check: /healthz", 2)], unpack=True))
 def test_a_rolling_restart_does_not_move_the_traffic_to_the_last_backend(
     virtual: VirtualDaemon, keys: str, workers: int
 ) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from balancer import clock
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET, Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 
@@ -28,7 +29,7 @@ def test_a_request_is_in_the_log_and_in_the_metrics(virtual: VirtualDaemon) -> N
     assert virtual.admin("/api/v1/pools")["pools"][0]["name"] == "app"
 
 
-@pytest.mark.parametrize("connects", ["refuse", "drop", "accept"])
+@pytest.mark.parametrize("connects", others_in_ci(["refuse", "drop", "accept"]))
 def test_health_checks_reach_the_backends_and_their_results_each_worker(virtual: VirtualDaemon, connects: str) -> None:
     virtual.start(TWO)
     good, bad = virtual.backends()

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 
@@ -25,12 +26,15 @@ def problems(virtual: VirtualDaemon) -> list[dict[str, Any]]:
 
 @pytest.mark.parametrize(
     ("backend", "setting", "advice"),
-    [
-        (BACKEND, "", "add `adaptive_concurrency: true`"),
-        (BACKEND, "outlier_detection: off", "add `adaptive_concurrency: true`"),
-        (BACKEND, "strategy: adaptive", "has found no backlog"),
-        (f"{{address: '{BACKEND}', max_connections: 500}}", "", "a lower `max_connections`"),
-    ],
+    others_in_ci(
+        [
+            (BACKEND, "", "add `adaptive_concurrency: true`"),
+            (BACKEND, "outlier_detection: off", "add `adaptive_concurrency: true`"),
+            (BACKEND, "strategy: adaptive", "has found no backlog"),
+            (f"{{address: '{BACKEND}', max_connections: 500}}", "", "a lower `max_connections`"),
+        ],
+        unpack=True,
+    ),
 )
 def test_waste_is_a_problem_while_it_lasts(virtual: VirtualDaemon, backend: str, setting: str, advice: str) -> None:
     virtual.start(FILE % (backend, setting))

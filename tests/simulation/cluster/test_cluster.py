@@ -12,7 +12,6 @@ import pytest
 
 from balancer.cluster.engine.interface import EngineName
 from tests.simulation.cluster.world import LAWS, HistoryFailedError, World, play
-from tests.support.running.tiers import others_in_ci
 
 SEEDS, CHUNK = 36, 6  # only a few, because the machine may be busy
 PAXOS_SEEDS = 24
@@ -46,11 +45,18 @@ def check_seeds(first: int, last: int, engine: EngineName) -> None:
     assert counts["keys undecided"] * 50 <= counts["keys found linearizable"]
 
 
-@pytest.mark.parametrize("first", others_in_ci(range(0, SEEDS, CHUNK)))
+@pytest.mark.parametrize("engine", LAWS)
+def test_the_cluster_keeps_its_promises_in_one_history(engine: EngineName) -> None:
+    assert play(0, engine=engine).counts["acknowledged writes"]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_the_cluster_keeps_its_promises_in_every_history(first: int) -> None:
     check_seeds(first, first + CHUNK, "raft")
 
 
+@pytest.mark.ci
 def test_a_cluster_with_paxos_keeps_its_promises_in_a_few_histories() -> None:
     check_seeds(0, CHUNK, "paxos")
 

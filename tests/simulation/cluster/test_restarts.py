@@ -54,7 +54,8 @@ def test_bug_21_a_whole_cluster_that_goes_down_serves_again(seed: int) -> None:
     assert counts["all went down"] == TIMES
 
 
-@pytest.mark.parametrize("seed", others_in_ci(range(3)))
+@pytest.mark.ci
+@pytest.mark.parametrize("seed", range(3))
 def test_a_whole_cluster_with_paxos_that_goes_down_serves_again(seed: int) -> None:
     assert Restarting(seed, "paxos").run()["all went down"] == TIMES
 

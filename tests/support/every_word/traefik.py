@@ -98,4 +98,4 @@ def _dumped(tree: Any, steps: Steps, value: object) -> str:
     inner[steps[-1]] = value
     if value is None:
         del inner[steps[-1]]
-    return yaml.safe_dump(tree, sort_keys=False, width=1000)
+    return yaml.dump(tree, Dumper=yaml.CSafeDumper, sort_keys=False, width=1000)

@@ -1,4 +1,4 @@
-"""Certificate authorities and certificates for tests, made by the `openssl` command once per test session."""
+"""Certificate authorities and certificates for tests, made once in each process."""
 
 import atexit
 import contextlib
@@ -7,18 +7,44 @@ import shutil
 import ssl
 import subprocess
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes as PrivateKey
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from tests.support.real_parts.programs import require_program
 
-_KEYS = {
-    "ec": ["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256"],
-    "secp256k1": ["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:secp256k1"],
-    "rsa": ["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"],
-    "ed25519": ["-algorithm", "ED25519"],
+_KEYS: dict[str, Callable[[], PrivateKey]] = {
+    "ec": lambda: ec.generate_private_key(ec.SECP256R1()),
+    "secp256k1": lambda: ec.generate_private_key(ec.SECP256K1()),
+    "rsa": lambda: rsa.generate_private_key(65537, 2048),
+    "ed25519": ed25519.Ed25519PrivateKey.generate,
 }
+_USAGES = {
+    "serverAuth": ExtendedKeyUsageOID.SERVER_AUTH,
+    "clientAuth": ExtendedKeyUsageOID.CLIENT_AUTH,
+    "emailProtection": ExtendedKeyUsageOID.EMAIL_PROTECTION,
+    "anyExtendedKeyUsage": ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE,
+}
+_USAGE_OF_AUTHORITIES = x509.KeyUsage(
+    key_cert_sign=True,
+    crl_sign=True,
+    digital_signature=False,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    encipher_only=False,
+    decipher_only=False,
+)
 
 
 @dataclass(frozen=True)
@@ -68,21 +94,10 @@ def authority(name: str = "test authority") -> Pair:
 def _authority(name: str) -> Pair:
     stem = name.replace(" ", "-")
     pair = Pair(_folder() / f"{stem}.pem", _folder() / f"{stem}.key")
-    openssl("genpkey", *_KEYS["ec"], "-out", pair.key_path)
     above = name.partition(" below ")[2]
-    if above:
-        signer, request, extensions = authority(above), _folder() / f"{stem}.request", _folder() / f"{stem}.extensions"
-        extensions.write_text("basicConstraints=critical,CA:TRUE\nkeyUsage=critical,keyCertSign,cRLSign\n")
-        openssl("req", "-new", "-key", pair.key_path, "-subj", f"/CN={name}", "-out", request)
-        openssl(
-            *("x509", "-req", "-in", request, "-CA", signer.cert_path, "-CAkey", signer.key_path),
-            *("-CAcreateserial", "-days", "30", "-extfile", extensions, "-out", pair.cert_path),
-        )
-        return pair
-    openssl(
-        *("req", "-x509", "-new", "-key", pair.key_path, "-out", pair.cert_path),
-        *("-days", "30", "-subj", f"/CN={name}", "-addext", "keyUsage=critical,keyCertSign,cRLSign"),
-    )
+    draft = _draft(30).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    draft = draft.add_extension(_USAGE_OF_AUTHORITIES, critical=True)
+    _write(pair, draft, name, _KEYS["ec"](), authority(above) if above else None)
     return pair
 
 
@@ -104,43 +119,48 @@ def issued(
     signer = authority(ca)
     folder = Path(tempfile.mkdtemp(dir=_folder()))
     pair = Pair(folder / "cert.pem", folder / "key.pem")
-    request, extensions = folder / "request.pem", folder / "extensions"
-    lines = ["basicConstraints=CA:FALSE", f"extendedKeyUsage={usage}"]
+    draft = _draft(1, datetime(2020, 1, 1, tzinfo=UTC)) if expired else _draft(days)
+    draft = draft.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=False)
+    draft = draft.add_extension(x509.ExtendedKeyUsage([_USAGES[each] for each in usage.split(",")]), critical=False)
     if names:
-        kinds = ("IP" if name.replace(".", "").isdigit() or ":" in name else "DNS" for name in names)
-        lines.append("subjectAltName=" + ",".join(f"{kind}:{name}" for kind, name in zip(kinds, names, strict=True)))
-    extensions.write_text("\n".join(lines) + "\n")
-    openssl("genpkey", *_KEYS[key], "-out", pair.key_path)
-    openssl("req", "-new", "-key", pair.key_path, "-subj", f"/CN={common_name or 'test'}", "-out", request)
-    if expired:
-        _sign_in_the_past(signer, request, extensions, pair.cert_path)
-    else:
-        openssl(
-            *("x509", "-req", "-in", request, "-CA", signer.cert_path, "-CAkey", signer.key_path),
-            *("-CAcreateserial", "-days", str(days), "-extfile", extensions, "-out", pair.cert_path),
-        )
+        draft = draft.add_extension(x509.SubjectAlternativeName(map(_alternative_name, names)), critical=False)
+    _write(pair, draft, common_name or "test", _KEYS[key](), signer)
     return pair
 
 
-def _sign_in_the_past(signer: Pair, request: Path, extensions: Path, cert: Path) -> None:
-    """`openssl ca` is the only command of OpenSSL 3.0 that takes dates; it wants a small data base."""
-    folder = request.parent
-    (folder / "index").touch()
-    config = folder / "ca.cnf"
-    config.write_text(
-        f"[ca]\ndefault_ca=d\n[d]\ndatabase={folder}/index\nnew_certs_dir={folder}\nrand_serial=yes\n"
-        "default_md=sha256\npolicy=p\n[p]\ncommonName=supplied\n"
-    )
-    openssl(
-        *("ca", "-batch", "-notext", "-config", config, "-cert", signer.cert_path, "-keyfile", signer.key_path),
-        *("-startdate", "20200101000000Z", "-enddate", "20200102000000Z", "-extfile", extensions),
-        *("-in", request, "-out", cert),
-    )
+def _alternative_name(name: str) -> x509.GeneralName:
+    is_address = name.replace(".", "").isdigit() or ":" in name
+    return x509.IPAddress(ip_address(name)) if is_address else x509.DNSName(name)
+
+
+def _draft(days: int, start: datetime | None = None) -> x509.CertificateBuilder:
+    # OpenSSL reads a coarse clock, which can still be in the second before.
+    start = start or datetime.now(UTC) - timedelta(milliseconds=50)
+    draft = x509.CertificateBuilder().serial_number(x509.random_serial_number())
+    return draft.not_valid_before(start).not_valid_after(start + timedelta(days=days))
+
+
+def _write(pair: Pair, draft: x509.CertificateBuilder, name: str, key: PrivateKey, signer: Pair | None) -> None:
+    """Sign `draft`, and write both files. Without `signer`, the certificate signs itself."""
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    issuer, issuer_key = subject, key
+    if signer is not None:
+        issuer = x509.load_pem_x509_certificate(signer.cert).subject
+        issuer_key = cast("PrivateKey", serialization.load_pem_private_key(signer.key, None))
+    key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    issuer_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key())
+    draft = draft.subject_name(subject).issuer_name(issuer).public_key(key.public_key())
+    draft = draft.add_extension(key_id, critical=False).add_extension(issuer_key_id, critical=False)
+    pem = serialization.Encoding.PEM
+    pair.cert_path.write_bytes(draft.sign(issuer_key, hashes.SHA256()).public_bytes(pem))
+    pair.key_path.touch(mode=0o600)
+    pair.key_path.write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
 
 
 def client_hello() -> bytes:
     """The first bytes of a TLS handshake."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     sent = ssl.MemoryBIO()
     with contextlib.suppress(ssl.SSLWantReadError):
-        ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), sent, server_hostname="127.0.0.1").do_handshake()
+        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="127.0.0.1").do_handshake()
     return sent.read()

@@ -7,8 +7,9 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import cache
 from itertools import islice
 from pathlib import Path
@@ -17,6 +18,7 @@ from traceback import walk_stack
 from typing import Any
 
 import pytest
+from hypothesis import settings
 
 WITH_PROCESSES = ("tests/integration/", "tests/conformance/")
 """The tests in these folders get the mark `ci`."""
@@ -39,16 +41,51 @@ SMOKE = {
 """The default tests with a real daemon, below tests/integration: one for each protocol and each API of the cluster."""
 
 _SMOKE_FILES = {f"tests/integration/{test.partition('::')[0]}" for test in SMOKE.values()}
-_MARKS_CI = re.compile(rb"mark\.ci\b|others_in_ci")
+_MARKS_CI = re.compile(rb"mark\.ci\b|others_in_ci|examples_in_ci")
 _TOOLS = ("openssl", "git")  # they only prepare a test's input, and end at once
 _PROJECT = Path(__file__).resolve().parents[3]
 _OWN_CODE = tuple(f"{_PROJECT / folder}/" for folder in ("balancer", "loadtest", "tests"))
 
 
-def others_in_ci(cases: Iterable[Any], default: int = 1) -> list[Any]:
-    """The first cases as they are, and all others with the marker `ci`. For `parametrize` and `params`."""
+@dataclass
+class Run:
+    """What the command line has chosen. tests/conftest.py sets it before any test is imported."""
+
+    has_ci: bool = True
+    scale: int = 1
+
+
+RUN = Run()
+
+
+def scaled(size: int) -> int:
+    """The size of a case of `full`, multiplied by `--scale`."""
+    return size * RUN.scale
+
+
+def examples_in_ci(count: int) -> Callable[[Any], Any]:
+    """A test of Hypothesis, or a `TestCase` of it, draws the usual few examples by default, and `count` in `ci`."""
+
+    def decorate(test: Any) -> Any:
+        if not RUN.has_ci:
+            return test
+        if isinstance(getattr(test, "settings", None), settings):
+            test.settings = settings(test.settings, max_examples=scaled(count))
+        else:
+            test = settings(max_examples=scaled(count))(test)
+        return pytest.mark.ci(test)
+
+    return decorate
+
+
+def others_in_ci(cases: Iterable[Any], default: int = 1, *, unpack: bool = False) -> list[Any]:
+    """The first cases as they are, and all others with the marker `ci`. For `parametrize` and `params`.
+
+    With `unpack`, each case has the values of several parameters.
+    """
     rest = iter(cases)
-    return [*islice(rest, default), *(pytest.param(case, marks=pytest.mark.ci) for case in rest)]
+    first = list(islice(rest, default))
+    return first + [pytest.param(*(case if unpack else [case]), marks=pytest.mark.ci) for case in rest]
 
 
 def may_have_default_tests(file: str) -> bool:

@@ -45,7 +45,7 @@ class Result:
         self.text = imported.text
         self.omissions = "\n".join(text for texts in imported.omissions.values() for text in texts)
         self.remarks = "\n".join(each for each in imported.remarks if not each.startswith((STRICTER, OTHER_DEFAULTS)))
-        self.tree: dict[str, Any] = yaml.load(imported.text, Loader=yaml.BaseLoader)
+        self.tree: dict[str, Any] = yaml.load(imported.text, Loader=yaml.CBaseLoader)
         self.listeners: dict[str, Any] = self.tree["listeners"]
         self.pools: dict[str, Any] = self.tree.get("pools", {})
         self.routes: list[dict[str, Any]] = self.tree.get("routes", [])

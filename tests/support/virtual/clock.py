@@ -9,6 +9,7 @@ import selectors
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import lru_cache
 from typing import Any
 
 import pytest
@@ -94,6 +95,14 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         return self.create_task(call())
 
 
+@lru_cache(maxsize=8)
+def _namespaces_with(name: str, packages: tuple[str, ...], _imports: object) -> list[dict[str, object]]:
+    """The search takes longer than many tests. So it is repeated only if `_imports` has changed."""
+    modules = [module for module_name, module in list(sys.modules.items()) if module_name.startswith(packages)]
+    # The module of an outdated extension is None.
+    return [vars(module) for module in modules if module and name in vars(module)]
+
+
 @contextmanager
 def replaced_everywhere(
     name: str, real: object, fake: object, packages: tuple[str, ...] = ("balancer.",)
@@ -101,9 +110,9 @@ def replaced_everywhere(
     """Replace the global `name` in each module of `packages` where it is `real`."""
 
     def swap(old: object, new: object) -> None:
-        for module_name, module in list(sys.modules.items()):
-            if module_name.startswith(packages) and vars(module).get(name) is old:
-                setattr(module, name, new)
+        for namespace in _namespaces_with(name, packages, (len(sys.modules), next(reversed(sys.modules)))):
+            if namespace[name] is old:
+                namespace[name] = new
 
     swap(real, fake)
     try:

@@ -6,6 +6,7 @@ import pytest
 
 from balancer.health.checks import Health
 from balancer.health.eligibility import Ruling, Tally, Tier, Use, rule, rule_by_role, use_of
+from tests.support.running.tiers import others_in_ci
 
 U, C, E, X, B = Use.USABLE, Use.CHECKING, Use.EJECTED, Use.UNHEALTHY, Use.BARRED
 N, W = Use.NEVER_HEALTHY, Use.NEW
@@ -164,24 +165,24 @@ def test_ejected_backends_serve_if_there_are_no_other_backends() -> None:
     assert ruling([E, X]).panic
 
 
-def test_the_rules_of_eligibility_hold_for_every_small_pool() -> None:
+@pytest.mark.parametrize("threshold", others_in_ci([0.5, 0.0, 0.3, 1.0]))
+def test_the_rules_of_eligibility_hold_for_every_small_pool(threshold: float) -> None:
     pools = [list(pool) for size in range(5) for pool in combinations_with_replacement(Use, size)]
-    for threshold in (0.0, 0.3, 0.5, 1.0):
-        for primaries in pools:
-            for backups in pools[:60]:
-                made, who = ruling(primaries, backups, threshold), used(primaries, backups, threshold)
-                both = primaries + backups
-                assert B not in who
-                assert N not in who
-                assert made.panic or not {E, X} & set(who), "known to be bad, outside panic"
-                assert W not in who or set(who) == {W}, "beside somebody who is known to be well"
-                assert not (made.panic and threshold == 0)
-                if {U, C, W} & set(both):
-                    assert who, "somebody who may be good is always used"
-                if U in primaries:
-                    assert U in who
-                    assert made.tier is Tier.PRIMARY
-                assert made.down == (not who and bool(set(both) - {B}))
+    for primaries in pools:
+        for backups in pools[:60]:
+            made, who = ruling(primaries, backups, threshold), used(primaries, backups, threshold)
+            both = primaries + backups
+            assert B not in who
+            assert N not in who
+            assert made.panic or not {E, X} & set(who), "known to be bad, outside panic"
+            assert W not in who or set(who) == {W}, "beside somebody who is known to be well"
+            assert not (made.panic and threshold == 0)
+            if {U, C, W} & set(both):
+                assert who, "somebody who may be good is always used"
+            if U in primaries:
+                assert U in who
+                assert made.tier is Tier.PRIMARY
+            assert made.down == (not who and bool(set(both) - {B}))
 
 
 # ---- pools whose checks select a role

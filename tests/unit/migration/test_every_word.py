@@ -5,11 +5,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.every_word.changes import ADAPTED, ignored
+from tests.support.running.tiers import others_in_ci
 
 
 @pytest.mark.parametrize("product", ADAPTED)
-def test_a_sample_of_changed_parameters_changes_the_import(tmp_path: Path, product: str) -> None:
-    assert [each for seed in range(3) for each in ignored(product, seed, tmp_path, most=6)] == []
+@pytest.mark.parametrize("seed", others_in_ci(range(3)))
+def test_a_sample_of_changed_parameters_changes_the_import(tmp_path: Path, product: str, seed: int) -> None:
+    assert list(ignored(product, seed, tmp_path, most=6)) == []
 
 
 @pytest.mark.full(small="test_a_sample_of_changed_parameters_changes_the_import")

@@ -12,12 +12,17 @@ DEEDS = ("delivered", "proposed", "reads", "cuts", "crashes", "snapshots", "inst
 DEEDS_OF_PAXOS = ("values chosen by a later leader", "gaps filled", "leaders that found a membership")
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.parametrize("first", others_in_ci(range(0, SEEDS, CHUNK)))
 def test_the_invariants_hold_under_random_faults(first: int) -> None:
     weather(first, "raft")
 
 
-@pytest.mark.parametrize("first", others_in_ci(range(0, SEEDS, CHUNK)))
+def test_the_laws_of_paxos_hold_in_a_few_storms() -> None:
+    assert all(run(seed, "paxos") for seed in range(8))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_the_laws_of_paxos_hold_under_random_faults(first: int) -> None:
     weather(first, "paxos", *DEEDS_OF_PAXOS)
 

@@ -78,7 +78,7 @@ def used(data: bytes) -> int:
     return len(data.rstrip(b"\0"))
 
 
-@pytest.mark.parametrize("sealed", [True, False], ids=["sealed", "synced"])
+@pytest.mark.parametrize("sealed", others_in_ci([True, False]), ids=["sealed", "synced"])
 @pytest.mark.parametrize("change", others_in_ci([lambda at: 1 << at % 8, lambda _: 0xFF, lambda at: at * 7 % 255 + 1]))
 def test_a_changed_byte_never_leads_to_lost_entries(change: Callable[[int], int], sealed: bool) -> None:
     for seed in range(2):

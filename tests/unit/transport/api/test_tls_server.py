@@ -67,7 +67,7 @@ def begin_of_handshake() -> bytes:
     """Return the first message of a client in a handshake."""
     outgoing = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
-        ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="x").do_handshake()
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="x").do_handshake()
     return outgoing.read()
 
 

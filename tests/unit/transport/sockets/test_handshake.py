@@ -10,6 +10,7 @@ from balancer.proxy.downstream.handshake_failures import explained
 from balancer.transport.sockets.layer.extension import TLS_MISSING
 from balancer.transport.tls.listener_context import HandshakeError
 from tests.support.network.wire_peer import NAME, own_context, peer_context
+from tests.support.running.tiers import others_in_ci
 
 if TLS_MISSING:
     pytest.skip(TLS_MISSING, allow_module_level=True)
@@ -26,7 +27,7 @@ def result(step, context: ssl.SSLContext, hello: bytes) -> object:
     return sent.getvalue()[:1]  # the type of the first record
 
 
-@pytest.mark.parametrize("version", ["1.2", "1.3"])
+@pytest.mark.parametrize("version", others_in_ci(["1.2", "1.3"]))
 def test_both_ways_agree_about_a_damaged_hello(version):
     client = Handshake(peer_context(version, server_side=False), server_side=False, name=NAME)
     with suppress(ssl.SSLWantReadError):
