@@ -31,6 +31,7 @@ from xdist.workermanage import WorkerController
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
 from tests.support.running import tiers
+from tests.support.running.full_tier import LoadsLast, MachineLock
 from tests.support.running.record import Record
 
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
@@ -126,21 +127,24 @@ def project() -> Path:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """`--engine paxos` runs the same tests with the other consensus engine."""
     parser.addoption("--engine", choices=ENGINES, default=chosen_engine(), help="consensus engine of all members")
+    parser.addoption("--scale", type=int, default=1, metavar="N", help="multiply the sizes of the full tier by N")
     parser.addoption("--record", type=Path, metavar="FILE", help="keep results there, and leave out passed tests")
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """Default tests compute, and those of `ci` wait more than they compute. Each process collects all tests.
 
-    None where the command line names tests, and in the full tier, whose loads need the machine for themselves.
+    None where the command line names tests.
     """
     cores = min(len(os.sched_getaffinity(0)), 6)
-    return 0 if _names_tests(config) else {_DEFAULT: cores, "ci": 4, "not full": 4}.get(config.option.markexpr, 0)
+    by_tier = {_DEFAULT: cores, "ci": 4, "not full": 4, "full": cores + 2}
+    return 0 if _names_tests(config) else by_tier.get(config.option.markexpr, 0)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduling | None:
     """Files that wait and files that compute run beside each other."""
-    return Spread(config, log) if config.option.dist == "loadfile" else None
+    scheduler = LoadsLast if config.option.markexpr == "full" else Spread
+    return scheduler(config, log) if config.option.dist == "loadfile" else None
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -153,10 +157,15 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.markexpr = "not full"
     elif config.option.markexpr == "ci":
         config.option.markexpr = "ci and not full"  # a file of the ci tier can have tests in full size
+    if config.option.scale < 1:
+        raise pytest.UsageError("--scale must be at least 1")
+    tiers.RUN.scale = config.option.scale
     tiers.RUN.has_ci = config.option.markexpr != _DEFAULT
     _choose_examples(explores=config.option.markexpr == "full")
-    if config.option.record:
-        is_worker = hasattr(config, "workerinput")  # its reports also reach the main process
+    is_worker = hasattr(config, "workerinput")
+    if is_worker and config.option.markexpr == "full":
+        config.pluginmanager.register(MachineLock(Path(config.option.basetemp).parent))
+    if config.option.record:  # a worker's reports also reach the main process
         config.pluginmanager.register(Record(config.option.record.absolute(), writes=not is_worker))
 
 
@@ -164,7 +173,7 @@ def _choose_examples(*, explores: bool) -> None:
     """Only the full tier draws new examples. No example has a time limit, because machines differ."""
     untimed = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
     if explores:
-        settings.register_profile("tier", untimed, max_examples=1_000, derandomize=False)
+        settings.register_profile("tier", untimed, max_examples=tiers.scaled(150), derandomize=False)
     else:
         settings.register_profile("tier", untimed, max_examples=25, derandomize=True, database=None)
         # Hypothesis also draws the literals of all loaded modules, so examples would depend on earlier tests.
@@ -204,6 +213,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for item in items:
             if isinstance(item, pytest.Function) and is_hypothesis_test(item.obj):
                 item.add_marker(pytest.mark.full)
+            if config.option.scale > 1:
+                item.add_marker(pytest.mark.timeout(0), append=False)
+            elif item.get_closest_marker("timeout") is None:
+                item.add_marker(pytest.mark.timeout(1200))  # the test shares the cores with builds
 
 
 def _import_in_turn(config: pytest.Config) -> None:

@@ -18,6 +18,7 @@ from tests.conformance.origin_side import Lane
 from tests.conformance.runner import Run
 from tests.support.origins.raw_origin import RawOrigin
 from tests.support.real_parts.peers import Target
+from tests.support.running.tiers import sampled
 
 LANES = 12
 """The number of cases that run at the same time. Each lane has its own origin and listeners."""
@@ -201,6 +202,13 @@ def by_rule(cases: Iterable[SomeCase]) -> dict[str, list[SomeCase]]:
 def all_modes(case: AnyCase) -> list[Mode]:
     """Return all modes for `case`."""
     return list(every_mode(case))
+
+
+def sampled_modes(case: AnyCase) -> list[Mode]:
+    """Return the modes of the full tier: all without a cut, and a sample of the cuts that is always the same."""
+    cuts = [mode for mode in every_mode(case) if mode.offset]
+    random.Random(case.name).shuffle(cuts)
+    return [mode for mode in every_mode(case) if not mode.offset] + sampled(cuts, 25)
 
 
 def _tls_client(protocol: str) -> ssl.SSLContext:

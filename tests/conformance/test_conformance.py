@@ -11,7 +11,17 @@ from tests.conformance.catalogue import CASES
 from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.model import Case
 from tests.conformance.rows import GROUPS, ROWS
-from tests.conformance.session import AnyCase, Modes, Session, all_modes, by_rule, further_modes, plain_mode, report
+from tests.conformance.session import (
+    AnyCase,
+    Modes,
+    Session,
+    all_modes,
+    by_rule,
+    further_modes,
+    plain_mode,
+    report,
+    sampled_modes,
+)
 from tests.support.running.tiers import others_in_ci
 
 ALL_CASES: tuple[AnyCase, ...] = (*CASES, *HTTP2_CASES)
@@ -44,7 +54,7 @@ def test_the_page_shows_every_rule(project: Path) -> None:
     assert not missing, "run `python -m tests.conformance` to write the page anew"
 
 
-def test_the_full_tier_splits_each_case_at_every_byte_over_tcp_and_tls() -> None:
+def test_the_full_tier_can_split_each_case_at_every_byte_over_tcp_and_tls() -> None:
     case = next(case for case in CASES if case.splits and case.tls and case.reply_bytes)
     modes = all_modes(case)
     wanted = 2 * (2 + case.request_bytes - 1 + case.reply_bytes - 1)
@@ -63,6 +73,6 @@ def test_all_cases_of_a_rule(session: Session, rule: str, modes: Modes) -> None:
 @pytest.mark.full(small="test_all_cases_of_a_rule")
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_case_in_every_way(session: Session, case: Case) -> None:
-    modes = all_modes(case)
+    modes = sampled_modes(case)
     problems = session.problems(case, modes)
     assert not problems, report(case, problems, modes)

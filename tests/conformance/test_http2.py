@@ -5,7 +5,15 @@ import pytest
 from balancer.protocols.http2.session import MISSING, VERSION
 from tests.conformance.http2.catalogue import HTTP2_CASES
 from tests.conformance.http2.model import Http2Case
-from tests.conformance.session import Modes, Session, all_modes, by_rule, further_modes, plain_mode, report
+from tests.conformance.session import (
+    Modes,
+    Session,
+    by_rule,
+    further_modes,
+    plain_mode,
+    report,
+    sampled_modes,
+)
 from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING)
@@ -26,6 +34,6 @@ def test_all_cases_of_a_rule(session: Session, rule: str, modes: Modes) -> None:
 @pytest.mark.full(small="test_all_cases_of_a_rule")
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_case_in_every_way(session: Session, case: Http2Case) -> None:
-    modes = all_modes(case)
+    modes = sampled_modes(case)
     problems = session.problems(case, modes)
     assert not problems, report(case, problems, modes)

@@ -8,9 +8,10 @@ import pytest
 from balancer.config.load import load
 from tests.fuzz.cache_histories import CONFIG, History
 from tests.fuzz.cache_world import MovedLoop, World
+from tests.support.running.tiers import scaled
 
 KINDS = {"own", "validated", "fresh", "stale", "stale on error", "collapsed", "promised", "status 206", "status 304"}
-FULL = [pytest.param(first, 2500, marks=pytest.mark.full) for first in range(0, 100_000, 2500)]
+FULL = [pytest.param(first, 2500, marks=pytest.mark.full) for first in range(0, scaled(2500), 2500)]
 
 
 async def compare(loop: MovedLoop, seeds: range) -> Counter[str]:

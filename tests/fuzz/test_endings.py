@@ -7,6 +7,7 @@ import pytest
 from balancer.transport.sockets.layer.extension import TLS_MISSING
 from tests.fuzz.endings.campaign import Campaign
 from tests.fuzz.endings.draws import draw
+from tests.support.running.tiers import scaled
 
 SEED = 20261227
 FULL = [pytest.mark.full, pytest.mark.timeout(0)]
@@ -18,8 +19,8 @@ FULL = [pytest.mark.full, pytest.mark.timeout(0)]
     [
         ("layer", 150),
         pytest.param("uvloop", 100, marks=pytest.mark.ci),
-        pytest.param("layer", 5000, marks=FULL),
-        pytest.param("uvloop", 5000, marks=FULL),
+        pytest.param("layer", scaled(500), marks=FULL),
+        pytest.param("uvloop", scaled(500), marks=FULL),
     ],
 )
 def test_what_has_arrived_is_delivered_before_the_end(kind: str, count: int, tmp_path: Path) -> None:

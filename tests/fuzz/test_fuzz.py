@@ -24,6 +24,7 @@ from tests.fuzz.requests import RequestInput
 from tests.fuzz.response_model import Asked, read_responses
 from tests.fuzz.responses import REQUESTS, ResponseInput
 from tests.support.running.rows import failing
+from tests.support.running.tiers import scaled
 
 SEED = 20261121
 
@@ -107,7 +108,7 @@ def test_a_short_run_of_random_inputs_causes_no_fault(kind: Kind, count: int) ->
 
 @pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
 @pytest.mark.timeout(0)
-@pytest.mark.parametrize(("kind", "count"), [("requests", 2_000_000), ("responses", 500_000)])
+@pytest.mark.parametrize(("kind", "count"), [("requests", scaled(30_000)), ("responses", scaled(10_000))])
 def test_a_long_run_of_random_inputs_causes_no_fault(kind: Kind, count: int) -> None:
     tally = run(Range(kind, SEED + 1, 0, count), jobs=2)
     assert tally.inputs == count

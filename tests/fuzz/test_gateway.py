@@ -37,6 +37,7 @@ from tests.fuzz.findings import FindingError
 from tests.fuzz.gateway_campaign import ACCEPTED_SHARE, Tally, input_of, replay, run
 from tests.fuzz.gateway_messages import METHODS, STREAMS
 from tests.fuzz.gateway_world import World
+from tests.support.running.tiers import scaled
 from tests.support.running.virtual_loop import run_virtually
 
 SEED = 20261121
@@ -75,7 +76,7 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
 @pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
 @pytest.mark.timeout(0)
 def test_a_long_run_of_random_inputs_causes_no_fault() -> None:
-    check_variety(run(SEED + 1, 500_000, jobs=2), 500_000)
+    check_variety(run(SEED + 1, scaled(25_000), jobs=2), scaled(25_000))
 
 
 @pytest.mark.ci

@@ -20,6 +20,7 @@ from balancer.cluster.store.requests import RequestOp
 from balancer.protocols.http2.session import PREFACE
 from tests.support.etcd.etcd_grpc import GrpcMember, RawClient, framed, run
 from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.running.tiers import scaled
 
 KINDS = {name: each.kind for name, each in methods_of(MemoryService()).items() if name.split("/")[0] in PACKAGES}
 VALUES: dict[type, list[Any]] = {
@@ -50,7 +51,7 @@ def damaged(rng: Random, data: bytes) -> bytes:
     return data
 
 
-@pytest.mark.parametrize("rounds", [500, pytest.param(100_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("rounds", [500, pytest.param(scaled(20_000), marks=pytest.mark.full)])
 def test_the_decoder_reads_a_message_or_refuses_it(rounds: int) -> None:
     rng, kinds = Random(1), [*KINDS.values(), *[KINDS["KV/Txn"], WatchRequest] * 10]
     codec = Codec(kinds)
@@ -107,7 +108,9 @@ def frames_of(rng: Random) -> bytes:
     return b"".join(frames)
 
 
-@pytest.mark.parametrize("rounds", [pytest.param(50, marks=pytest.mark.ci), pytest.param(3000, marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "rounds", [pytest.param(50, marks=pytest.mark.ci), pytest.param(scaled(1000), marks=pytest.mark.full)]
+)
 def test_invalid_heads_harm_no_other_connection(rounds: int) -> None:
     rng = Random(3)
 

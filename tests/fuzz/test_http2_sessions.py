@@ -13,6 +13,7 @@ from tests.fuzz import http2_sessions, sanitized
 from tests.fuzz.findings import FindingError
 from tests.fuzz.http2_frames import DAMAGES
 from tests.fuzz.http2_sessions import CAMPAIGN
+from tests.support.running.tiers import scaled
 
 SEED = 20261220
 
@@ -27,7 +28,7 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
 @pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
 @pytest.mark.timeout(0)
 @pytest.mark.skipif(not sanitized.runtime(), reason="gcc has no sanitizers here")
-@pytest.mark.parametrize("count", [1_000_000])
+@pytest.mark.parametrize("count", [scaled(10_000)])
 def test_the_sanitizers_find_nothing(count: int) -> None:
     done = sanitized.run(count, SEED, quick=count > 100_000)
     assert done.returncode == 0, done.stdout

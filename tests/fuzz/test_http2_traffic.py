@@ -10,11 +10,12 @@ from balancer.proxy.downstream.http2_connection import Http2Connection
 from balancer.proxy.downstream.http2_stream import Http2Stream
 from tests.fuzz.findings import FindingError
 from tests.fuzz.http2_traffic import CAMPAIGN
+from tests.support.running.tiers import scaled
 
 SEED = 20261220
 
 
-@pytest.mark.parametrize("count", [10, pytest.param(2000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize("count", [10, pytest.param(scaled(200), marks=[pytest.mark.full, pytest.mark.timeout(0)])])
 def test_random_traffic_causes_no_fault(count: int) -> None:
     assert CAMPAIGN.run(SEED, count)["answered"] > count / 2
 

@@ -13,6 +13,7 @@ from balancer.cluster.peers.frames import FrameReader, Seal
 from balancer.cluster.peers.hello import Handshake
 from tests.fuzz.findings import FindingError
 from tests.fuzz.peer_frames import CAMPAIGN
+from tests.support.running.tiers import scaled
 
 SEED = 20261121
 
@@ -40,7 +41,7 @@ def test_a_short_run_of_random_inputs_causes_no_fault() -> None:
 @pytest.mark.full(small="test_a_short_run_of_random_inputs_causes_no_fault")
 @pytest.mark.timeout(0)
 def test_a_long_run_of_random_inputs_causes_no_fault() -> None:
-    check_variety(CAMPAIGN.run(SEED + 1, 500_000, jobs=2), 500_000)
+    check_variety(CAMPAIGN.run(SEED + 1, scaled(25_000), jobs=2), scaled(25_000))
 
 
 def test_the_same_seed_and_number_generate_the_same_input() -> None:

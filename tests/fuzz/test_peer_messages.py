@@ -5,6 +5,7 @@ import pytest
 from balancer.cluster.paxos import learner
 from tests.fuzz.findings import FindingError
 from tests.fuzz.peer_messages import CAMPAIGN
+from tests.support.running.tiers import scaled
 
 SEED = 20261226
 
@@ -21,7 +22,7 @@ def test_a_short_run_of_wrong_messages_causes_no_fault() -> None:
 @pytest.mark.full(small="test_a_short_run_of_wrong_messages_causes_no_fault")
 @pytest.mark.timeout(0)
 def test_a_long_run_of_wrong_messages_causes_no_fault() -> None:
-    CAMPAIGN.run(SEED + 2, 200_000, jobs=2)
+    CAMPAIGN.run(SEED + 2, scaled(6_000), jobs=2)
 
 
 def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

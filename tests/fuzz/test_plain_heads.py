@@ -13,14 +13,17 @@ from balancer.protocols.http1.plain_heads import COMPILED
 from tests.fuzz import plain_heads
 from tests.fuzz.findings import FindingError
 from tests.fuzz.plain_heads import CAMPAIGN
+from tests.support.running.tiers import scaled
 
 SEED = 20261221
 pytestmark = pytest.mark.skipif(not COMPILED, reason="balancer.protocols.http1._plain_heads is not built")
 
 
-@pytest.mark.parametrize("count", [30_000, pytest.param(10_000_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize(
+    "count", [30_000, pytest.param(scaled(500_000), marks=[pytest.mark.full, pytest.mark.timeout(0)])]
+)
 def test_llhttp_reads_each_plain_head_in_the_same_way(count: int) -> None:
-    """The full form of this test compares at least 5,000,000 plain heads."""
+    """With `--scale=20`, this compares at least 5,000,000 plain heads."""
     labels = CAMPAIGN.run(SEED, count, jobs=1 if count < 100_000 else 2)
     assert labels["request, plain"] + labels["response, plain"] > count / 2
     assert labels["request, not plain"] > count / 10

@@ -4,6 +4,7 @@ import pytest
 
 from balancer.transport.sockets.layer.extension import TLS_MISSING
 from tests.fuzz import sanitized
+from tests.support.running.tiers import scaled
 
 SEED = 20261226
 
@@ -20,7 +21,7 @@ def test_a_short_run_of_random_operations_causes_no_fault() -> None:
 @pytest.mark.full(small="test_a_short_run_of_random_operations_causes_no_fault")
 @pytest.mark.timeout(0)
 @pytest.mark.skipif(not sanitized.runtime(), reason="gcc has no sanitizers here")
-@pytest.mark.parametrize("count", [20_000])
+@pytest.mark.parametrize("count", [scaled(300)])
 def test_the_sanitizers_find_nothing(count: int) -> None:
     done = sanitized.run(count, SEED, peer="socket")
     assert done.returncode == 0, done.stdout

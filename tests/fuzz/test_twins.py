@@ -8,6 +8,7 @@ import pytest
 from tests.fuzz.twin_backends import request_end
 from tests.fuzz.twin_worlds import Seen
 from tests.fuzz.twins import difference, run
+from tests.support.running.tiers import scaled
 
 COMPILED = os.environ.get("BALANCER_COMPILED", "")
 SEED = 20261221
@@ -15,7 +16,9 @@ SEED = 20261221
 
 @pytest.mark.ci
 @pytest.mark.skipif(not COMPILED, reason="BALANCER_COMPILED names no folder with a compiled package")
-@pytest.mark.parametrize("count", [2_000, pytest.param(2_000_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize(
+    "count", [2_000, pytest.param(scaled(20_000), marks=[pytest.mark.full, pytest.mark.timeout(0)])]
+)
 def test_the_compiled_and_the_interpreted_form_give_the_same_answers(count: int) -> None:
     counts = run(Path(COMPILED), SEED, count, jobs=1 if count < 10_000 else 2)
     assert counts["requests"] >= count

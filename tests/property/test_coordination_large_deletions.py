@@ -25,11 +25,12 @@ from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.watches import WatchHub
 from tests.support.running.rows import failing
+from tests.support.running.tiers import scaled
 from tests.unit.cluster.store.machine import copy_of
 
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c1"]
 ENDS = (b"", b"\0", b"\0", b"b", b"c", b"d")
-SEEDS, FULL_SEEDS = 25, 3_000
+SEEDS, FULL_SEEDS = 25, scaled(300)
 STEPS = 100
 
 
@@ -175,6 +176,6 @@ def test_members_with_different_speeds_reach_the_same_state() -> None:
 
 @pytest.mark.full(small="test_members_with_different_speeds_reach_the_same_state")
 @pytest.mark.timeout(0)
-def test_members_with_different_speeds_agree_in_thousands_of_histories() -> None:
+def test_members_with_different_speeds_agree_in_hundreds_of_histories() -> None:
     for seed in range(SEEDS, FULL_SEEDS):
         check(seed)

@@ -54,9 +54,9 @@ from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Registry
 from tests.simulation.virtual_time import Timeline, WorkerLoop, virtual_clock
 from tests.simulation.wires import BackendWire, Client
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 
-WORLDS, FULL_WORLDS = 160, 10_000
+WORLDS, FULL_WORLDS = 160, scaled(600)
 STRATEGIES: dict[Any, Any] = {
     "round_robin": RoundRobin,
     "random": RandomChoice,

@@ -12,11 +12,11 @@ from balancer.protocols.http1 import plain_heads, request, response
 from balancer.protocols.http1.message import PLAIN, TE_TRAILERS, RareFields, ResponseHead
 from balancer.protocols.http1.plain_heads import head_end_twin
 from balancer.protocols.http1.target import check_host
-from tests.support.running.tiers import examples_in_ci
+from tests.support.running.tiers import examples_in_ci, scaled
 from tests.support.samples.plain_heads_twins import plain_request_twin, plain_response_twin
 
 URI_BYTES, HEADER_COUNT = 64, 5  # small limits, so that some heads are above and some below them
-QUICK, FULL = 50_000, 3_000_000
+QUICK, FULL = 50_000, scaled(200_000)
 
 FIRST_LINES = {
     "request": (

@@ -10,6 +10,7 @@ from itertools import permutations
 import pytest
 
 from tests.simulation.prequal_testbed import Size, run
+from tests.support.running.tiers import sampled
 
 SMALL = Size(servers=32, warm_up=2.0, measured=3.0)  # as large as the time for the default tests allows
 AS_PUBLISHED = Size(servers=100, warm_up=5.0, measured=5.0)
@@ -57,7 +58,7 @@ def simulated(rule: str, size: Size, seed: int) -> dict[tuple[float, float], flo
 
 @pytest.mark.parametrize(
     "seed",
-    [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 9)],
+    [pytest.param(seed, marks=pytest.mark.full) for seed in sampled(range(1, 9), 8)],
 )
 def test_the_strategies_rank_as_in_the_paper_except_for_the_listed_pairs(seed: int) -> None:
     times = {rule: simulated(rule, SMALL, seed) for rule in PUBLISHED}

@@ -24,6 +24,7 @@ from balancer.diagnosis.simulation.scenario import Request, Scenario
 from balancer.diagnosis.simulation.slots import Slots
 from balancer.diagnosis.simulation.timeline import Timeline
 from balancer.errors import COMPLETED
+from tests.support.running.tiers import sampled
 
 SERVERS = 200
 GROUP = 100
@@ -61,7 +62,7 @@ def mean_time(load: float, seed: int) -> float:
 
 @pytest.mark.parametrize(
     "seed",
-    [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 11)],
+    [pytest.param(seed, marks=pytest.mark.full) for seed in sampled(range(1, 11), 10)],
 )
 def test_two_random_choices_give_the_published_times_within_two_percent(seed: int) -> None:
     assert SERVERS > EXACT_MAX

@@ -16,7 +16,7 @@ from balancer.config import model
 from balancer.config.model.sticky import Sticky
 from balancer.errors import COMPLETED
 from tests.support.running.rows import failing
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 from tests.support.samples.backends import make_backends
 from tests.support.samples.promised_shares import CONDITIONS, STARTING, STRATEGIES, State, promised, slack
 
@@ -78,7 +78,7 @@ class Workers:
 
 @pytest.mark.parametrize("strategy", [name for name in STRATEGIES if name != "sticky_cookie"])
 @pytest.mark.parametrize("workers", others_in_ci([3, 1]))
-@pytest.mark.parametrize("requests", [800, pytest.param(50_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("requests", [800, pytest.param(scaled(5_000), marks=pytest.mark.full)])
 def test_backends_get_the_promised_shares_of_requests(requests: int, workers: int, strategy: str) -> None:
     def check(condition: str) -> None:
         for at_once in (1, 20):

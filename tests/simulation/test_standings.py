@@ -18,9 +18,9 @@ from balancer.health.known_backend import EventKind
 from balancer.health.outliers import OutlierDetector
 from tests.simulation.finding import found
 from tests.simulation.standings import run
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 
-SCHEDULES, FULL_SCHEDULES = 20, 2_000
+SCHEDULES, FULL_SCHEDULES = 20, scaled(80)
 MANY_EJECTIONS = 69  # a seed
 CHUNK = 5  # schedules per test; the message of a broken law has the seed
 

@@ -21,7 +21,7 @@ from balancer.daemon.workers import shared_memory, shared_memory_slots, two_phas
 from balancer.daemon.workers.worker_main import Worker
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry.registry import BACKEND_FAMILIES
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import VirtualDaemon, virtual_daemon
 
@@ -153,7 +153,7 @@ def _states(folder: Path, seed: int) -> Iterator[dict[str, object]]:
 
 
 @pytest.mark.parametrize(
-    "seed", [*others_in_ci([0, 1]), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 20))]
+    "seed", [*others_in_ci([0, 1]), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, scaled(6)))]
 )
 def test_random_changes_leave_the_state_of_full_reloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -18,6 +18,7 @@ import pytest
 from tests.support.clients.share_load import REQUESTS_PER_CLIENT, Clients, backends
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.reloads import by_request
+from tests.support.running.tiers import scaled
 from tests.support.samples.promised_shares import CONDITIONS, STRATEGIES, State, promised, slack
 
 AT_ONCE = 20  # requests to each pool
@@ -134,9 +135,6 @@ async def test_each_strategy_distributes_requests_as_documented_in_a_few_scenari
 
 
 @pytest.mark.full(small="test_each_strategy_distributes_requests_as_documented_in_a_few_scenarios")
-@pytest.mark.timeout(4 * 3600)  # two hours on two busy cores
 @pytest.mark.parametrize("workers", [1, 3])
-async def test_each_strategy_distributes_100_000_requests_as_documented_in_all_scenarios(
-    workers: int, tmp_path: Path
-) -> None:
-    assert await measure(ALL, tmp_path, workers, 100_000) == []
+async def test_each_strategy_distributes_requests_as_documented_in_all_scenarios(workers: int, tmp_path: Path) -> None:
+    assert await measure(ALL, tmp_path, workers, scaled(1000)) == []

@@ -24,6 +24,7 @@ from tests.support.origins.cached_site import (
     last_response,
     not_modified,
 )
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.ci
 
@@ -188,7 +189,7 @@ def test_requests_for_a_private_page_do_not_wait_for_each_other(scene: Scene, or
         assert [client.answer(stream).body for stream in streams] == [b"own"] * 2
 
 
-@pytest.mark.parametrize(("seconds", "workers"), [(3, 2), pytest.param(60, 4, marks=pytest.mark.full)])
+@pytest.mark.parametrize(("seconds", "workers"), [(3, 2), pytest.param(scaled(15), 4, marks=pytest.mark.full)])
 def test_stored_pages_are_served_while_the_backends_are_down(tmp_path: Path, seconds: int, workers: int) -> None:
     with Origin() as origin:
         bodies = [LARGE[: 1000 * 3**power] for power in range(7)]

@@ -18,6 +18,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import metric
 from tests.support.daemons.scripted import Message, Origin, Talk, ok
 from tests.support.origins.cached_site import FRESH, chunk
+from tests.support.running.tiers import scaled
 
 WORKERS, PAGES, AT_ONCE, SIZE = 4, 40, 25, 8 * 1024 * 1024
 PATIENCE = 60.0
@@ -85,7 +86,7 @@ def is_complete(daemon: Daemon, site: Site, path: str) -> bool:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
-    "writes", [pytest.param(100, marks=pytest.mark.ci), pytest.param(1000, marks=pytest.mark.full)]
+    "writes", [pytest.param(100, marks=pytest.mark.ci), pytest.param(scaled(250), marks=pytest.mark.full)]
 )
 def test_killed_workers_leave_no_wrong_response(tmp_path: Path, writes: int) -> None:
     rng, site, paths, cut = Random(writes), Site(), [f"/{number}" for number in range(PAGES)], 0

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.integration.conditions.cells import Cell, Outcome, Side, all_cells, run_cells
+from tests.integration.conditions.cells import AT_ONCE, WORKERS, Cell, Outcome, Side, all_cells, run_cells
 from tests.integration.conditions.judge import problem
 from tests.integration.conditions.table import CONDITIONS, MOST_500, STRATEGIES
+from tests.support.running.tiers import sampled
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
@@ -57,7 +58,8 @@ def test_clients_see_no_more_errors_than_behind_nginx(cell: Cell, outcomes: Mapp
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_no_strategy_gives_more_errors_than_nginx(condition: str, tmp_path: Path) -> None:
-    groups = run_cells(all_cells([condition]), tmp_path)
+    workers, at_once = sampled(reversed(WORKERS), 2), sampled(reversed(AT_ONCE), 2)
+    groups = run_cells(all_cells([condition], workers=workers, at_once=at_once), tmp_path)
     assert [problem(outcome) for group in groups for outcome in group if problem(outcome)] == []
 
 

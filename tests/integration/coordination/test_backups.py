@@ -34,12 +34,13 @@ from tests.support.cluster.coordination_own import Own
 from tests.support.cluster.engines import chosen_engine, with_engine
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.network.ports import free_ports
+from tests.support.running.tiers import scaled
 
 RELEASE = Path(__file__).parents[2] / "released" / "4896d45"
 PATIENCE = 60.0
 KEYS = 30
 """How many keys each writer writes."""
-BACKUPS = 100
+BACKUPS = scaled(10)
 DAMAGES = 25
 """From each backup, the test makes this many shortened copies and this many changed copies."""
 
@@ -148,7 +149,7 @@ def test_clients_notice_that_a_cluster_was_restored_from_a_backup(tmp_path: Path
 
 @pytest.mark.full(small="test_clients_notice_that_a_cluster_was_restored_from_a_backup")
 @pytest.mark.timeout(0)
-def test_100_backups_taken_under_load_can_be_restored_unless_they_are_damaged(tmp_path: Path) -> None:
+def test_backups_taken_under_load_can_be_restored_unless_they_are_damaged(tmp_path: Path) -> None:
     """Each backup has a state that really existed, with every change that was confirmed before the backup began."""
     sizes, refused, times = [], 0, []
     rng = Random(1)

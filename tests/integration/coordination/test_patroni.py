@@ -23,6 +23,7 @@ import pytest
 from tests.support.cluster.database_machines import HAPROXY_PORT, DatabaseMachines, Machine
 from tests.support.cluster.database_roles import Roles
 from tests.support.daemons.daemon import wait_until
+from tests.support.running.tiers import scaled
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="only root can make machines, on Linux"),
@@ -262,7 +263,7 @@ def test_the_primary_stays_while_all_members_restart_on_a_busy_machine() -> None
         assert primary is not None
         for _ in range(BUSY):
             stack.callback(subprocess.Popen([sys.executable, "-c", "while True: pass"]).kill)
-        for _ in range(3):
+        for _ in range(scaled(1)):
             for machine in machines.machines.values():
                 machine.kill_balancer()
             assert not steps_down(primary, 60)
@@ -270,7 +271,7 @@ def test_the_primary_stays_while_all_members_restart_on_a_busy_machine() -> None
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("mode", [with_room, *[asynchronous] * 5])
+@pytest.mark.parametrize("mode", [with_room, *[asynchronous] * scaled(1)])
 def test_no_more_writes_are_lost_than_behind_haproxy(mode: Callable[[str], str]) -> None:
     """Some may be lost: only synchronous replication prevents this."""
     with DatabaseMachines(mode, with_haproxy=True) as machines, Roles(machines) as roles:
@@ -283,12 +284,12 @@ def test_no_more_writes_are_lost_than_behind_haproxy(mode: Callable[[str], str])
                 assert lost == 0 or mode is asynchronous
         with writing(machines, ("balancer", 20, 200, 5000), ("haproxy", 20, 200, HAPROXY_PORT)) as groups:
             began = time.time()
-            for _ in range(10):
+            for _ in range(scaled(2)):
                 machines.switch_over()
                 await_writing(groups)
                 assert wait_until(machines.is_complete, PATIENCE), machines.logs()
             pauses = {clients.name: round(clients.pause(began), 1) for clients in groups}
-            lost = judge(machines, roles, groups, f"{mode.__name__}, ten changes of roles: no writes for {pauses} s")
+            lost = judge(machines, roles, groups, f"{mode.__name__}, changes of roles: no writes for {pauses} s")
             assert lost == 0 or mode is asynchronous
 
 

@@ -1,6 +1,6 @@
 """Three real members with clients and faults: operations are linearizable, no write is lost, and members recover.
 
-The default tier has each kind of fault once, and the full tier has faults for ten minutes. A failed test prints its
+The default tier has each kind of fault once, and the full tier has faults for a minute. A failed test prints its
 seed and its events. This command repeats the same plan:
 
     python -m tests.integration.coordination.real_run --seed N --seconds S
@@ -28,12 +28,13 @@ from tests.integration.coordination.real_lockers import LockBook
 from tests.integration.coordination.real_run import Run, play
 from tests.simulation.cluster.history import Operation
 from tests.simulation.cluster.laws import BrokenLawError
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="cuts networks and fills disks as Linux has them")
 
 SIZES = [
     pytest.param(12.0, id="small", marks=pytest.mark.timeout(300)),
-    pytest.param(600.0, id="full", marks=(pytest.mark.full, pytest.mark.timeout(1_800))),
+    pytest.param(scaled(60), id="full", marks=(pytest.mark.full, pytest.mark.timeout(1_800))),
 ]
 
 

@@ -31,6 +31,7 @@ from balancer.cluster.storage.errors import EXIT_SUSPECT
 from tests.integration.coordination.real_members import PATIENCE, SECRET, RealMember, RealMembers, running_members
 from tests.integration.coordination.real_network import links_of
 from tests.support.cluster.engines import chosen_engine
+from tests.support.running.tiers import sampled
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="cuts networks as Linux has them"),
@@ -70,7 +71,7 @@ FULL = [
 ]
 
 
-@pytest.mark.parametrize(("role", "states", "rejoins"), [*SMALL, *FULL])
+@pytest.mark.parametrize(("role", "states", "rejoins"), [*SMALL, *sampled(FULL, 7)])
 def test_a_voter_that_lost_its_data_cannot_return_under_its_old_identity(
     role: str, states: tuple[State, State], rejoins: bool, tmp_path: Path
 ) -> None:

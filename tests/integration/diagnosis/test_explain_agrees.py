@@ -37,6 +37,7 @@ from tests.support.origins.explained_origins import (
     Received,
     send,
 )
+from tests.support.running.tiers import scaled
 from tests.support.samples.random_sites import COMPARED_SECRET, SET_SECRET, Machine, RandomSite, Request
 
 REQUESTS = 50  # for each configuration
@@ -207,7 +208,7 @@ def features_of(found: Explanation, request: Request) -> Iterator[str]:
     [
         range(1),
         pytest.param(range(1, 23), marks=pytest.mark.ci),
-        pytest.param(range(1000, 1200), marks=[pytest.mark.full, pytest.mark.timeout(3600)]),
+        pytest.param(range(1000, 1000 + scaled(40)), marks=[pytest.mark.full, pytest.mark.timeout(3600)]),
     ],
     ids=lambda seeds: f"{len(seeds)} configurations",
 )

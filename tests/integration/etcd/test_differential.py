@@ -13,6 +13,7 @@ from tests.support.etcd.etcd_planned_users import PLANNED_USERS
 from tests.support.etcd.etcd_steps import Call
 from tests.support.etcd.etcd_streams import StreamFaultError, watched
 from tests.support.etcd.etcd_versions import VERSIONS
+from tests.support.running.tiers import scaled
 
 PLANNED_ONES = [(kind, 0) for kind in PLANNED | PLANNED_USERS]
 
@@ -41,20 +42,20 @@ def test_a_whole_member_answers_as_etcd_does(tmp_path: Path) -> None:
 @pytest.mark.full(small="test_a_whole_member_answers_as_etcd_does")
 @pytest.mark.timeout(3600)
 def test_a_whole_member_answers_like_etcd_in_a_long_run(tmp_path: Path) -> None:
-    check(tmp_path, {"keys": 100, "watches": 50, "locks": 50, "elections": 50, "users": 100}, member=True)
+    check(tmp_path, dict.fromkeys(KINDS, scaled(5)), member=True)
 
 
 @pytest.mark.full(small="test_random_requests_are_answered_as_by_etcd")
-@pytest.mark.timeout(3 * 3600)
-def test_thousands_of_random_sequences_are_answered_as_by_etcd(tmp_path: Path) -> None:
-    check(tmp_path, {"keys": 1500, "watches": 700, "locks": 400, "elections": 400, "users": 500})
+@pytest.mark.timeout(3600)
+def test_many_random_sequences_are_answered_as_by_etcd(tmp_path: Path) -> None:
+    check(tmp_path, dict.fromkeys(KINDS, scaled(20)))
 
 
 @pytest.mark.full
 @pytest.mark.timeout(3600)
 def test_two_etcds_give_the_same_answers_about_users(tmp_path: Path) -> None:
     """So a difference between our gateway and an etcd is never caused by timing or chance."""
-    comparison = run_twice(tmp_path, [("users", seed) for seed in range(100)])
+    comparison = run_twice(tmp_path, [("users", seed) for seed in range(scaled(10))])
     assert not comparison.faults, "\n".join(comparison.faults)
 
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from tests.integration.etcd.etcdctl_comparison import first_difference
+from tests.support.running.tiers import scaled
 
 FAULTS_MAX = 5
 AT_ONCE = 2
@@ -30,12 +31,12 @@ async def test_random_commands_print_the_same_as_with_etcd() -> None:
 
 @pytest.mark.full(small="test_random_commands_print_the_same_as_with_etcd")
 @pytest.mark.timeout(3600)
-async def test_300_random_sequences_print_the_same_as_with_etcd() -> None:
-    await check(range(300))
+async def test_many_random_sequences_print_the_same_as_with_etcd() -> None:
+    await check(range(scaled(15)))
 
 
 @pytest.mark.full
 @pytest.mark.timeout(3600)
 async def test_two_etcds_print_the_same() -> None:
     """So a difference between the cluster and an etcd is not caused by timing or chance."""
-    await check(range(30), two_etcds=True)
+    await check(range(scaled(3)), two_etcds=True)

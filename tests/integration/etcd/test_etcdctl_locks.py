@@ -14,6 +14,7 @@ import pytest
 
 from tests.support.etcd.etcdctl import Etcdctl
 from tests.support.etcd.three_members import kill_leader, three_members
+from tests.support.running.tiers import scaled
 
 # The TTL of `elect` is 60 s too. A busy machine must not let the lease of a holder expire.
 COMMANDS = (("lock", "--ttl=60", "lock"), ("elect", "election", "candidate"))
@@ -88,7 +89,7 @@ async def check(kind: str, folder: Path, *, seconds: float, hold: float) -> None
 
 @pytest.mark.full(small="test_locks_and_elections_continue_after_the_leader_is_killed")
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(("kind", "seconds"), [("ours", 600), ("etcd", 30)])
+@pytest.mark.parametrize(("kind", "seconds"), [("ours", scaled(60)), ("etcd", 30)])
 async def test_locks_and_elections_have_one_holder_while_leaders_are_killed(
     tmp_path: Path, kind: str, seconds: float
 ) -> None:

@@ -16,9 +16,8 @@ from tests.integration.faults.scenarios import Scenario, Stage
 from tests.support.origins.faulty_origin import FaultyOrigin, journal_of, running_faulty_origins
 
 BACKENDS = 4
-FULL = Size(gets=20_000, posts=5_000, seconds=25.0)
 DEFAULT = Size(gets=2_000, posts=500, seconds=4.0)
-ROUND = Size(gets=4_000, posts=1_000, seconds=5.0)  # of a comparison: five rounds are as much as FULL, and interleaved
+ROUND = Size(gets=4_000, posts=1_000, seconds=5.0)  # of a comparison: the rounds of the proxies take turns
 _WARM_UP_ANSWERS, _WARM_UP_SECONDS = 24, 20.0
 
 

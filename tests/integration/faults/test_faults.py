@@ -7,11 +7,13 @@ import pytest
 
 from tests.integration.faults.load import Size
 from tests.integration.faults.proxies import OURS
-from tests.integration.faults.run import DEFAULT, FULL, problems, run_row
+from tests.integration.faults.run import DEFAULT, problems, run_row
 from tests.integration.faults.scenarios import SCENARIOS, Scenario
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
+FULL = Size(gets=scaled(8_000), posts=scaled(2_000), seconds=scaled(10))
 SMALL = {"killed"}
 IN_CI = {"worker_killed", "three_killed", "silence", "half_500", "reset", "all_down"}
 """Together with SMALL one row of each kind. The others cause the same fault in another way."""

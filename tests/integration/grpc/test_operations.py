@@ -18,12 +18,13 @@ from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import eventually
 from tests.support.daemons.upgrades import upgrade
 from tests.support.real_parts.grpc_programs import GRPCIO, grpc_js, printed, started
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.ci
 
 NAMES = ("a", "b", "c", "d")
 CONNECTIONS, AT_ONCE, WORKERS = 2, 10, 2
-SMALL, FULL = 2000, 100_000
+SMALL, FULL = 2000, scaled(10_000)
 LONG = [pytest.mark.full, pytest.mark.timeout(1800)]
 SIZES = [SMALL, pytest.param(FULL, marks=LONG)]
 STEP_SECONDS = 280.0
@@ -121,7 +122,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
 @pytest.mark.parametrize("calls", SIZES)
 def test_each_backend_gets_its_share_of_the_calls(service: Service, calls: int) -> None:
     # On a busy machine, a server can pause for long enough to lose a part of a small share.
-    service.begin(calls, **({"outlier_detection": "off"} if calls == SMALL else {}))
+    service.begin(calls, **({"outlier_detection": "off"} if calls < 100_000 else {}))
     made, failed = service.finish()
     assert not failed
     assert [service.count(name) for name in NAMES] == pytest.approx([made / len(NAMES)] * len(NAMES), rel=0.02)

@@ -28,6 +28,7 @@ from balancer.telemetry.registry import Registry
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.origins.echo_origin import pattern, running_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.ci
 FULL = (pytest.mark.full, pytest.mark.timeout(3600))
@@ -189,7 +190,7 @@ async def _unharmed(port: int) -> None:
     assert (status, body) == (200, pattern(0, BODY))
 
 
-@pytest.mark.parametrize("rounds", [20, pytest.param(1_000, marks=FULL)])
+@pytest.mark.parametrize("rounds", [20, pytest.param(scaled(100), marks=FULL)])
 def test_faults_end_as_specified_and_leave_nothing(rounds: int, tmp_path: Path) -> None:
     with running_origins(2) as ports, Daemon({**before(ports), "workers": 2}, tmp_path) as daemon:
 
@@ -246,7 +247,7 @@ class DataPath:
         }
 
 
-@pytest.mark.parametrize("rounds", [10, pytest.param(300, marks=FULL)])
+@pytest.mark.parametrize("rounds", [10, pytest.param(scaled(50), marks=FULL)])
 def test_faults_leave_no_task_and_no_object(rounds: int) -> None:
     with running_origins(2) as ports:
 
@@ -288,7 +289,7 @@ async def slowloris(port: int, go_on: asyncio.Event) -> bytes:
         go_on.set()
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(5_000, marks=FULL)])
+@pytest.mark.parametrize("count", [200, pytest.param(scaled(1_000), marks=FULL)])
 def test_clients_that_never_finish_their_head_get_408_and_others_are_served(count: int, tmp_path: Path) -> None:
     with running_origins(1) as ports, Daemon(before(ports, timeouts={"head": "2s"}), tmp_path) as daemon:
         port = daemon.address("web")[1]
@@ -360,7 +361,7 @@ async def exhaust(daemon: Daemon, clients: int) -> tuple[int, int]:
     return statuses.count(b"200"), statuses.count(b"503")
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(20, marks=FULL)])
+@pytest.mark.parametrize("rounds", [1, pytest.param(scaled(3), marks=FULL)])
 def test_connections_beyond_the_descriptors_get_503(
     rounds: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

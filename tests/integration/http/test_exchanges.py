@@ -14,6 +14,7 @@ import uvloop
 from tests.support.clients.load_client import LoadClient, scrape
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.origins.echo_origin import running_origins
+from tests.support.running.tiers import scaled
 
 FULL = (pytest.mark.full, pytest.mark.timeout(3600))
 SEED = 20_261
@@ -29,7 +30,7 @@ def before(ports: list[int], **top: object) -> dict[str, object]:
     }
 
 
-@pytest.mark.parametrize("count", [3_000, pytest.param(200_000, marks=FULL)])
+@pytest.mark.parametrize("count", [3_000, pytest.param(scaled(20_000), marks=FULL)])
 def test_each_answer_belongs_to_its_request(count: int, tmp_path: Path) -> None:
     with running_origins(3) as ports, Daemon(before(ports, workers=2), tmp_path) as daemon:
         client = LoadClient([daemon.address("web")[1]], count=count, connections=32, seed=SEED)
@@ -51,7 +52,7 @@ def _get(url: str) -> bytes:
 
 
 @pytest.mark.parametrize(
-    "count", [1_000, pytest.param(20_000, marks=pytest.mark.ci), pytest.param(1_000_000, marks=FULL)]
+    "count", [1_000, pytest.param(20_000, marks=pytest.mark.ci), pytest.param(scaled(100_000), marks=FULL)]
 )
 def test_wrk_sees_no_error(count: int, tmp_path: Path, require_program: Callable[[str], Path]) -> None:
     """wrk does not report connections that end before an answer. So the counters of the daemon must agree with it."""

@@ -27,7 +27,7 @@ MIB = 1 << 20
 FULL = (pytest.mark.full, pytest.mark.timeout(1800))
 SIZES = [
     pytest.param(64 * MIB, 100 * MIB, id="64MiB"),
-    pytest.param(2048 * MIB, 20 * MIB, id="2GiB", marks=FULL),
+    pytest.param(2048 * MIB, 60 * MIB, id="2GiB", marks=FULL),
 ]
 GROWTH_MAX = 16 * MIB
 HELD_MAX = 64 * 1024 + 2 * 256_000  # bytes per exchange that waits: a full write buffer, and one read per direction

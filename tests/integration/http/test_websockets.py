@@ -14,6 +14,7 @@ from websockets.asyncio.server import ServerConnection, serve
 
 from tests.support.clients.load_client import scrape
 from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.running.tiers import scaled
 
 FULL = (pytest.mark.full, pytest.mark.timeout(1800))
 CONNECTIONS = 4
@@ -71,7 +72,7 @@ async def talk(port: int, path: str, count: int, seed: int, compression: str | N
     return sent
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(10_000, marks=FULL)])
+@pytest.mark.parametrize("count", [300, pytest.param(scaled(2_000), marks=FULL)])
 def test_messages_arrive_unchanged_in_both_directions(count: int, tmp_path: Path) -> None:
     async def scenario() -> None:
         echo = Echo()

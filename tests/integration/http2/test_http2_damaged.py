@@ -10,6 +10,7 @@ import pytest
 
 from tests.fuzz.http2_frames import converse, damage
 from tests.support.daemons.scripted import Message, Origin, Scene, Talk, ok
+from tests.support.running.tiers import scaled
 
 SEED = 20261220
 AT_ONCE = 8
@@ -57,7 +58,7 @@ def converse_with(scene: Scene, number: int) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("count", [300, pytest.param(20_000, marks=[pytest.mark.full, pytest.mark.timeout(0)])])
+@pytest.mark.parametrize("count", [300, pytest.param(scaled(2_000), marks=[pytest.mark.full, pytest.mark.timeout(0)])])
 def test_damaged_connections_leave_nothing_behind(scene: Scene, count: int) -> None:
     with ThreadPoolExecutor(AT_ONCE) as pool:
         for done in [pool.submit(converse_with, scene, number) for number in range(count)]:

@@ -25,6 +25,7 @@ from tests.support.daemons.http3_site import listener, tls_for
 from tests.support.daemons.scripted import CutError, Message, Origin, Scene, Talk, eventually
 from tests.support.network.certificates import authority
 from tests.support.network.quic_site import needs_http3
+from tests.support.running.tiers import scaled
 
 FRAMING = {"connection", "keep-alive", "transfer-encoding", "date"}
 USER = "alice:$apr1$abcdefgh$J4iz5XxMpbI5FbNAVWEv.."
@@ -431,7 +432,7 @@ def _drawn(rng: Random, number: int) -> Ask:
     return Ask(target, method, tuple(fields), pieces, length=rng.random() < 0.5)
 
 
-@pytest.mark.parametrize("seed", [1, 2, pytest.param(range(3, 100), marks=pytest.mark.full)], ids=str)
+@pytest.mark.parametrize("seed", [1, 2, pytest.param(range(3, scaled(20)), marks=pytest.mark.full)], ids=str)
 def test_requests_at_the_same_time_are_not_mixed_up(
     scene: Scene, origin: Origin, client: Http2Client, seed: int | range
 ) -> None:

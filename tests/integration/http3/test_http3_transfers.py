@@ -13,6 +13,7 @@ from tests.support.daemons.queries import metric
 from tests.support.network.lossy_nat import LossyNat
 from tests.support.network.quic_site import needs_http3
 from tests.support.origins.echo_origin import PERIOD, pattern, running_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = [needs_http3, pytest.mark.timeout(1200)]
 HANDSHAKES = 'balancer_http3_handshakes_total.*result="completed".*'
@@ -27,7 +28,7 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
             assert "Traceback" not in running.stderr
 
 
-@pytest.mark.parametrize("mebibytes", [3, pytest.param(100, marks=pytest.mark.full)])
+@pytest.mark.parametrize("mebibytes", [3, pytest.param(scaled(20), marks=pytest.mark.full)])
 @pytest.mark.parametrize(("loss", "moves"), [(0.02, 0), (0, 8), (0.02, 8)], ids=["loss", "moves", "both"])
 def test_an_upload_and_a_download_arrive_whole(daemon: Daemon, loss: float, moves: int, mebibytes: int) -> None:
     body = pattern(0, PERIOD) * mebibytes

@@ -14,10 +14,11 @@ from balancer.migration.importing import import_file
 from tests.integration.imports.campaign import PRODUCTS
 from tests.integration.imports.closed_parts import offending, opened
 from tests.integration.imports.sites import Asked, Site, Surroundings
+from tests.support.running.tiers import sampled
 
 SITES = 10
 # With the seed 14, most offending lines of Caddy lie where no request goes, so too little is closed.
-SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 19) if seed != 14)]
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in sampled(range(2, 19), 6) if seed != 14)]
 
 
 def _imported(product: str, sites: Sequence[Site], around: Surroundings) -> str:

@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.daemons.scripted import PATIENCE, Origin, Talk
 from tests.support.real_parts.beside_nginx import beside_nginx
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.real_part("nginx")
 
@@ -67,7 +68,7 @@ def _status(port: int, host: str, method: str, path: str) -> int:
         return client.response().status
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 40))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, scaled(4)))])
 def test_an_import_does_not_open_protected_parts(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     (tmp_path / "passwords").write_text("user:{PLAIN}secret\n")

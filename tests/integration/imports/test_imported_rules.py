@@ -19,6 +19,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.scripted import PATIENCE, CutError, Origin, Talk
 from tests.support.network.ports import free_ports
 from tests.support.real_parts.programs import require_program
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.real_part("haproxy")
 
@@ -65,7 +66,9 @@ ACTIONS = (
     *("http-request set-src str(10.1.1.1)", r"http-request replace-path /admin/(.*) /\1", "use_backend guarded"),
 )
 NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "127.0.0.1", "127.0.0.1 10.0.0.1", "0.0.0.0/0", "127.0.0.2")
-SEEDS = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 40))])
+SEEDS = pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, scaled(4)))]
+)
 LAST = "  default_backend app\n"
 TARGETS = ("/", "/x", "/admin", "/admin/u", "/x.php", "/Admin", "/adminold", "/x?q=1")
 FIELDS = ("", "X-Key: k1\r\n", "Authorization: Basic YW5uOnB3\r\n", "Cookie: s=yes\r\n")

@@ -23,6 +23,7 @@ from tests.support.daemons.stalled_output import StalledOutput
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 from tests.support.origins.echo_origin import running_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -85,7 +86,7 @@ def states(daemon: Daemon) -> list[str]:
         ("pipe", 0),
         pytest.param("socket", 0, marks=pytest.mark.ci),
         pytest.param("terminal", 0, marks=pytest.mark.ci),
-        pytest.param("pipe", 60, marks=pytest.mark.full),
+        pytest.param("pipe", scaled(20), marks=pytest.mark.full),
     ],
 )
 def test_requests_checks_and_reloads_go_on_while_the_log_is_stalled(tmp_path: Path, kind: str, seconds: int) -> None:

@@ -28,6 +28,7 @@ from tests.support.daemons.queries import PATIENCE, client_ports_of, get, metric
 from tests.support.daemons.reloads import WAYS, ConfigFile, Reloaded, by_request
 from tests.support.network.certificates import issued
 from tests.support.origins.echo_origin import running_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 FULL = (pytest.mark.full, pytest.mark.timeout(1800))
@@ -456,7 +457,7 @@ def test_a_worker_that_dies_after_the_change_comes_back_with_the_new_generation(
 
 @pytest.mark.full(small="test_a_reload_changes_nothing_if_a_worker_dies_while_it_prepares")
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("daemons", [10])
+@pytest.mark.parametrize("daemons", [scaled(4)])
 def test_all_workers_use_the_reported_generation_if_one_dies_in_a_reload(
     daemons: int, tmp_path: Path, origins: list[int]
 ) -> None:

@@ -1,4 +1,4 @@
-"""A worker has the same memory and descriptors after a million connections, however they end.
+"""A worker has the same memory and descriptors after many connections, however they end.
 
 Mostly the worker closes first. So TIME_WAIT is on its side, and does not use up the ephemeral ports of the machine.
 """
@@ -18,13 +18,14 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import HELLO, PATIENCE, configuration, descriptors_of, resident
 from tests.support.network.certificates import authority, client_hello, issued
 from tests.support.origins.echo_origin import running_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3600)]
 
-CONNECTIONS = 1_000_000
+CONNECTIONS = scaled(100_000)  # a million with `--scale=10`
 WARM_UP = 2 * SLOTS * SLOT  # seconds; each slot of the timer wheel keeps its table once it was used
 ROUND = 100  # connections in `one_round`
-GROWTH_MAX = 4 << 20  # bytes; 4 for each connection, or 140 for each with TLS
+GROWTH_MAX = 4 << 20  # bytes; in a million connections, 4 for each, or 140 for each with TLS
 
 
 def request(target: str) -> bytes:
@@ -69,7 +70,7 @@ def one_round(daemon: Daemon, context: ssl.SSLContext, hello: bytes) -> None:
             assert rest_of(sock).startswith(b"HTTP/1.1 200 ")
 
 
-def test_a_million_connections_leak_no_memory_and_no_descriptor(tmp_path: Path) -> None:
+def test_many_connections_leak_no_memory_and_no_descriptor(tmp_path: Path) -> None:
     pair, hello = issued("a.test"), client_hello()
     context = ssl.create_default_context(cafile=authority().cert_path)
     with running_origins(1) as ports:

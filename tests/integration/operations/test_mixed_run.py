@@ -2,7 +2,7 @@
 behind.
 
 `MIXED_SEED=7 pytest -m full tests/integration/operations/test_mixed_run.py` repeats the plan of seed 7.
-`MIXED_SECONDS=60` makes the run shorter.
+`MIXED_SECONDS=600` makes the run longer.
 """
 
 import asyncio
@@ -34,6 +34,7 @@ from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import client_ports_of, descriptors_of, get
 from tests.support.origins.faulty_origin import NORMAL, FaultyOrigin, journal_of, running_faulty_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -723,13 +724,13 @@ def test_no_request_is_lost_when_faults_and_reloads_coincide(tmp_path: Path) -> 
 
 @pytest.mark.full(small="test_no_request_is_lost_when_faults_and_reloads_coincide")
 @pytest.mark.timeout(3600)
-def test_no_request_is_lost_in_ten_minutes_of_faults_and_reloads(
+def test_no_request_is_lost_in_a_long_run_of_faults_and_reloads(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seed = int(os.environ.get("MIXED_SEED") or Random().randrange(1_000_000))
     with capsys.disabled():
         print(f"\nmixed run: MIXED_SEED={seed}", flush=True)
-    said = run_mixed(seed, float(os.environ.get("MIXED_SECONDS") or 600.0), tmp_path)
+    said = run_mixed(seed, float(os.environ.get("MIXED_SECONDS") or scaled(60)), tmp_path)
     with capsys.disabled():
         print(said, flush=True)
 

@@ -31,6 +31,7 @@ from tests.support.daemons.queries import (
 )
 from tests.support.network.certificates import issued
 from tests.support.origins.echo_origin import running_origins
+from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -155,10 +156,10 @@ def test_a_killed_worker_ends_only_its_own_exchanges(tmp_path: Path, origins: li
 
 @pytest.mark.full(small="test_a_killed_worker_ends_only_its_own_exchanges")
 @pytest.mark.timeout(1800)
-def test_only_exchanges_of_killed_workers_fail_in_30_rounds(tmp_path: Path, origins: list[int]) -> None:
+def test_only_exchanges_of_killed_workers_fail_in_many_rounds(tmp_path: Path, origins: list[int]) -> None:
     with Daemon(configuration(ports=origins), tmp_path) as daemon:
         with SteadyLoad(daemon.address("web"), clients=16, target="/?size=100", pause=0.02) as load:
-            for number in range(30):
+            for number in range(scaled(12)):  # the eleventh death causes the longest wait
                 assert wait_until(lambda: len(ready_events(daemon, 0)) == number + 1, 60.0)  # noqa: B023
                 killed = kill_round(daemon, load, 0, origins)
                 if number == 0:  # no death before it: it is back at once

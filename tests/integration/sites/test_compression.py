@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.daemons.scripted import PATIENCE, CutError, Message, Origin, Scene, Talk, eventually, ok, request
 from tests.support.origins.random_answers import Answer, decoded, send_apart, streaming_decoder
+from tests.support.running.tiers import scaled
 
 JSON = "Content-Type: application/json"
 ALL = "Accept-Encoding: gzip, deflate, br, zstd"
@@ -226,7 +227,7 @@ def test_curl_decodes_the_responses(scene: Scene, origin: Origin, accepted: str,
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("count", [600, pytest.param(10_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("count", [600, pytest.param(scaled(3_000), marks=pytest.mark.full)])
 def test_random_responses_decode_to_the_same_bytes(scene: Scene, origin: Origin, count: int) -> None:
     def script(talk: Talk, asked: Message) -> bool:
         answer = Answer(int(asked.target.removeprefix("/random/")))

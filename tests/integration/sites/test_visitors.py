@@ -14,6 +14,7 @@ from tests.support.clients.visitors import MBIT, VERSIONS, Visitor, visit
 from tests.support.daemons.queries import metric, peak_memory, reset_peak_memory
 from tests.support.daemons.scripted import PATIENCE, eventually
 from tests.support.daemons.usual_site import SHOP, SOURCES, UsualSite, usual_site
+from tests.support.running.tiers import sampled
 
 MIB = 1024 * 1024
 WORKER_BYTES = 128 * MIB
@@ -84,7 +85,7 @@ def test_visitors_lose_nothing(site: UsualSite) -> None:
 
 @pytest.mark.full(small="test_visitors_lose_nothing")
 @pytest.mark.parametrize("crowd", CROWDS, ids=lambda crowd: crowd.name)
-@pytest.mark.parametrize(("version", "source"), VERSIONS_AND_SOURCES)
+@pytest.mark.parametrize(("version", "source"), sampled(VERSIONS_AND_SOURCES, 4))
 def test_visitors_of_one_kind_lose_nothing(site: UsualSite, crowd: Crowd, version: str, source: str) -> None:
     assert_all_served(site, visitors_of(site, [crowd], [(version, source)]))
 

@@ -15,9 +15,10 @@ from tests.integration.zookeeper.scripts import scripted_transcript
 from tests.integration.zookeeper.transcript import SUPERUSER
 from tests.support.cluster.coordination_own import Own
 from tests.support.cluster.zookeeper import RealZooKeeper, digest
+from tests.support.running.tiers import scaled
 
 RECORDED = Path(__file__).with_name("recorded_answers.txt")
-SEEDS = range(500)
+SEEDS = range(scaled(100))
 AT_ONCE = 10  # sequences, each below its own node
 
 

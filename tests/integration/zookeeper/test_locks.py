@@ -28,6 +28,7 @@ from tests.support.cluster import zookeeper as zk
 from tests.support.cluster.three_balancers import NAMES, PATIENCE
 from tests.support.daemons.daemon import wait_until
 from tests.support.network.certificates import issued, tls_files
+from tests.support.running.tiers import scaled
 
 KILL_EVERY = 6.0  # seconds; a daemon delays the start of a member that dies often
 SESSIONS = 3  # of each program
@@ -106,7 +107,7 @@ def test_a_lock_has_one_holder_when_the_leader_is_killed(tmp_path: Path) -> None
 
 @pytest.mark.full(small="test_a_lock_has_one_holder_when_the_leader_is_killed")
 @pytest.mark.timeout(1_800)
-@pytest.mark.parametrize("seconds", [pytest.param(60, id="short"), pytest.param(600, id="long")])
+@pytest.mark.parametrize("seconds", [scaled(60)])
 def test_locks_have_one_holder_while_leaders_are_killed(tmp_path: Path, seconds: int) -> None:
     with (
         ThreeMembers(tmp_path) as three,
@@ -153,7 +154,9 @@ def clean(client: zk.Client) -> None:
 
 
 @pytest.mark.timeout(1_800)
-@pytest.mark.parametrize("seconds", [pytest.param(0, id="once"), pytest.param(600, id="long", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "seconds", [pytest.param(0, id="once"), pytest.param(scaled(60), id="long", marks=pytest.mark.full)]
+)
 def test_locks_have_one_holder_with_users_tls_and_a_full_store(tmp_path: Path, seconds: int) -> None:
     """kazoo keeps its password, and so its sessions. The other lockers are shut out while they hold their lock."""
     shared = tls_files(issued("client.test", common_name="shared")).values()

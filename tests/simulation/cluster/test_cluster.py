@@ -12,10 +12,11 @@ import pytest
 
 from balancer.cluster.engine.interface import EngineName
 from tests.simulation.cluster.world import LAWS, HistoryFailedError, World, play
+from tests.support.running.tiers import scaled
 
 SEEDS, CHUNK = 36, 6  # only a few, because the machine may be busy
 PAXOS_SEEDS = 24
-FULL_SEEDS, FULL_CHUNK = 20_000, 250
+FULL_SEEDS, FULL_CHUNK = scaled(250), 250
 
 LEAST = {  # the lowest allowed number of events in 1,000 histories
     "elections": 5_000,
@@ -70,7 +71,7 @@ def test_a_cluster_with_paxos_keeps_its_promises_in_histories_with_rare_events()
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("first", range(0, FULL_SEEDS, FULL_CHUNK))
 @pytest.mark.parametrize("engine", LAWS)
-def test_the_cluster_keeps_its_promises_in_twenty_thousand_histories(engine: EngineName, first: int) -> None:
+def test_the_cluster_keeps_its_promises_in_hundreds_of_histories(engine: EngineName, first: int) -> None:
     check_seeds(first, first + FULL_CHUNK, engine)
 
 

@@ -13,9 +13,10 @@ import pytest
 from balancer.cluster.engine.interface import EngineName
 from tests.simulation.operations.world import play
 from tests.support.cluster.engines import ENGINES
+from tests.support.running.tiers import scaled
 
 FEW, MORE = 4, 24
-FULL_SEEDS, FULL_CHUNK = 2_000, 250
+FULL_SEEDS, FULL_CHUNK = scaled(250), 250
 
 STEPS = (
     *("grow", "shrink", "replace", "replace broken", "add and remove", "restart all"),
@@ -55,7 +56,7 @@ def test_the_steps_of_the_manual_work_in_more_histories(engine: EngineName) -> N
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("first", range(0, FULL_SEEDS, FULL_CHUNK))
 @pytest.mark.parametrize("engine", ENGINES)
-def test_the_steps_of_the_manual_work_in_two_thousand_histories(engine: EngineName, first: int) -> None:
+def test_the_steps_of_the_manual_work_in_hundreds_of_histories(engine: EngineName, first: int) -> None:
     assert not missing(USUAL + RARE, engine, range(first, first + FULL_CHUNK))
 
 

@@ -15,10 +15,12 @@ from itertools import islice
 from pathlib import Path
 from threading import current_thread
 from traceback import walk_stack
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 from hypothesis import settings
+
+Case = TypeVar("Case")
 
 WITH_PROCESSES = ("tests/integration/", "tests/conformance/")
 """The tests in these folders get the mark `ci`."""
@@ -61,6 +63,11 @@ RUN = Run()
 def scaled(size: int) -> int:
     """The size of a case of `full`, multiplied by `--scale`."""
     return size * RUN.scale
+
+
+def sampled(cases: Iterable[Case], step: int) -> list[Case]:
+    """One of each `step` cases, for `full`. `--scale` takes more, and all of them from `step` on."""
+    return list(cases)[:: max(1, step // RUN.scale)]
 
 
 def examples_in_ci(count: int) -> Callable[[Any], Any]:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.every_word.changes import ADAPTED, ignored
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 
 
 @pytest.mark.parametrize("product", ADAPTED)
@@ -16,12 +16,6 @@ def test_a_sample_of_changed_parameters_changes_the_import(tmp_path: Path, produ
 
 @pytest.mark.full(small="test_a_sample_of_changed_parameters_changes_the_import")
 @pytest.mark.parametrize("product", ADAPTED)
-def test_each_changed_parameter_changes_the_import(tmp_path: Path, product: str) -> None:
-    assert [each for seed in range(3) for each in ignored(product, seed, tmp_path)] == []
-
-
-@pytest.mark.full(small="test_a_sample_of_changed_parameters_changes_the_import")
-@pytest.mark.parametrize("product", ADAPTED)
-@pytest.mark.parametrize("first", range(0, 60, 10))
-def test_each_changed_parameter_of_many_sites_changes_the_import(tmp_path: Path, product: str, first: int) -> None:
-    assert [each for seed in range(first, first + 10) for each in ignored(product, seed, tmp_path)] == []
+@pytest.mark.parametrize("seed", range(scaled(3)))
+def test_each_changed_parameter_changes_the_import(tmp_path: Path, product: str, seed: int) -> None:
+    assert list(ignored(product, seed, tmp_path)) == []

@@ -21,6 +21,7 @@ from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
 from tests.support.network.ports import free_ports
 from tests.support.real_parts.programs import RECIPES_PYTHON, require_program
+from tests.support.running.tiers import scaled
 
 Round = Sequence[Callable[[Faults], None]]
 """Faults that follow each other without time to recover."""
@@ -91,7 +92,7 @@ def test_the_recipes_survive_faults(folder: Path, environ: dict[str, str], tmp_p
 def test_the_recipes_survive_many_faults(
     folder: Path, environ: dict[str, str], tmp_path: Path, kind: type[Own | Etcd]
 ) -> None:
-    rounds = 2 * [SHORT_ROUND, *([fault] for fault in (*SHORT_ROUND, *OTHER_FAULTS))]
+    rounds = scaled(1) * [SHORT_ROUND, *([fault] for fault in (*SHORT_ROUND, *OTHER_FAULTS))]
     Random(1).shuffle(rounds)
     play(rounds, kind(tmp_path, 3), folder, environ)
 

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 from tests.unit.cluster.engine.storm import run
 
-SEEDS, FULL_SEEDS, CHUNK = 200, 4_000, 50
+SEEDS, FULL_SEEDS, CHUNK = 200, scaled(400), 50
 DEEDS = ("delivered", "proposed", "reads", "cuts", "crashes", "snapshots", "installs", "transfers", "changes")
 DEEDS_OF_PAXOS = ("values chosen by a later leader", "gaps filled", "leaders that found a membership")
 

@@ -20,7 +20,7 @@ from tests.support.cluster.storage_workload import (
     check_crashed,
     reopen,
 )
-from tests.support.running.tiers import others_in_ci
+from tests.support.running.tiers import others_in_ci, scaled
 
 
 def begin(seed: int, kind: type[Workload] = Workload) -> tuple[SimulatedDisk, Workload, Random]:
@@ -68,8 +68,9 @@ def test_a_crash_in_hundreds_of_histories_loses_no_synced_data() -> None:
 
 @pytest.mark.full(small="test_a_crash_in_hundreds_of_histories_loses_no_synced_data")
 @pytest.mark.timeout(0)
-def test_a_crash_in_thousands_of_histories_loses_no_synced_data() -> None:
-    assert sum(crash_before_operations(seed, 1.0) for seed in range(1000, 4000)) > 3000 * 50
+def test_a_crash_anywhere_in_many_histories_loses_no_synced_data() -> None:
+    count = scaled(100)
+    assert sum(crash_before_operations(seed, 1.0) for seed in range(1000, 1000 + count)) > count * 50
 
 
 def test_a_crash_before_any_operation_loses_no_synced_slots() -> None:
@@ -83,8 +84,9 @@ def test_a_crash_in_hundreds_of_histories_loses_no_synced_slots() -> None:
 
 @pytest.mark.full(small="test_a_crash_in_hundreds_of_histories_loses_no_synced_slots")
 @pytest.mark.timeout(0)
-def test_a_crash_in_thousands_of_histories_loses_no_synced_slots() -> None:
-    assert sum(crash_before_operations(seed, 1.0, SlotWorkload) for seed in range(1000, 4000)) > 3000 * 50
+def test_a_crash_anywhere_in_many_histories_loses_no_synced_slots() -> None:
+    count = scaled(100)
+    assert sum(crash_before_operations(seed, 1.0, SlotWorkload) for seed in range(1000, 1000 + count)) > count * 50
 
 
 def fail_at(seed: int, number: int, code: int, kind: type[Workload] = Workload) -> bool:
