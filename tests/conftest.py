@@ -70,7 +70,8 @@ _LONG = (
 
 _DEFAULT = "not full and not ci"
 """The tests that `-m` selects if the command line does not say otherwise (pyproject.toml)."""
-_FILE_FILTERS = {_DEFAULT: tiers.may_have_default_tests, "ci and not full": tiers.may_have_ci_tests}
+_CI = "ci and not full"
+_FILE_FILTERS = {_DEFAULT: tiers.may_have_default_tests, _CI: tiers.may_have_ci_tests}
 
 
 class Spread(LoadFileScheduling):
@@ -156,11 +157,12 @@ def pytest_configure(config: pytest.Config) -> None:
     if _names_tests(config) and config.option.markexpr == _DEFAULT:
         config.option.markexpr = "not full"
     elif config.option.markexpr == "ci":
-        config.option.markexpr = "ci and not full"  # a file of the ci tier can have tests in full size
+        config.option.markexpr = _CI  # a file of the ci tier can have tests in full size
     if config.option.scale < 1:
         raise pytest.UsageError("--scale must be at least 1")
     tiers.RUN.scale = config.option.scale
-    tiers.RUN.has_ci = config.option.markexpr != _DEFAULT
+    tiers.RUN.is_default = config.option.markexpr == _DEFAULT
+    tiers.RUN.is_ci = config.option.markexpr == _CI
     _choose_examples(explores=config.option.markexpr == "full")
     is_worker = hasattr(config, "workerinput")
     if is_worker and config.option.markexpr == "full":

@@ -53,7 +53,8 @@ _OWN_CODE = tuple(f"{_PROJECT / folder}/" for folder in ("balancer", "loadtest",
 class Run:
     """What the command line has chosen. tests/conftest.py sets it before any test is imported."""
 
-    has_ci: bool = True
+    is_default: bool = False
+    is_ci: bool = False
     scale: int = 1
 
 
@@ -74,13 +75,13 @@ def examples_in_ci(count: int) -> Callable[[Any], Any]:
     """A test of Hypothesis, or a `TestCase` of it, draws the usual few examples by default, and `count` in `ci`."""
 
     def decorate(test: Any) -> Any:
-        if not RUN.has_ci:
+        if RUN.is_default:
             return test
         if isinstance(getattr(test, "settings", None), settings):
             test.settings = settings(test.settings, max_examples=scaled(count))
         else:
             test = settings(max_examples=scaled(count))(test)
-        return pytest.mark.ci(test)
+        return pytest.mark.ci(test) if RUN.is_ci else test
 
     return decorate
 
