@@ -32,6 +32,11 @@ from tests.support.network.certificates import Pair, authority, issued, tls_file
 NOW = time.time() + 3600  # certificates are made while the tests run
 
 
+def soon_after(pair: Pair) -> float:
+    """An hour after the certificate was made. In a slow run, that is much later than NOW."""
+    return pair.cert_path.stat().st_mtime + 3600
+
+
 def findings(
     pair: Pair,
     *,
@@ -61,20 +66,20 @@ def only_warning(found: list[tuple[str, bool]]) -> str:
 
 def test_a_certificate_that_expires_within_two_weeks_causes_a_warning() -> None:
     pair = issued("a.test")
-    assert findings(pair, now=NOW + 15 * DAY) == []
-    assert "expires on" in only_warning(findings(pair, now=NOW + 17.5 * DAY))
-    assert "in 12 days; renew it" in only_warning(findings(pair, now=NOW + 17.5 * DAY))
-    assert "in 34 hours; renew it" in only_warning(findings(pair, now=NOW + 28.52 * DAY))
-    assert "in 10 hours; renew it" in only_warning(findings(pair, now=NOW + 29.52 * DAY))
-    assert "expired on" in only_warning(findings(pair, now=NOW + 30.5 * DAY))
-    assert "is this clock right?" in only_warning(findings(pair, now=NOW - DAY))
+    assert findings(pair, now=soon_after(pair) + 15 * DAY) == []
+    assert "expires on" in only_warning(findings(pair, now=soon_after(pair) + 17.5 * DAY))
+    assert "in 12 days; renew it" in only_warning(findings(pair, now=soon_after(pair) + 17.5 * DAY))
+    assert "in 34 hours; renew it" in only_warning(findings(pair, now=soon_after(pair) + 28.52 * DAY))
+    assert "in 10 hours; renew it" in only_warning(findings(pair, now=soon_after(pair) + 29.52 * DAY))
+    assert "expired on" in only_warning(findings(pair, now=soon_after(pair) + 30.5 * DAY))
+    assert "is this clock right?" in only_warning(findings(pair, now=soon_after(pair) - DAY))
 
 
 def test_short_lived_certificates_cause_a_warning_in_their_last_quarter() -> None:
     pair = issued("short.test", days=6)
     assert findings(pair) == []
-    assert findings(pair, now=NOW + 4 * DAY) == []
-    assert "in 32 hours; renew it" in only_warning(findings(pair, now=NOW + 4.6 * DAY))
+    assert findings(pair, now=soon_after(pair) + 4 * DAY) == []
+    assert "in 32 hours; renew it" in only_warning(findings(pair, now=soon_after(pair) + 4.6 * DAY))
 
 
 def test_expiring_authorities_of_clients_and_backends_cause_a_warning() -> None:
