@@ -21,7 +21,7 @@ from balancer.migration.equivalence import config_of
 from balancer.migration.importing import Imported
 from balancer.migration.plan import Place
 from balancer.migration.protections import caddy, haproxy, nginx, traefik
-from balancer.migration.protections.probes import STRANGER, Pattern, Probe, Protection, leaves, probes
+from balancer.migration.protections.probes import ANY_HOST, STRANGER, Pattern, Probe, Protection, leaves, probes
 from balancer.migration.source_files import SourceFiles
 from balancer.migration.variables import Environment, guessed_in
 
@@ -35,6 +35,7 @@ _PROBES_MAX: Final = 16  # for one protection at one address
 # Each explanation visits all routes. So a file with more routes than this gets fewer probes, but at least one.
 _ROUTES_FOR_ALL_PROBES: Final = 50
 _SECRET_MIN: Final = 8  # shorter values also occur by chance
+_UNFILLED: Final = re.compile(r"\$\{?([A-Za-z_]\w*)")
 _UNKNOWN: Final = "the import finds no request that this line certainly refuses"
 
 
@@ -80,6 +81,8 @@ def _findings(protection: Protection, config: model.Config | None, guesses: Mapp
     patterns = " ".join(each.regex.pattern for each in leaves(protection.refuses) if isinstance(each, Pattern))
     for name in guessed_in(patterns, guesses):
         yield Finding(place, Verdict.OPEN, f"the variable {name} says what it protects; set it, and import again")
+    for name in _UNFILLED.findall(patterns.replace("\\", "")):
+        yield Finding(place, Verdict.OPEN, f"${name} looks like a variable; fill it in, and import again")
     if config is None or protection.untestable:
         yield Finding(place, Verdict.UNTESTED, protection.untestable or "the new file has errors")
         return
@@ -89,6 +92,10 @@ def _findings(protection: Protection, config: model.Config | None, guesses: Mapp
             start = Probe(listener.name, bind.text, protocol_of(listener))
             for probe in islice(probes(protection, start), count):
                 yield Finding(place, *_tried(probe, listener, config))
+                for name in guessed_in(probe.host, guesses):
+                    verdict, text = _tried(replace(probe, host=ANY_HOST), listener, config)
+                    if verdict is Verdict.OPEN:
+                        yield Finding(place, verdict, f"the variable {name} names its host, but is not set: {text}")
     yield Finding(place, Verdict.UNTESTED, _UNKNOWN)
 
 

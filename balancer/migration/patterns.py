@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 from balancer.config.labels.replacements import has_alternatives
 from balancer.config.schema.path_pattern import PatternError, compile_path_pattern
+from balancer.migration import look_aheads
 from balancer.migration.plan import Match
 
 _WITHOUT: Final = re.compile(r"\(\?!((?:[^()\\]|\\.|\((?:[^()\\]|\\.)*\))*)\)")
@@ -65,11 +66,16 @@ def with_escapes(pattern: str) -> str:
 def path_match(pattern: str, *, ignore_case: bool = False) -> Match:
     """Return the condition that `pattern` occurs anywhere in the path. Raises UnsupportedPatternError.
 
-    A negative look-ahead such as `(?!well-known)` becomes an exclusion in the condition.
+    A negative look-ahead such as `(?!well-known)` becomes an exclusion in the condition, or is spelled out.
     """
     without = _WITHOUT.search(pattern)
     if without is not None:
         start, end = pattern[: without.start()], pattern[without.end() :]
+        if has_alternatives(pattern) or not look_aheads.has_one_position(start):
+            expanded = look_aheads.expanded(start, without[1], end, ignore_case=ignore_case)
+            if expanded is None:
+                raise UnsupportedPatternError("the look-ahead can apply at several places of a path")
+            return path_match(expanded, ignore_case=ignore_case)
         exception = path_match(
             f"{start}(?:{without[1]})" if "|" in without[1] else start + without[1], ignore_case=ignore_case
         )

@@ -257,9 +257,8 @@ class _Composer:
     def _enter(self, node: Mapping, key: Scalar, value: Node) -> None:
         if key.text in node.entries:
             first = node.entries[key.text][0]
-            self._problem(
-                key, f"the key {shown(key.text)} occurs twice, here and in line {first.line}; remove one of the two"
-            )
+            remedy = "merge both in one list, as in <<: [*a, *b]" if key.text == "<<" else "remove one of the two"
+            self._problem(key, f"the key {shown(key.text)} occurs twice, here and in line {first.line}; {remedy}")
         else:
             node.entries[key.text] = (key, value)
 

@@ -169,6 +169,7 @@ def read(files: SourceFiles, environment: Environment, kinds: Directives) -> lis
         if len(words) == 3 and (words[0] == "setenv" or (words[0] == "presetenv" and not environment.is_set(words[1]))):
             environment.define(words[1], str(words[2]))
         shown = " ".join(text.split())
+        shown = re.sub(r"(^stats auth [^:]*:|insecure-password ).*", r"\1...", shown)  # reports quote the line
         place = Place(name, number, shown if len(shown) <= 80 else shown[:77] + "...")
         if kinds.guard(words[0]):
             if not sections:

@@ -75,3 +75,23 @@ def test_a_secret_in_a_variable_is_not_printed(tmp_path: Path) -> None:
     output = CliRunner(env={"KEY": "very-secret"}).invoke(command, [str(source)]).output
     assert "closed: GET" in output
     assert "very-secret" not in output
+
+
+@pytest.mark.parametrize("path", ["/${admin_path}/", "/$UI/", "/${A:-admin}/", "~ ^/${Admin}/"])
+def test_a_protection_at_a_path_with_an_unfilled_variable_is_open(tmp_path: Path, path: str) -> None:
+    assert verdicts(tmp_path / "nginx.conf", TEMPLATE.replace("${ADMIN_PATH}", path)) == [Verdict.OPEN]
+
+
+def test_a_protection_of_an_unknown_host_is_open_if_another_site_takes_its_requests(tmp_path: Path) -> None:
+    private = "server { server_name ${DOMAIN}; deny all; location / { proxy_pass http://a; } }"
+    public = "server { location / { proxy_pass http://a; } }"
+    assert verdicts(tmp_path / "nginx.conf", private) == [Verdict.CLOSED]
+    assert verdicts(tmp_path / "nginx.conf", public + private) == [Verdict.OPEN]
+
+
+def test_the_password_of_the_statistics_is_not_printed(tmp_path: Path) -> None:
+    source = tmp_path / "haproxy.cfg"
+    source.write_text("listen a\n mode http\n bind :80\n stats uri /s\n stats auth u:very-secret\n server a a:1")
+    output = CliRunner().invoke(command, [str(source)]).output
+    assert "403" in output
+    assert "very-secret" not in output
