@@ -110,6 +110,6 @@ async def test_an_exception_affects_only_its_own_piece() -> None:
     turns.later(FakePiece("next", order), 1)
     turns.later(bad[1], TURN_BYTES + 1)
     await until(lambda: len(order) == 3)
-    assert order[:2] == ["small", "next"]
+    assert order.index("small") < order.index("next")  # the large piece is in a thread, and can end at any time
     assert all(piece.is_spoiled for piece in bad)
     assert errors == [MemoryError, MemoryError]
