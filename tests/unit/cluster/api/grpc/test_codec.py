@@ -45,7 +45,9 @@ def test_all_methods_have_the_fields_of_etcd() -> None:
         for field in fields_of(kind):
             ours, other = classes[kind].DESCRIPTOR.fields_by_name[field.name], theirs.fields_by_name[field.name]
             expected = {ENUM: INT32, UINT64: INT64 if request else UINT64}.get(other.type, other.type)
-            assert (ours.number, ours.type, ours.is_repeated) == (other.number, expected, other.is_repeated), field
+            assert (ours.number, ours.type) == (other.number, expected), field
+            repetition = "is_repeated" if hasattr(ours, "is_repeated") else "label"  # protobuf 5 has only `label`
+            assert getattr(ours, repetition) == getattr(other, repetition), field
             if other.enum_type is not None:
                 assert {each.name: each.value for each in field.item} == {
                     each.name: each.number for each in other.enum_type.values
