@@ -1,6 +1,6 @@
 """One HTTP/2 connection of a client. It gives each request to a stream, and sends the responses of all streams.
 
-Invariant: only `_flush` writes to the transport, except for the last frame after an error (`_give_up`). `_flush` runs
+Invariant: only `_flush` writes to the transport, except for the first frames and the last one after an error. It runs
 once per turn of the event loop, or immediately when the last open stream ends. So several responses share a write and a
 TLS record.
 
@@ -198,6 +198,8 @@ class Http2Connection(ClientConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Accept the client, or refuse it if a limit is reached."""
         self._open(transport)
+        if self.blocked:  # by uvloop's session tickets; SETTINGS must still come before a GOAWAY
+            self.transport.write(self.session.pull(self._piece))
         now = monotonic()
         self._refusal = self.server.admit(self, now)
         self.refused = self._refusal is not None

@@ -3,11 +3,14 @@
 import socket
 import ssl
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import h2.settings
 import pytest
+from hyperframe.frame import SettingsFrame
 
+from balancer.transport.sockets.layer.extension import SWITCH
 from tests.support.clients.frames import PREFACE
 from tests.support.clients.http2_talk import Http2Client
 from tests.support.daemons.daemon import Daemon, wait_until
@@ -125,3 +128,28 @@ def test_a_reload_can_switch_http2_on_and_off(daemon: Daemon) -> None:
             assert not client.ended
     finally:
         reload(daemon)
+
+
+def test_settings_come_first_if_an_error_arrives_with_the_end_of_uvloops_handshake(tmp_path: Path) -> None:
+    context = trusting()
+    context.set_alpn_protocols(["h2"])
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = context.wrap_bio(incoming, outgoing, server_hostname="a")
+    with (
+        Daemon(configuration(), tmp_path, environ={SWITCH: "1"}) as daemon,
+        socket.create_connection(daemon.address("tls"), PATIENCE) as sock,
+    ):
+
+        def complete(step):
+            while True:
+                try:
+                    return step()
+                except ssl.SSLWantReadError:
+                    sock.sendall(outgoing.read())
+                    received = sock.recv(65536)
+                    assert received
+                    incoming.write(received)
+
+        complete(tls.do_handshake)
+        tls.write(b"this is no preface of HTTP/2")
+        assert complete(tls.read)[3] == SettingsFrame.type
