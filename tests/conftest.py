@@ -63,7 +63,7 @@ _WAITING = tiers.WITH_PROCESSES
 """Folders whose tests wait for real processes and timeouts most of the time."""
 _LONG = (
     *("tests/simulation/", "tests/property/", "tests/fuzz/", "tests/architecture/"),
-    *("tests/integration/coordination/", "tests/integration/sites/test_visitors.py"),
+    "tests/integration/sites/test_visitors.py",
 )
 """Folders and files with few tests that take many seconds each."""
 

@@ -15,7 +15,7 @@ from pathlib import Path
 PROJECT = Path(__file__).resolve().parent.parent
 WITH_DAEMONS = ("tests/conformance", "tests/integration", "tests/fuzz/test_endings.py")
 """Other tests read the sources or replace parts of the data path, which compiled code does not allow."""
-_PROCESSES = 6  # these tests wait more than they compute
+_PROCESSES = 4  # with more on two cores, cluster members starve the others, because they have priority
 _PYTEST = (sys.executable, "-m", "pytest", "-p", "no:cacheprovider")
 _LEFT_OUT = shutil.ignore_patterns(".venv", ".git", ".*_cache", "__pycache__", "*.egg-info")
 
