@@ -220,7 +220,7 @@ class Load:
             if early > 0:
                 await asyncio.sleep(early)
             self._due(request)
-        until = time.monotonic() + 3 * _PATIENCE
+        until = time.monotonic() + 3 * self.patience
         while len(self.results) < len(self.requests):
             assert time.monotonic() < until, f"{len(self.requests) - len(self.results)} requests never ended"
             await asyncio.sleep(0.01)

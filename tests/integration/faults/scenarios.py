@@ -132,6 +132,7 @@ async def _nothing(stage: Stage) -> None:
 
 async def _kill_workers(stage: Stage) -> None:
     """Kill one worker, and later another one. Each is stopped first, so that the list of its connections is exact."""
+    stage.load.patience = 60.0  # requests wait for a new worker, which starts slowly on a busy machine
     port = stage.proxy.address[1]
     for share, which in ((BEGIN, 0), (0.5, -1)):
         await stage.reach(share)
