@@ -51,6 +51,7 @@ async def test_a_mark_is_deleted_after_its_period(url: str) -> None:
         await Once(client, "short", 5).mark(grant)
         while await client.get("short.done") is not None:
             await asyncio.sleep(0.1)
+        assert not await Once(client, "short", PERIOD).is_done()
 
 
 def test_a_mark_ends_although_its_lease_was_renewed(url: str) -> None:
