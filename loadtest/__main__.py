@@ -35,7 +35,7 @@ _SECTIONS = {
         "concurrency": ("resilience.concurrency", "What the limit of an overloaded pool wins, in simulations."),
         "fair-queue": ("resilience.fair_queue", "Whether the queue is fair and keeps its order."),
         "floods": ("resilience.floods", "What other clients notice of a flood over HTTP/2."),
-        "harm": ("resilience.harm.command", "Whether default protections lose requests in simulations."),
+        "harm": ("resilience.harm.command", "Simulated sites with troubles, beside models of the peers."),
     },
     "Daemon": {
         "reload": ("daemon.reload", "Pauses of a reload, and how soon a new backend is used."),

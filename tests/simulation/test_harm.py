@@ -1,11 +1,11 @@
-"""The short form of `python -m loadtest harm`: the default protections lose no requests that plain settings serve."""
+"""The short form of `python -m loadtest harm`: the defaults lose no requests that simpler rules would serve."""
 
 from contextlib import ExitStack
 
 import pytest
 from msgspec.structs import replace
 
-from balancer.config.model import OutlierDetection
+from balancer.config.model import OutlierDetection, Pool
 from balancer.diagnosis.simulation.described_load import read_load
 from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
 from balancer.diagnosis.simulation.engine import simulate
@@ -13,6 +13,7 @@ from loadtest.balancing.ablation import WORKLOADS
 from loadtest.resilience.harm.campaign import HARM, compare, guessing
 from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES
+from loadtest.resilience.harm.site import Site
 from tests.support.running.tiers import others_in_ci
 
 # Release 776e46a served 3 to 71 points fewer requests of these sites than plain settings.
@@ -23,20 +24,28 @@ ONCE_HARMED = {
 }
 
 
+def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:
+    """The points that `pool` wins over a pool without outlier detection and adaptive concurrency."""
+    plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)
+    visits = site.visits(seed)
+    return 100 * (site.run(pool, visits).in_time - site.run(plain, visits).in_time)
+
+
 @pytest.mark.parametrize(
     ("trouble", "seed"),
     others_in_ci([(name, seed) for name, seeds in ONCE_HARMED.items() for seed in seeds], unpack=True),
 )
 def test_troubles_of_all_backends_do_no_harm(trouble: str, seed: int) -> None:
-    result = compare(seed, ordinary_site(seed))
-    assert (result.trouble, result.is_harm) == (trouble, False), f"{result}: {described(ordinary_site(seed))}"
+    site = ordinary_site(seed)
+    assert site.trouble == trouble
+    assert gain_on_plain(site, site.pool, seed) >= -HARM, described(site)
 
 
 @pytest.mark.ci
 def test_the_defaults_do_no_harm_in_small_random_sites() -> None:
     results = [compare(seed, site) for seed in range(24) if len((site := ordinary_site(seed)).pool.backends) <= 8]
     assert len(results) >= 8
-    assert [each for each in results if each.is_harm] == []
+    assert [each for each in results if each.is_behind_both] == []
 
 
 @pytest.mark.parametrize(("trouble", "seed"), [("outage, one", 30), ("hang, one", 37)])
@@ -56,9 +65,7 @@ def test_the_campaign_finds_harm_if_protections_ignore_room_and_evidence() -> No
         for rule in ("headroom", "early trials", "others do better", "ramp lift"):
             stack.enter_context(RULES[rule].patch())
         site = ordinary_site(100085)
-        plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)
-        guessed, without = (100 * site.run(pool, 100085).in_time for pool in (guessing(site.pool), plain))
-        assert guessed - without < -HARM
+        assert gain_on_plain(site, guessing(site.pool), 100085) < -HARM
 
 
 @pytest.mark.parametrize("rule", RULES)

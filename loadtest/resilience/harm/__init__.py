@@ -1,1 +1,1 @@
-"""A campaign in the simulator that searches for harm: scenarios in which the default protections lose requests."""
+"""A campaign in the simulator that searches for harm: sites at which nginx or HAProxy would serve more requests."""

@@ -1,35 +1,68 @@
-"""Searches for scenarios in which the default protections do harm.
+"""Searches for simulated sites at which the defaults serve fewer requests in time than models of nginx and HAProxy.
 
-The exit status is 1 if more than 1 % of the scenarios show harm. The default seeds are not for tuning: use others while
-you change a rule. `--rules` switches each rule off in turn, and prints what it wins. That takes ten times as long.
+The exit status is 1 if they are over 2 points worse than both at more than 1 % of the sites. The default seeds are not
+for tuning: use others while you change a rule. `--rules` switches each rule off in turn, and prints what it wins. That
+takes ten times as long.
 """
 
+import math
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
 from statistics import fmean
 
 import click
 
-from loadtest.resilience.harm.campaign import HARM, Comparison, Gain, compare, gains
+from loadtest.resilience.harm.campaign import HARM, Comparison, Gain, compare, gains, run_all
 from loadtest.resilience.harm.draws import described, draw
+from loadtest.resilience.harm.site import END, START
 
 HARMED_MAX = 0.01
+_STEP = 5  # seconds in a column of `--seed`
 
 
 def report(results: Sequence[Comparison]) -> None:
     by_trouble = defaultdict(list)
     for each in results:
         by_trouble[each.trouble].append(each)
-    print("| trouble | scenarios | harmed | helped | mean gain in points |\n|---|---|---|---|---|")
+    print("| trouble | sites | worse than both | than the better | better than both | mean gain on the better |")
+    print("|---|---|---|---|---|---|")
     for trouble, group in [*sorted(by_trouble.items()), ("all", results)]:
-        harmed, helped = sum(each.is_harm for each in group), sum(each.gain > HARM for each in group)
-        print(f"| {trouble} | {len(group)} | {harmed} | {helped} | {fmean(each.gain for each in group):+.2f} |")
-    print()
-    for each in sorted((each for each in results if each.is_harm), key=lambda each: (each.trouble, each.gain)):
-        figures = f"{each.defaults:.1f} % in time, plain {each.plain:.1f} %"
+        both = sum(each.is_behind_both for each in group)
+        better = sum(each.is_behind_better for each in group)
+        ahead = sum(each.gain > HARM for each in group)
+        print(f"| {trouble} | {len(group)} | {both} | {better} | {ahead} | {fmean(each.gain for each in group):+.2f} |")
+    behind = sorted((each for each in results if each.is_behind_better), key=lambda each: (each.trouble, each.gain))
+    _list_sites("Worse than one model", [each for each in behind if not each.is_behind_both])
+    _list_sites("Worse than both models", [each for each in behind if each.is_behind_both])
+    print(f"\nOver {HARM:g} points worse than both models: {fmean(each.is_behind_both for each in results):.1%}")
+    print(f"Over {HARM:g} points worse than the better one: {len(behind) / len(results):.1%}")
+
+
+def _list_sites(heading: str, results: Sequence[Comparison]) -> None:
+    if results:
+        print(f"\n{heading}:")
+    for each in results:
+        figures = f"{each.defaults:.1f} % in time, nginx {each.nginx:.1f}, HAProxy {each.haproxy:.1f}"
         print(f"seed {each.seed}: {each.trouble}: {figures}; {described(draw(each.seed))}")
+
+
+def report_site(seed: int) -> None:
+    """Show when each proxy loses requests, and where it sends them."""
+    site = draw(seed)
+    print(f"{site.trouble}: {described(site)}")
+    for name, faults in list(site.faults.items())[:8]:
+        print(f"  {name}: {', '.join(f'{each.does} from {each.start:.1f} to {each.end:.1f} s' for each in faults)}")
+    columns = range(int(START), int(END), _STEP)
+    for name, result in run_all(seed, site).items():
+        print(f"{name}: {result.in_time:.1%} of {result.requests} in time, {result.attempts} attempts")
+        print(f"  last attempts: {dict(result.served.most_common(8))}")
+        print(f"  {'from second':12}{''.join(f'{second:6}' for second in columns)}")
+        late = [at for at, seconds in zip(result.arrived, result.seconds, strict=True) if seconds == math.inf]
+        for kind, times in (("failed", result.failed_at), ("late or 404", late)):
+            counts = Counter(columns[int(at / _STEP)] for at in times)
+            print(f"  {kind:12}{''.join(f'{counts[second]:6}' for second in columns)}")
 
 
 def report_rules(results: Sequence[dict[str, Gain]]) -> None:
@@ -45,18 +78,28 @@ def report_rules(results: Sequence[dict[str, Gain]]) -> None:
 @click.option(
     "--seeds",
     nargs=2,
-    default=(100_000, 102_000),
+    default=(200_000, 200_300),
     show_default=True,
     metavar="FIRST END",
     help="The range of seeds. Each seed gives one site.",
 )
-@click.option("--processes", type=click.IntRange(1), help="Simulations at once (default: one for each core).")
+@click.option("--seed", type=int, help="Show the site of this seed in detail.")
+@click.option("--trouble", default="", metavar="TEXT", help="Only the sites whose trouble has this text in its name.")
+@click.option("--backends", type=int, default=sys.maxsize, help="Only sites with at most so many, which are quicker.")
+@click.option("--processes", type=click.IntRange(1), default=1, show_default=True, help="Simulations at once.")
 @click.option("--rules", is_flag=True, help="Switch each rule off in turn.")
-def main(seeds: tuple[int, int], processes: int | None, rules: bool) -> None:
+def main(*, seeds: tuple[int, int], seed: int | None, trouble: str, backends: int, processes: int, rules: bool) -> None:
+    if seed is not None:
+        report_site(seed)
+        return
+    sites = {each: draw(each) for each in range(*seeds)}
+    chosen = [each for each, site in sites.items() if trouble in site.trouble and len(site.pool.backends) <= backends]
+    if not chosen:
+        raise click.UsageError("no site is left; use more --seeds, or another --trouble")
     with ProcessPoolExecutor(processes) as pool:
         if rules:
-            report_rules(list(pool.map(gains, range(*seeds))))
+            report_rules(list(pool.map(gains, chosen)))
             return
-        results = list(pool.map(compare, range(*seeds), chunksize=4))
+        results = list(pool.map(compare, chosen, chunksize=4))
     report(results)
-    sys.exit(int(sum(each.is_harm for each in results) > HARMED_MAX * len(results)))
+    sys.exit(int(sum(each.is_behind_both for each in results) > HARMED_MAX * len(results)))

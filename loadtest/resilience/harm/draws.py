@@ -9,6 +9,7 @@ from msgspec import structs
 
 from balancer.config import model
 from loadtest.resilience.harm.site import CANARY, END, MAINTENANCE, POLL, START, Extra, Fault, Site, target_of
+from loadtest.resilience.harm.small_sites import TROUBLES, small_site
 
 STRATEGIES: tuple[model.StrategyName, ...] = (
     *("round_robin",) * 5,
@@ -21,7 +22,9 @@ SCOPES = ("one", "some", "all")
 
 
 def draw(seed: int) -> Site:
-    """Half of the sites have one of the conditions that mislead a guess from response times."""
+    """A third of the sites are small. Half of the others have a condition that misleads a guess from response times."""
+    if seed % 3 == 0:
+        return small_site(list(TROUBLES)[seed // 3 % len(TROUBLES)], seed)
     site, rng = ordinary_site(seed), Random(f"condition {seed}")
     if rng.random() < 0.5:
         return site
@@ -221,7 +224,7 @@ def described(site: Site) -> str:
         f"polls of {site.poll_time:.0f} s": site.poll_time,
         f"{site.patient:.0%} patient": site.patient,
         "canary": pool.backends[-1].name == CANARY,
-        "checks": pool.health_check,
+        f"checks every {pool.health_check.interval:g} s" if pool.health_check else "": pool.health_check,
         "limits": pool.can_be_full,
         "timeout": pool.timeouts != model.PoolTimeouts(),
         f"cold x{site.cold:g}": site.cold > 1 and any(each.restarts for each in faults),

@@ -2,10 +2,11 @@
 
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from statistics import NormalDist
+from typing import NamedTuple
 
 from balancer.config import model
 from balancer.diagnosis.simulation.engine import simulate
@@ -33,7 +34,8 @@ class Fault:
 
     `does` is a status, or one of: refuses (new requests), crashes, resets, hangs, crawls (by `factor`), waits (for
     `factor` seconds, without occupying a slot). The fault hits the share `share` of the requests whose target begins
-    with one of `targets`, and health checks if `in_checks`.
+    with one of `targets`, and health checks if `in_checks`. A status comes at once, or `after_work`. A fault `by_data`
+    hits only POSTs, and the same ones at each server.
     """
 
     start: float
@@ -44,11 +46,13 @@ class Fault:
     in_checks: bool = True
     factor: float = 1.0
     restarts: bool = False
+    after_work: bool = False
+    by_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Extra:
-    """Further requests from `start` until `end`. Without `targets` and `clients`, they are like the usual ones."""
+    """Further requests from `start` until `end`. What is left out is as in the usual ones."""
 
     start: float
     end: float
@@ -57,60 +61,84 @@ class Extra:
     cost: float = 1.0
     clients: int | None = None
     patience: float | None = None
+    posts: float | None = None
+
+
+class Visits(NamedTuple):
+    """The requests of one seed, in the order of their times. Each proxy gets the same ones."""
+
+    seed: int
+    requests: list[Request]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Site:
     """Each server works on `slots` requests at once, each for `mean_time`. After a restart, it needs `cold` times as
     long at first. A site with 0 `pages` has a single page for many records. It holds a request for POLL for
-    `poll_time`. The share `patient` of its clients waits PATIENT times as long as `deadline`.
+    `poll_time`. The share `patient` of its clients waits PATIENT times as long as `deadline`. With `checks_wait`, a
+    health check needs a slot like any request.
     """
 
     pool: model.Pool
-    fallback: model.Pool | None
-    workers: int
+    fallback: model.Pool | None = None
+    workers: int = 1
     rate: float
     load: float
     slots: int
     mean_time: float
-    cold: float
+    sigma: float = SIGMA
+    cold: float = 1.0
     deadline: float
-    pages: int
-    posts: float
-    clients: int
-    trouble: str
-    faults: dict[str, list[Fault]]
-    extras: list[Extra]
+    pages: int = 1
+    posts: float = 0.0
+    clients: int = 100
+    checks_wait: bool = True
+    trouble: str = ""
+    faults: dict[str, list[Fault]] = field(default_factory=dict)
+    extras: list[Extra] = field(default_factory=list)
     poll_time: float = 0.0
     patient: float = 0.0
 
-    def run(self, pool: model.Pool, seed: int) -> Result:
-        """Simulate the site with the settings `pool`."""
+    def run(self, pool: model.Pool, visits: Visits) -> Result:
+        """Simulate the site behind the balancer, with the settings `pool`."""
+        not_found: set[float] = set()
         names = [each.name for each in (*pool.backends, *(self.fallback.backends if self.fallback else ()))]
         scenario = Scenario(
-            requests=self._requests,
-            servers={name: partial(Server, self, name) for name in names},
+            requests=lambda _rng: visits.requests,
+            servers={name: partial(Server, self, name, not_found) for name in names},
             start=START,
             deadline=self.deadline,
             answers_checks=True,
             local_sessions=pool.sticky is not None,
         )
-        return simulate(scenario, pool, fallback=self.fallback, workers=self.workers, seed=seed)
+        result = simulate(scenario, pool, fallback=self.fallback, workers=self.workers, seed=visits.seed)
+        return discount(result, not_found)
 
-    def _requests(self, rng: Random) -> list[Request]:
+    def visits(self, seed: int) -> Visits:
+        rng = Random(f"requests {seed}")
         streams = [Extra(0.0, END, self.rate), *self.extras]
-        return sorted((each for stream in streams for each in self._stream(stream, rng)), key=lambda each: each.time)
+        requests = [each for stream in streams for each in self._stream(stream, rng)]
+        return Visits(seed, sorted(requests, key=lambda each: each.time))
 
     def _stream(self, stream: Extra, rng: Random) -> Iterator[Request]:
         time = stream.start
+        posts = self.posts if stream.posts is None else stream.posts
         while (time := time + rng.expovariate(stream.rate)) < min(stream.end, END):
             number = int(rng.random() * (self.pages or 10_000))
             target = rng.choice(stream.targets) if stream.targets else target_of(number, self.pages)
-            method = b"POST" if rng.random() < self.posts else b"GET"
+            method = b"POST" if rng.random() < posts else b"GET"
             place = int(rng.random() * (stream.clients or self.clients))
             client = b"%d %d" % (place, time / SESSION + place / self.clients)
             patience = stream.patience or (PATIENT * self.deadline if place < self.patient * self.clients else None)
             yield Request(time, "all", stream.cost, rng.random(), client, method, target, patience=patience)
+
+
+def discount(result: Result, not_found: set[float]) -> Result:
+    """Count the requests that got 404 as never answered. A proxy takes them for successes, but their clients do not."""
+    for place, arrived in enumerate(result.arrived):
+        if arrived in not_found:
+            result.seconds[place] = math.inf
+    return result
 
 
 def target_of(number: int, pages: int) -> bytes:
@@ -118,10 +146,14 @@ def target_of(number: int, pages: int) -> bytes:
 
 
 class Server:
-    """It finishes its work even if the client has left, and its queue has no limit."""
+    """It finishes its work even if the client has left, and its queue has no limit.
 
-    def __init__(self, site: Site, name: str, timeline: Timeline, rng: Random) -> None:
+    It adds the arrival time of each request that gets 404 to `not_found`.
+    """
+
+    def __init__(self, site: Site, name: str, not_found: set[float], timeline: Timeline, rng: Random) -> None:
         self._site = site
+        self._not_found = not_found
         self._timeline = timeline
         self._rng = rng
         self._count = 1 if name == CANARY else site.slots
@@ -135,6 +167,14 @@ class Server:
             timeline.at(fault.start, self._begin, fault)
             if fault.end < math.inf:
                 timeline.at(fault.end, self._end, fault)
+
+    @property
+    def listens(self) -> bool:
+        return not any(fault.does in ("refuses", "crashes") for fault in self._active)
+
+    @property
+    def _hangs(self) -> bool:
+        return any(fault.does == "hangs" for fault in self._active)
 
     def _begin(self, fault: Fault) -> None:
         self._active.append(fault)
@@ -152,23 +192,29 @@ class Server:
         self._set_pause()
 
     def _set_pause(self) -> None:
-        self._slots.change(self._count, paused=any(fault.does == "hangs" for fault in self._active))
+        self._slots.change(self._count, paused=self._hangs)
 
     def receive(self, job: Job) -> None:
         wait = self._site.poll_time if job.request.target == POLL else 0.0
-        for fault in self._active:
-            if fault.does in ("hangs", "crawls") or not self._hits(fault, job):
+        for fault in reversed(self._active):  # the latest fault decides
+            if fault.does in ("hangs", "crawls") or fault.after_work or not self._hits(fault, job):
                 continue
             if fault.does != "waits":
-                outcome, status = _ending(fault.does)
-                self._timeline.at(self._timeline.now + ERROR_TIME, partial(job.reply, outcome), status)
+                self._reply_at_once(job, *_ending(fault.does))
                 return
             wait += fault.factor * (0.5 + job.luck)
         if wait:
             self._waiting[job] = None
             self._timeline.at(self._timeline.now + wait, self._waited, job)
+        elif job.request is CHECK and not (self._site.checks_wait or self._hangs):
+            self._reply_at_once(job, COMPLETED, 200)
         else:
             self._slots.receive(job)
+
+    def _reply_at_once(self, job: Job, outcome: Outcome, status: int) -> None:
+        if status == 404:
+            self._not_found.add(job.request.time - START)
+        self._timeline.at(self._timeline.now + ERROR_TIME, partial(job.reply, outcome), status)
 
     def _waited(self, job: Job) -> None:
         if job in self._waiting:
@@ -179,16 +225,21 @@ class Server:
         """The luck of a request decides, so that the same requests fail with all settings."""
         if job.request is CHECK:
             return fault.in_checks and self._rng.random() < fault.share
+        if fault.by_data:
+            return job.request.method == b"POST" and job.request.luck * 101 % 1.0 < fault.share
         return job.request.target.startswith(fault.targets) and job.luck * 101 % 1.0 < fault.share
 
     def _work(self, job: Job) -> Work:
         site = self._site
-        seconds = site.mean_time * job.request.cost * math.exp(SIGMA * _score(job.luck or 0.5) - SIGMA**2 / 2)
+        seconds = site.mean_time * job.request.cost * math.exp(site.sigma * _score(job.luck or 0.5) - site.sigma**2 / 2)
+        outcome, status = COMPLETED, 200
         for fault in self._active:
             seconds *= fault.factor if fault.does == "crawls" else 1.0
+            if fault.after_work and self._hits(fault, job):
+                outcome, status = _ending(fault.does)
         self._served += job.request is not CHECK
         warmth = min(self._served / COLD_REQUESTS, (self._timeline.now - self._started_at) / COLD_SECONDS, 1.0)
-        return seconds * (site.cold + (1.0 - site.cold) * warmth), COMPLETED, 200
+        return seconds * (site.cold + (1.0 - site.cold) * warmth), outcome, status
 
 
 def _ending(does: int | str) -> tuple[Outcome, int]:
