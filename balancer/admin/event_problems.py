@@ -104,7 +104,7 @@ _ROWS = (
         events.PROTECTIONS_SUSPENDED,
         problem_kinds.POOL_SLOW,
         SHORT,
-        "its working backends were overloaded, so ejected, slow and starting backends got their whole share: "
+        "its working backends were overloaded, so failing, slow and starting backends got their whole share: "
         "{backends}",
         by=("pool",),
         remedy="Repair these backends, or add backends.",

@@ -87,7 +87,7 @@ class PoolWatch:
         if now >= self._sampled_at + SAMPLE_EVERY:
             self._sampled_at = now
             self._headroom.add(self._sample(now)._replace(queued=queued), now)
-        overloaded = self._protects and len(state.backends) > 1 and self._headroom.is_overloaded(now)
+        overloaded = self._headroom.is_overloaded(now) and self._has_protections()
         for backend, silence in () if overloaded else held.items():
             if backend not in state.trials and silence.needs_trial(elapsed):
                 state.offer_trial(backend, now, TRIAL_PATIENCE)
@@ -96,6 +96,10 @@ class PoolWatch:
             state.apply_limits()
             return True
         return changed
+
+    def _has_protections(self) -> bool:
+        backends = self._state.backends
+        return len(backends) > 1 and (self._protects or any(each.overflow for each in backends))
 
     def _sample(self, now: float) -> Sample:
         """Sum up the backends that get the traffic of protected ones."""

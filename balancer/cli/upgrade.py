@@ -57,7 +57,7 @@ def command(daemon: RunningDaemon) -> None:
 
 
 def _print_former_defaults(daemon: RunningDaemon) -> None:
-    news = "Rules that guess from response times are no longer on by default."
+    news = "Rules that guess are no longer on by default."
     lines = _lines_of_successor(daemon)
     if lines is None:
         click.echo(f"{news} The event daemon.defaults_changed in the log has the lines that keep them.")

@@ -167,6 +167,7 @@ def _backends_from(section: BackendsFrom | None, base: str) -> model.BackendsFro
 
 
 def _pool(name: str, pool: Pool, base: str) -> model.Pool:
+    panic_is_auto = pool.panic_threshold == "auto"
     made = same(
         pool,
         model.Pool,
@@ -175,6 +176,8 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
         backends=tuple(_backend(backend, base) for backend in pool.backends),
         backends_from=_backends_from(pool.backends_from, base),
         health_check=_health_check(pool, base),
+        panic_threshold=model.Pool(name=name).panic_threshold if panic_is_auto else pool.panic_threshold,
+        panic_is_auto=panic_is_auto,
     )
     if made.protocol == "http2" and made.tls is not None:
         return msgspec.structs.replace(made, tls=msgspec.structs.replace(made.tls, http2=True))

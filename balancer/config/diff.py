@@ -328,8 +328,17 @@ def _pool(renames: Renames, old: model.Pool, new: model.Pool) -> Iterator[str]:
     yield from changed[:NAMES_MAX]
     if len(changed) > NAMES_MAX:
         yield f"and {len(changed) - NAMES_MAX:,} more changes of backends"
-    yield from _settings(old, new, ("name", "backends", "adaptive_concurrency"))
+    yield from _settings(old, new, ("name", "backends", "adaptive_concurrency", "panic_threshold", "panic_is_auto"))
     yield from _adaptive_concurrency(old, new)
+    yield from _panic_threshold(old, new)
+
+
+def _panic_threshold(old: model.Pool, new: model.Pool) -> Iterator[str]:
+    was, now = (
+        "auto" if pool.panic_is_auto else _value(pool.panic_threshold, "panic_threshold") for pool in (old, new)
+    )
+    if was != now:
+        yield f"panic_threshold {was} becomes {now}"
 
 
 def _adaptive_concurrency(old: model.Pool, new: model.Pool) -> Iterator[str]:

@@ -1,6 +1,6 @@
 """Decisions about failing backends. No I/O.
 
-- `checks` judges health checks.
+- `checks` judges health checks, and `urgent_checks` adds more of them while no backend works.
 - `outliers`, `failure_rate` and `latency_outliers` judge real traffic, and `ejection` decides for how long a backend
   gets no traffic. `trials` lets workers test it. `page_faults` distinguishes broken pages from broken backends.
 - `eligibility` and `pool_standings` combine all rules: panic, roles, backups, drains and weights.

@@ -35,19 +35,25 @@ class HealthTracker:
     def timeout(self) -> float:
         return self._check.timeout
 
+    @property
+    def last_passed(self) -> bool:
+        return self._passed
+
     def reconfigure(self, check: HealthCheck) -> None:
         self._check = check
 
-    def result(self, passed: bool) -> Health | None:
+    def result(self, passed: bool, *, is_needed: bool = False) -> Health | None:
         """Add the result of a check. Returns the new state if it changed.
 
-        The first result decides alone, so that a new backend need not wait for `healthy_after` checks.
+        The first result decides alone, so that a new backend need not wait for `healthy_after` checks. So does a
+        passed check of a backend that `is_needed`, because its pool has no other.
         """
         self.in_a_row = self.in_a_row + 1 if passed == self._passed else 1
         self._passed = passed
         state = Health.HEALTHY if passed else Health.UNHEALTHY
-        needed = self._check.healthy_after if passed else self._check.unhealthy_after
-        if state is self.state or (self.state is not Health.CHECKING and self.in_a_row < needed):
+        healthy_after = 1 if is_needed else self._check.healthy_after
+        required = healthy_after if passed else self._check.unhealthy_after
+        if state is self.state or (self.state is not Health.CHECKING and self.in_a_row < required):
             return None
         self.state = state
         return state

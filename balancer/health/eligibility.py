@@ -28,6 +28,7 @@ class Use(IntEnum):
     FAILING = 7  # its health checks fail, and it is ejected
     BUSY = 8  # its health checks time out, but it answers requests
     TERMINATING = 9  # it works, but is about to end; it serves only if no other backend can
+    DECLINING = 10  # it has refused a health check or answered it with an error, and the pool believes it
 
 
 def use_of(
@@ -40,11 +41,12 @@ def use_of(
     proven: bool = True,
     added: bool = False,
     busy: bool = False,
+    declines: bool = False,
 ) -> Use:
     """Judge one backend. `health` None means that the pool has no health checks. `weight` is the current weight.
 
     `proven`: the backend was healthy once, or its pool once had no health checks. `added`: the backend was added after
-    the process started. `half_open`: the time of the ejection is over. `busy`: see `Use.BUSY`.
+    the process started. `half_open`: the time of the ejection is over. `busy`, `declines`: see `Use`.
     """
     if drained or weight <= 0:
         return Use.BARRED
@@ -53,6 +55,8 @@ def use_of(
             return Use.NEVER_HEALTHY
         if ejected and not half_open:
             return Use.FAILING
+        if declines:
+            return Use.DECLINING
         return Use.BUSY if busy else Use.UNHEALTHY
     if ejected:
         return Use.EJECTED
@@ -98,13 +102,15 @@ class Ruling(msgspec.Struct, frozen=True):
     `uses`.
 
     `panic` means that too few backends are healthy, so unhealthy backends serve, too. `down` means that no backend is
-    usable. But if the pool has no backend with a weight above 0, it is empty, not down.
+    usable. But if the pool has no backend with a weight above 0, it is empty, not down. `overflow` means that
+    declining backends serve while the others are overloaded.
     """
 
     tier: Tier
     uses: frozenset[Use] = frozenset()
     panic: bool = False
     down: bool = False
+    overflow: bool = False
 
     def admits(self, use: Use, *, backup: bool) -> bool:
         return use in self.uses and self.tier is (Tier.BACKUP if backup else Tier.PRIMARY)
@@ -118,7 +124,7 @@ _NEW = frozenset({Use.NEW})
 _TERMINATING = frozenset({Use.TERMINATING})
 _NOT_FAILING = frozenset({Use.USABLE, Use.CHECKING, Use.UNHEALTHY, Use.BUSY})
 _MAY_ANSWER = frozenset({Use.EJECTED, Use.BUSY})
-_EXPECTED = _NOT_FAILING | {Use.EJECTED, Use.FAILING}
+_EXPECTED = _NOT_FAILING | {Use.EJECTED, Use.FAILING, Use.DECLINING}
 
 EMPTY = Ruling(Tier.NONE)
 DOWN = Ruling(Tier.NONE, down=True)
@@ -134,8 +140,8 @@ def rule(tally: Tally, panic_threshold: float) -> Ruling:
     Newly added backends, and backends that were never healthy, cannot cause a panic. For example, a pool may get ten
     new backends that are not running yet. That pool has not lost any capacity.
 
-    Health checks can be wrong, for example if their path does not exist any more. So in a panic, backends serve
-    although they fail their health checks. Backends that also fail real requests stay out of use.
+    Health checks can be wrong, for example if they wait behind work. So in a panic, backends serve
+    although they fail their health checks. Backends that decline or also fail real requests stay out of use.
     """
     primaries, backups = tally.primaries, tally.backups
     usable, checking = primaries[Use.USABLE], primaries[Use.CHECKING]
@@ -145,10 +151,11 @@ def rule(tally: Tally, panic_threshold: float) -> Ruling:
             return Ruling(Tier.PRIMARY, _USABLE if usable else _CHECKING)
         if usable + checking >= enough:
             return Ruling(Tier.PRIMARY, _NOT_KNOWN_BAD)
+        overflow = primaries[Use.DECLINING] > 0
         if (primaries[Use.UNHEALTHY] or primaries[Use.BUSY]) and (usable or not backups[Use.USABLE]):
-            return Ruling(Tier.PRIMARY, _NOT_FAILING, panic=True)
+            return Ruling(Tier.PRIMARY, _NOT_FAILING, panic=True, overflow=overflow)
         if usable:
-            return Ruling(Tier.PRIMARY, _USABLE)
+            return Ruling(Tier.PRIMARY, _USABLE, overflow=overflow)
     if backups[Use.USABLE]:
         return Ruling(Tier.BACKUP, _USABLE)
     for use in (_CHECKING, _NEW, _TERMINATING):

@@ -144,14 +144,14 @@ class OutlierDetector:
             return []
         return [self._ejections.give_back(slot, "trial", "it answers requests again", now)]
 
-    def checked_healthy(self, slot: int, now: float, *, failed_before: bool = False) -> list[Decision]:
+    def checked_healthy(self, slot: int, now: float, *, decides: bool = False) -> list[Decision]:
         """Report a passed check.
 
-        Checks often pass while requests fail. So a check ends an ejection early only if it can see the trouble: the
-        check before it has failed, or the backend was unreachable.
+        Checks often pass while requests fail. So a check ends an ejection early only if the backend was unreachable,
+        or if it `decides`: the check before it has failed, or no other backend works.
         """
-        sees_trouble = failed_before or self.reason(slot) in UNREACHABLE
-        if not self.is_half_open(slot) and not (self.is_ejected(slot) and sees_trouble):
+        ends_early = decides or self.reason(slot) in UNREACHABLE
+        if not self.is_half_open(slot) and not (self.is_ejected(slot) and ends_early):
             return []
         return [self._ejections.give_back(slot, "health_check", "a health check passed", now)]
 

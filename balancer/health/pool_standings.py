@@ -22,6 +22,7 @@ from balancer.health.retry import UNREACHABLE, RetryRule
 from balancer.health.slow_start import SlowStart
 from balancer.health.standing import TRIAL_PATIENCE, Standing
 from balancer.health.trials import TrialKind
+from balancer.health.urgent_checks import UrgentChecks
 
 if TYPE_CHECKING:
     from random import Random
@@ -36,6 +37,11 @@ _ANSWERED_WITHIN = 3.0
 # login and crowds another backend for good.
 SESSION_GRACE = 5.0
 _FAULTS_APART = 120.0  # seconds between two separate faults; an idle backend cannot show that it worked in between
+# After so many failures in a row, a usable backend no longer counts as working. One failed connection is enough, but a
+# proxy in front of a stopped application, such as that of Docker, still accepts connections.
+_FAILURES_MAX = 5
+_FAILS_CHECKS = frozenset({Use.UNHEALTHY, Use.DECLINING, Use.NEVER_HEALTHY, Use.FAILING})  # BUSY ones serve anyway
+_MAY_RETURN = _FAILS_CHECKS | {Use.EJECTED}
 
 # One tick raises the shares of at most this many backends. So no tick takes long, and 10,000 backends in slow start
 # still get their next share within four ticks.
@@ -49,6 +55,10 @@ class PoolStandings:
         self.name = name
         self._rng = rng
         self._threshold = 0.0
+        self._panic_is_auto = True
+        self._check: model.HealthCheck | None = None
+        self._working: set[int] = set()  # the slots of backends that are usable or unchecked, and do not fail now
+        self._urgent = UrgentChecks(self._urgent_candidates)
         self._role: str | None = None  # the role that backends need to serve; the health checks ask for it
         self._settings: model.OutlierDetection | None = None
         self._wanted: dict[str, Wanted] = {}  # by name
@@ -123,6 +133,15 @@ class PoolStandings:
         """Whether `tick` is needed, because some state may change just as time passes."""
         return bool(self._watched) or not self._slow.idle or now < self._quiet_from
 
+    def has_urgent_checks(self, now: float) -> bool:
+        """Whether each tick must call `take_urgent_checks`."""
+        return self._check is not None and self._urgent.are_on(now, self._check.interval)
+
+    def take_urgent_checks(self, now: float, limit: int) -> list[int]:
+        """Return at most `limit` slots to check now. The caller skips those whose check is still running."""
+        slots = self._urgent.take(now, limit) if self.has_urgent_checks(now) else []
+        return [slot for slot in slots if slot in self._known and now >= self._known[slot].urgent_from]
+
     def wanted(self, name: str) -> Wanted:
         """Return the settings for a backend. Callers must not change them. Raises KeyError for an unknown name."""
         return self._wanted[name]
@@ -156,6 +175,8 @@ class PoolStandings:
         """
         self.name = pool.name
         self._threshold = pool.panic_threshold
+        self._panic_is_auto = pool.panic_is_auto
+        self._check = pool.health_check
         self._sticky = pool.sticky
         self._uses_weights = pool.strategy not in model.IGNORE_WEIGHTS
         self._retry = None if pool.retry is None else RetryRule(pool.retry)
@@ -231,6 +252,7 @@ class PoolStandings:
     def _recount(self, now: float) -> None:
         self._tally = Tally()
         self._changes = {slot: change for slot, change in self._changes.items() if slot in self._known}
+        self._working.clear()
         self._watched.clear()
         self._trials.clear()
         for known in self._known.values():
@@ -242,19 +264,21 @@ class PoolStandings:
 
     def failed(self, slot: int, reason: str, succeeded: int, now: float) -> list[HealthEvent]:
         """Report a failed attempt after `succeeded` successful attempts. Slots of other pools are ignored."""
-        if slot not in self._known:
+        known = self._known.get(slot)
+        if known is None:
             return []
         if succeeded:
-            self._note_result(self._known[slot], now, works=True)
-        self._note_result(self._known[slot], now, works=False)
+            self._note_result(known, now, works=True)
+        self._note_result(known, now, works=False)
+        self._set_failures(known, known.failures + 1, unreachable=reason in UNREACHABLE)
         if self._detector is None:
-            return self._settle()
+            return self._settle(now)
         self._stir(now)
         before = self._detector.reason(slot)
         decisions = self._detector.failed(slot, reason, succeeded, now)
         if reason != before and slot in self._watched:  # the reason decides about trials
-            self._judge(self._known[slot], now)
-        return self._apply(decisions, now) + self._settle()
+            self._judge(known, now)
+        return self._apply(decisions, now) + self._settle(now)
 
     def succeeded(self, slot: int, count: int, times: AnswerTimes, now: float) -> list[HealthEvent]:
         if slot not in self._known:
@@ -262,7 +286,7 @@ class PoolStandings:
         self._known[slot].answered_at = now
         self._note_result(self._known[slot], now, works=True)
         if self._detector is None:
-            return self._settle()
+            return self._settle(now)
         self._stir(now)
         return self._decided(self._detector.succeeded(slot, count, times, now), now)
 
@@ -273,20 +297,27 @@ class PoolStandings:
         return self._decided(self._detector.answered(slot, now), now)
 
     def checked(
-        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
+        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False, seconds: float = 0.0
     ) -> list[HealthEvent]:
-        """Report the result of a health check. `unanswered` means that it got neither an answer nor a refusal. Slots
-        without health checks are ignored.
+        """Report the result of a health check that took `seconds`. `unanswered` means that it got neither an answer nor
+        a refusal. Slots without health checks are ignored.
         """
         known = self._known.get(slot)
         if known is None or known.tracker is None:
             return []
         before = known.tracker.state
-        became = known.tracker.result(passed)
+        is_needed = self._urgent.in_outage and self._role is None
+        became = known.tracker.result(passed, is_needed=is_needed)
+        known.urgent_from = now if unanswered else now + seconds  # urgent checks take at most half of a backend's time
+        if passed:
+            self._set_failures(known, 0)
         if not passed or known.tracker.in_a_row == 1:  # checks that pass all the time do not see the trouble
             self._note_result(known, now, works=passed)
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
-        if not passed and (unanswered, busy) != (known.unanswered, known.busy):
+        if not passed:
+            # A backend that has left stays out when its machine is switched off.
+            has_left = known.declined and known.tracker.in_a_row > 1 and not busy
+            known.declined = has_left or not unanswered
             known.unanswered, known.busy = unanswered, busy
             self._judge(known, now)
         health_events = []
@@ -304,8 +335,9 @@ class PoolStandings:
             self._judge(known, now)
         if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
             failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
-            health_events += self._apply(self._detector.checked_healthy(slot, now, failed_before=failed_before), now)
-        return health_events + self._settle()
+            decisions = self._detector.checked_healthy(slot, now, decides=failed_before or is_needed)
+            health_events += self._apply(decisions, now)
+        return health_events + self._settle(now)
 
     def histories(self) -> Iterator[History]:
         for slot, known in self._known.items():
@@ -322,7 +354,7 @@ class PoolStandings:
             self._detector.resume(slot, history.ejected_until, history.ejections)
         self._judge(known, now)
         known.evidence, known.since = history.evidence, history.since
-        return self._settle()
+        return self._settle(now)
 
     def set_weight(self, name: str, weight: int, now: float) -> list[HealthEvent]:
         self._wanted[name].weight = weight
@@ -347,7 +379,7 @@ class PoolStandings:
             health_events = self._apply(self._detector.tick(now), now)
         for slot in self._slow.due(now, SLOW_STARTS_PER_TICK):
             self._touched[slot] = self._known[slot]
-        return health_events + self._settle()
+        return health_events + self._settle(now)
 
     # ---- decisions
 
@@ -358,10 +390,10 @@ class PoolStandings:
     def _wished(self, name: str, now: float) -> list[HealthEvent]:
         for slot in self._wanted[name].slots:
             self._judge(self._known[slot], now)
-        return self._settle()
+        return self._settle(now)
 
     def _decided(self, decisions: Sequence[Decision], now: float) -> list[HealthEvent]:
-        return self._apply(decisions, now) + self._settle()
+        return self._apply(decisions, now) + self._settle(now)
 
     def _apply(self, decisions: Iterable[Decision], now: float) -> list[HealthEvent]:
         health_events = []
@@ -399,6 +431,35 @@ class PoolStandings:
         if past_grace != known.past_grace:
             known.past_grace = past_grace
             self._touched[known.slot] = known
+        if works:
+            self._set_failures(known, 0)
+
+    def _set_failures(self, known: KnownBackend, failures: int, *, unreachable: bool = False) -> None:
+        if unreachable != known.unreachable:  # it decides about the overflow
+            self._touched[known.slot] = known
+        known.failures = failures
+        known.unreachable = unreachable
+        self._count_working(known)
+
+    def _count_working(self, known: KnownBackend) -> None:
+        fails = known.unreachable or known.failures >= _FAILURES_MAX
+        if known.use in (Use.USABLE, Use.CHECKING, Use.NEW) and not fails:
+            self._working.add(known.slot)
+        else:
+            self._working.discard(known.slot)
+
+    def _is_outage(self) -> bool:
+        """Whether no backend works, and a health check could bring one back."""
+        tally = self._tally
+        return not self._working and any(tally.primaries[use] or tally.backups[use] for use in _MAY_RETURN)
+
+    def _urgent_candidates(self) -> Iterator[int]:
+        uses = _MAY_RETURN if self._urgent.in_outage and self._role is None else _FAILS_CHECKS
+        for slot, known in self._known.items():
+            # The checks that confirm a role keep their pace, so that `healthy_after` keeps its duration.
+            confirms_role = self._role is not None and known.tracker is not None and known.tracker.last_passed
+            if known.use in uses and not confirms_role:
+                yield slot
 
     def _serves_sessions_while_ejected(self, known: KnownBackend) -> bool:
         """A backend that answers with errors still knows its sessions. A refusal costs nothing if a retry follows."""
@@ -431,6 +492,8 @@ class PoolStandings:
         return self._detector is not None and self._detector.reason(slot) in UNREACHABLE
 
     def _takes_overflow(self, known: KnownBackend) -> bool:
+        if known.use is Use.DECLINING:
+            return self._ruling.overflow and not (known.backup or known.unreachable or known.unanswered)
         return known.use is Use.EJECTED and not known.backup and not self._is_unreachable(known.slot)
 
     def _judge(self, known: KnownBackend, now: float) -> None:
@@ -449,6 +512,7 @@ class PoolStandings:
             proven=known.proven,
             added=known.added,
             busy=known.busy,
+            declines=known.declined and self._panic_is_auto,
         )
         if wanted.entry.terminating:
             use = while_terminating(use, needs_role=self._role is not None)
@@ -456,6 +520,7 @@ class PoolStandings:
             self._tally.remove(known.use, backup=known.backup)
             self._tally.add(use, backup=known.backup)
             known.use = use
+        self._count_working(known)
         known.enter(ejected=ejected, half_open=half_open, now=now)
         self._watched.discard(slot)
         self._trials.discard(slot)
@@ -465,10 +530,11 @@ class PoolStandings:
                 self._trials.add(slot)
         self._touched[slot] = known
 
-    def _settle(self) -> list[HealthEvent]:
+    def _settle(self, now: float) -> list[HealthEvent]:
         """Decide again which backends are eligible, and update the standings that change. Returns the events of the
         pool.
         """
+        self._urgent.update(now, in_outage=self._is_outage())
         if not self._touched and self._known:
             return []
         before = self._ruling
@@ -523,6 +589,9 @@ def _counts(tally: Tally) -> str:
 
 
 def _counted(counts: Sequence[int]) -> str:
+    counts = list(counts)
+    counts[Use.UNHEALTHY] += counts[Use.DECLINING]  # operators see one state
+    counts[Use.DECLINING] = 0
     troubled = Use.UNHEALTHY, Use.BUSY, Use.NEVER_HEALTHY, Use.EJECTED, Use.FAILING
     others = [
         f", {counts[use]} {use.name.lower().replace('_', ' ')}"

@@ -285,8 +285,8 @@ BACKEND_SILENT = _event(
 )
 PROTECTIONS_SUSPENDED = _event(
     "pool.protections_suspended",
-    "The working backends of the pool are overloaded. So the `backends` that are ejected, silent, slow or in slow "
-    "start get their whole share again. Each worker logs this at most every 10 s for a pool.",
+    "The working backends of the pool are overloaded. So the `backends` that are ejected, unhealthy, silent, slow "
+    "or in slow start get their whole share again. Each worker logs this at most every 10 s for a pool.",
     *("pool", "backends"),
 )
 ATTEMPTS_WASTED = _event(

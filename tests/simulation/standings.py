@@ -238,7 +238,8 @@ class Simulation:
             outlier_detection=rng.choice((detection, detection, detection, None)),
             retry=rng.choice((None, Retry(), Retry(attempts=3, when=("connect_failure", "reset", "timeout", "500")))),
             slow_start=rng.choice((SLOW_START_MAX, 1.0, None)),
-            panic_threshold=rng.choice((0.0, 0.3, 0.5, 1.0)),
+            panic_threshold=(threshold := rng.choice((0.0, 0.3, 0.5, 1.0))),
+            panic_is_auto=threshold == 0.5,
             queue_timeout=rng.choice((None, 0.05, 0.3, 1.0)),
             queue_max=rng.choice((2, 1000)),
         )

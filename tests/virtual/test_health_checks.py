@@ -13,8 +13,8 @@ NOTICED = (INTERVAL + 2 * FAST_INTERVAL) * (1 + JITTER)  # three checks have got
 SICK = Reply(503)
 
 
-def checked(virtual: VirtualDaemon, size: int, *, backup: bool = False) -> Site:
-    site = Site(virtual, size, "health_check: /healthz", backup=backup, workers=2)
+def checked(virtual: VirtualDaemon, size: int, more: str = "", *, backup: bool = False) -> Site:
+    site = Site(virtual, size, f"health_check: /healthz, {more}", backup=backup, workers=2)
     virtual.until(lambda: len(virtual.events("backend.became_healthy")) == size, 1)
     return site
 
@@ -55,13 +55,74 @@ def test_a_backup_serves_only_while_no_other_backend_is_healthy(virtual: Virtual
 
 
 def test_below_the_panic_threshold_a_failed_request_succeeds_at_another_backend(virtual: VirtualDaemon) -> None:
-    site = checked(virtual, 3)
+    site = checked(virtual, 3, "panic_threshold: 50%")
     for backend in site.backends[1:]:
         backend.check_reply, backend.reply = SICK, RESET
     virtual.advance(NOTICED)
     assert virtual.metric("balancer_panic", pool="app") == 1
     assert site.answers(30) == {"a": 30}
     assert site.backends[1].requests, "it has its turns all the same"
+    site.reload(3, "health_check: /healthz", workers=2)
+    assert virtual.metric("balancer_panic", pool="app") == 0
+
+
+@pytest.mark.parametrize(("checks", "serving"), [([SICK], "a"), ([SICK, SILENT], "a"), ([SILENT], "abc")])
+def test_by_default_a_panic_overrules_only_checks_without_an_answer(
+    virtual: VirtualDaemon, checks: list[Reply], serving: str
+) -> None:
+    site = checked(virtual, 3)
+    for check in checks:
+        site.backends[1].check_reply = site.backends[2].check_reply = check
+        virtual.advance(NOTICED + 3 * TIMEOUT)
+    assert (site.up(), set(site.answers(12))) == ("a", set(serving))
+
+
+@pytest.mark.parametrize(
+    ("setting", "helps"),
+    others_in_ci([("", True), ("outlier_detection: off", True), ("panic_threshold: off", False)], unpack=True),
+)
+def test_backends_that_say_no_serve_while_the_rest_is_overloaded(
+    virtual: VirtualDaemon, setting: str, helps: bool
+) -> None:
+    site = Site(virtual, 3, f"health_check: /healthz, {setting}")
+    virtual.advance(1)
+    for backend in site.backends:
+        backend.reply, backend.capacity = Reply(after=0.05), 1
+    site.backends[1].check_reply = site.backends[2].check_reply = SICK
+    virtual.advance(NOTICED)
+    virtual.traffic(15, 4)
+    assert site.backends[1].requests == []
+    virtual.traffic(40, 3)
+    assert bool(site.backends[1].requests) == helps
+    virtual.advance(20)
+    site.backends[1].requests.clear()
+    virtual.traffic(5, 2)
+    assert site.backends[1].requests == []
+
+
+@pytest.mark.parametrize("setting", ["", "outlier_detection: off"])
+def test_one_refused_request_brings_back_a_backend_that_has_restarted(virtual: VirtualDaemon, setting: str) -> None:
+    site = checked(virtual, 2, setting)
+    first, second = site.backends
+    first.crash()
+    site.ask_until(lambda: virtual.events("backend.became_unhealthy"), rate=2)
+    site.repair(first)
+    second.crash()
+    virtual.begin()
+    virtual.advance(0.25)
+    assert site.ask() == "a"
+
+
+def test_backends_that_recover_together_all_return_within_a_second(virtual: VirtualDaemon) -> None:
+    site = checked(virtual, 4)
+    for backend in site.backends:
+        backend.check_reply = SICK
+    virtual.advance(10)
+    site.repair(*site.backends)
+    virtual.advance(0.4)
+    assert site.up()
+    virtual.advance(0.4)
+    assert site.up() == "abcd"
 
 
 @pytest.mark.parametrize(

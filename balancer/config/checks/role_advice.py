@@ -1,8 +1,8 @@
 """The advice to set `health_check.role`, for `balancer check` and `balancer status`.
 
 Some TCP services have a health check by HTTP. Usually, a separate program answers this check and reports the role of
-the service. For example, Patroni answers `GET /primary` for PostgreSQL. Without `role`, all backends are used when too
-few of them pass the check. Clients then also reach backends with another role.
+the service. For example, Patroni answers `GET /primary` for PostgreSQL. Without `role`, all backends may be used when
+too few of them pass the check. Clients then also reach backends with another role.
 """
 
 from __future__ import annotations

@@ -130,6 +130,8 @@ class Pool(Struct, frozen=True, kw_only=True):
     # If the share of usable backends is below this value, failed health checks no longer exclude a backend. 0 means
     # off.
     panic_threshold: float = 0.5
+    # `panic_threshold: auto`. It has its own field, because processes of older releases read that one as a number.
+    panic_is_auto: bool = True
     # Seconds that a request waits while all backends are full. None means that the request does not wait.
     queue_timeout: float | None = 5.0
     queue_max: int = 1000  # waiting requests per worker

@@ -143,6 +143,15 @@ def share_or_off(least: str, most: str, off: float | None = None) -> Kind:
     return Kind(f"share, {least} to {most}, or off", parse, {"anyOf": [_SHARE_SCHEMA, _OFF_SCHEMA]})
 
 
+def or_auto(kind: Kind) -> Kind:
+    """Like `kind`, whose schema has `anyOf`, but the text "auto" is valid too."""
+
+    def parse(text: str) -> Any:
+        return "auto" if text.lower() == "auto" else kind.parse(text)
+
+    return Kind(f"auto, or {kind.label}", parse, {"anyOf": [*kind.schema["anyOf"], {"enum": ["auto"]}]})
+
+
 def _integer_schema(least: int, most: int) -> dict[str, Any]:
     return {"anyOf": [{"type": "integer", "minimum": least, "maximum": most}, _NUMBER_SCHEMA]}
 

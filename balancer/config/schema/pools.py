@@ -22,6 +22,7 @@ from balancer.config.schema.fields import (
     integer_or_off,
     of,
     on_off_or_duration,
+    or_auto,
     share_or_off,
     size_or_off,
 )
@@ -346,10 +347,12 @@ class Pool(Base):
         "does not apply when the balancer starts. 30s is usually enough to fill caches and warm up code. off: the "
         "other backends carry the rest meanwhile, and may have no room for it.",
     )
-    panic_threshold: Annotated[float, share_or_off("1%", "100%", off=0.0)] = key(
-        "50%",
+    panic_threshold: Annotated[float | str, or_auto(share_or_off("1%", "100%", off=0.0))] = key(
+        "auto",
         description="If fewer backends than this share are usable, backends that only fail their health checks are "
-        "used, too; or off. 50%: health checks that fail at most backends are often wrong.",
+        "used, too; or off. auto: like 50% for checks without an answer, which may only wait behind work. A backend "
+        "that refuses its check or answers it with an error may be leaving, and is used only while the usable ones "
+        "are overloaded.",
     )
     queue_timeout: Annotated[float | None, duration_or_off("1ms", "1h")] = key(
         "5s",

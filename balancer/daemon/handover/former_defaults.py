@@ -24,6 +24,7 @@ _SLOW_START = "slow_start: 30s"
 _LATENCY = "outlier_detection: {latency: true}"
 _LATENCY_IN_SECTION = "latency: true"
 _LIMIT = "adaptive_concurrency: true"
+_PANIC = "panic_threshold: 50%"
 _LIMITED_BY_DEFAULT = "0.3.0"  # what the program of release 0.4.0 calls itself; earlier ones had no limit
 _OLDEST = "0.1.0"
 _NAMES_MAX = 20  # the pools that one line names
@@ -41,7 +42,7 @@ def missing_lines(loaded: Loaded) -> Lines:
     for pool in config.pools:
         for line in _lines_of(pool, loaded, has_http=pool.name not in without_http):
             lines[line].append(pool.name)
-    return {line: lines[line] for line in (_SLOW_START, _LATENCY, _LATENCY_IN_SECTION, _LIMIT) if line in lines}
+    return {line: lines[line] for line in (_SLOW_START, _LATENCY, _LATENCY_IN_SECTION, _LIMIT, _PANIC) if line in lines}
 
 
 def _lines_of(pool: model.Pool, loaded: Loaded, *, has_http: bool) -> Iterator[str]:
@@ -55,6 +56,8 @@ def _lines_of(pool: model.Pool, loaded: Loaded, *, has_http: bool) -> Iterator[s
     is_left_off = pool.adaptive_concurrency is None and not pool.finds_limit
     if has_http and is_left_off and replace(pool, adaptive_concurrency=True).finds_limit:
         yield _LIMIT
+    if pool.health_check is not None and pool.health_check.role is None and not given("panic_threshold"):
+        yield _PANIC
 
 
 def advice(lines: Lines, replaced: str) -> list[str]:

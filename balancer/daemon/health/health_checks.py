@@ -114,6 +114,7 @@ class HealthChecks:
         while True:
             await asyncio.sleep(TICK)
             self._states.tick()
+            self._schedule.probe_now(self._states.take_urgent_checks())
 
     def _unable(self, slot: int, evidence: str) -> None:
         # Log this only once, because every probe fails until an operator has removed the cause.

@@ -117,10 +117,25 @@ class HealthSchedule:
             entries[slot] = _Entry(check, now)
             if slot not in self._running:
                 heapq.heappush(self._heap, (now, next(self._numbers), entries[slot]))
-        if len(self._heap) > 2 * len(entries):  # otherwise, removed entries leave the heap when they are due
+        self._compact()
+        self._wake()
+
+    def probe_now(self, slots: Iterable[int]) -> None:
+        """Bring the next probe of these slots forward. Slots that are unknown or being probed are skipped."""
+        now = self._now()
+        for slot in slots:
+            entry = self._entries.get(slot)
+            if entry is not None and slot not in self._running and entry.due > now:
+                self._entries[slot] = _Entry(entry.check, now)
+                heapq.heappush(self._heap, (now, next(self._numbers), self._entries[slot]))
+                self._wake()
+        self._compact()
+
+    def _compact(self) -> None:
+        entries = self._entries
+        if len(self._heap) > 2 * len(entries):  # otherwise, replaced entries leave the heap when they are due
             self._heap = [each for each in self._heap if entries.get(each[2].check.slot) is each[2]]
             heapq.heapify(self._heap)
-        self._wake()
 
     async def run(self) -> None:
         """Probe until cancelled. Then cancel the running probes and wait until they have ended."""

@@ -33,6 +33,7 @@ from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import ANY_URL
 from balancer.health.standing import Standing
 from balancer.health.trials import Trials
+from balancer.health.urgent_checks import CHECKS_PER_TICK
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.logs import get_logger
@@ -93,6 +94,7 @@ class Standings:
         self._checked_elsewhere: set[int] = set()  # the slots whose health checks use another port than requests
         self._awake: dict[str, PoolStandings] = {}  # pools that the next ticks must check
         self._unsent: dict[str, PoolStandings] = {}  # pools that may have changes to send
+        self._urgent: dict[PoolStandings, None] = {}  # pools with urgent checks, in the order of their turns
         # The names of the pools without a usable backend, in the order in which they went down.
         self._down: dict[str, None] = {}
         self._down_sent: tuple[str, ...] = ()
@@ -190,6 +192,7 @@ class Standings:
         self._down = {names[pool]: None for pool in map(self._pools.__getitem__, self._down) if pool in names}
         self._awake = {names[pool]: pool for pool in self._awake.values() if pool in names}
         self._unsent = {names[pool]: pool for pool in self._unsent.values() if pool in names}
+        self._urgent = {pool: None for pool in self._urgent if pool in names}
         self._pools = {name: standings for standings, name in names.items()}
         for name, standings in self._pools.items():
             standings.name = name
@@ -267,7 +270,7 @@ class Standings:
         self._count(metrics.HEALTH_CHECKS, place, "passed" if passed else "failed")
         now, same_port = self._now(), slot not in self._checked_elsewhere
         self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
-        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
+        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered, seconds=seconds)
         self._unsent[place.pool.name] = place.pool
         if passed:
             self._reached(slot, now)
@@ -348,6 +351,19 @@ class Standings:
         self._set_gauges()
         self._send()
         self._sent_since_tick = False
+
+    def take_urgent_checks(self) -> list[int]:
+        """Return the slots to check now, because their pools have no working backend. Call this after each `tick`."""
+        now = self._now()
+        slots: list[int] = []
+        for pool in list(islice(self._urgent, POOLS_PER_TICK)):
+            del self._urgent[pool]
+            if pool.has_urgent_checks(now):
+                self._urgent[pool] = None
+                slots += pool.take_urgent_checks(now, CHECKS_PER_TICK - len(slots))
+            if len(slots) == CHECKS_PER_TICK:
+                break
+        return slots
 
     # ---- handing over to the next supervisor
 
@@ -514,6 +530,8 @@ class Standings:
         """
         self._awake[pool.name] = pool
         self._unsent[pool.name] = pool
+        if pool.has_urgent_checks(self._now()):
+            self._urgent[pool] = None
         for event in health_events:
             if event.slot is None:
                 self._pool_happened(pool, event)

@@ -150,7 +150,10 @@ _OTHERS = {
     "panic": Condition(
         what="two of three answer 503 and fail their health checks, and a backup is healthy too",
         servers={**_mains(ANSWERS_503, ANSWERS_503), "d": Server(backup=True)},
-        settings={"health_check": {"path": "/healthz", "interval": "1s", "fast_interval": "100ms"}},
+        settings={
+            "health_check": {"path": "/healthz", "interval": "1s", "fast_interval": "100ms"},
+            "panic_threshold": "50%",
+        },
     ),
     "drained": Condition(what="one of three is drained", servers=_mains(Server(drained=True))),
     "drained_backup": Condition(

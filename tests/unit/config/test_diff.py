@@ -191,6 +191,7 @@ TOLD: list[tuple[str, model.Config, model.Config, list[str]]] = [
         with_pool(strategy="adaptive", adaptive_concurrency=True),
         ["pool api: adaptive_concurrency stays true"],
     ),
+    ("a written threshold", BASE, with_pool(panic_is_auto=False), ["pool api: panic_threshold auto becomes 50%"]),
     (
         "settings of the process",
         BASE,

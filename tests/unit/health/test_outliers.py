@@ -457,7 +457,7 @@ def test_a_check_ends_an_ejection_early_only_if_it_can_see_the_trouble(
     made = detector()
     for _ in range(5):
         made.failed(0, reason, 0, 0.0)
-    assert bool(made.checked_healthy(0, 1.0, failed_before=failed_before)) == returns
+    assert bool(made.checked_healthy(0, 1.0, decides=failed_before)) == returns
 
 
 def test_all_ejections_end_when_the_other_backends_fail_too() -> None:

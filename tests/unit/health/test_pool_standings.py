@@ -208,7 +208,7 @@ def test_a_usable_backup_is_in_reserve_while_other_backends_serve() -> None:
 
 
 def test_all_backends_are_used_only_below_the_panic_threshold() -> None:
-    standings = standings_of(pool_of("abcd", health_check=CHECK))
+    standings = standings_of(pool_of("abcd", health_check=CHECK, panic_is_auto=False))
     for name in "abcd":
         check(standings, name, True)
     check(standings, "a", *[False] * 3)
@@ -225,13 +225,13 @@ def test_all_backends_are_used_only_below_the_panic_threshold() -> None:
 
 
 def test_a_panic_does_not_use_drained_backends() -> None:
-    standings = standings_of(pool_of("abcd", health_check=CHECK))
+    standings = standings_of(pool_of("abcd", health_check=CHECK, panic_is_auto=False))
     for name in "abcd":
         check(standings, name, True)
     standings.set_drained("a", True, 1.0)
     standings.set_weight("b", 0, 1.0)
     assert check(standings, "c", *[False] * 3) == [EventKind.BECAME_UNHEALTHY], "half of those that are wanted"
-    standings = standings_of(pool_of("abcde", health_check=CHECK))
+    standings = standings_of(pool_of("abcde", health_check=CHECK, panic_is_auto=False))
     for name in "abcde":
         check(standings, name, True)
     standings.set_drained("a", True, 1.0)
@@ -661,15 +661,19 @@ def test_a_switch_to_observe_ends_ejections() -> None:
 
 
 def test_a_reload_can_end_a_panic_and_begin_or_end_an_outage() -> None:
-    standings = standings_of(pool_of("abcd", health_check=CHECK))
+    standings = standings_of(pool_of("abcd", health_check=CHECK, panic_is_auto=False))
     for name in "abcd":
         check(standings, name, True)
     for name in "abc":
         check(standings, name, False, False, False)
     assert standings.panic
-    assert reload(standings, pool_of("abcd", health_check=CHECK, panic_threshold=0.2)) == [EventKind.PANIC_ENDED]
+    assert reload(standings, pool_of("abcd", health_check=CHECK, panic_is_auto=False, panic_threshold=0.2)) == [
+        EventKind.PANIC_ENDED
+    ]
     assert eligible(standings) == "d"
-    assert reload(standings, pool_of("abc", health_check=CHECK, panic_threshold=0.2)) == [EventKind.WENT_DOWN]
+    assert reload(standings, pool_of("abc", health_check=CHECK, panic_is_auto=False, panic_threshold=0.2)) == [
+        EventKind.WENT_DOWN
+    ]
     assert reload(standings, pool_of("")) == [EventKind.CAME_BACK]
 
 
@@ -870,7 +874,7 @@ def test_an_ejected_backend_without_a_check_result_does_not_serve() -> None:
 
 def test_a_reload_that_adds_a_role_ends_connections_to_unhealthy_backends() -> None:
     check_of_health = HealthCheck(healthy_after=1, unhealthy_after=2)
-    standings = standings_of(pool_of("abc", health_check=check_of_health))
+    standings = standings_of(pool_of("abc", health_check=check_of_health, panic_is_auto=False))
     for name, passes in ("a", True), ("b", True), ("c", True), ("b", False), ("b", False), ("c", False), ("c", False):
         check(standings, name, passes)
     assert (eligible(standings), ended(standings)) == ("abc", "")
@@ -939,7 +943,7 @@ def test_sessions_do_not_stay_at_a_drained_backend_with_weight_0() -> None:
 
 
 def test_waiting_requests_leave_an_unhealthy_backend_only_if_it_is_out_of_use() -> None:
-    standings = standings_of(pool_of(health_check=CHECK, panic_threshold=0.5))
+    standings = standings_of(pool_of(health_check=CHECK, panic_is_auto=False, panic_threshold=0.5))
     for name in "abc":
         check(standings, name, True, True)
     check(standings, "a", False, False, False)
@@ -1137,3 +1141,81 @@ def test_a_slow_backend_keeps_its_share_if_sessions_depend_on_the_shares(by: str
             standings.succeeded(ord(name), 20, AnswerTimes.alike(20, 20.0 if name == "a" else 0.2), float(second))
         standings.tick(second + 0.5)
     assert (shares(standings)["a"] < 1.0) == slowed
+
+
+# ---- outages
+
+
+def healthy(names: str, health_check: HealthCheck = CHECK, **settings: object) -> PoolStandings:
+    standings = standings_of(pool_of(names, health_check=health_check, **settings))
+    for name in names:
+        check(standings, name, True)
+    return standings
+
+
+def urgent(standings: PoolStandings, now: float = 1.0) -> str:
+    return "".join(map(chr, standings.take_urgent_checks(now, 20)))
+
+
+@pytest.mark.parametrize(("reason", "times"), [("connect_failed", 1), ("upstream_reset", 5)])
+def test_an_outage_begins_when_the_last_backend_and_its_backup_fail(reason: str, times: int) -> None:
+    standings = healthy("abcD")
+    standings.set_drained("c", True, 1.0)
+    for name in "bc":
+        check(standings, name, False, False, False)
+    fail(standings, "a", times, reason=reason)
+    fail(standings, "D", times - 1, reason=reason)
+    assert urgent(standings) == ""
+    fail(standings, "D", 1, reason=reason)
+    assert urgent(standings) == "b"
+    for name in "cb":
+        check(standings, name, True)
+    assert eligible(standings) == "ab"
+
+
+def test_in_an_outage_a_passed_check_ends_any_ejection() -> None:
+    standings = healthy("ab", outlier_detection=EJECT)
+    fail(standings, "b", reason="status_500")
+    assert check(standings, "b", True) == []
+    fail(standings, "a", 1, reason="connect_failed")
+    assert (urgent(standings), check(standings, "b", True)) == ("b", [EventKind.RETURNED])
+
+
+def test_urgent_checks_become_rarer_and_resume_for_a_moment_when_a_backend_returns() -> None:
+    standings = healthy("ab")
+    for name in "ab":
+        check(standings, name, False, False, False)
+
+    def rounds(start: int) -> int:
+        return sum("b" in urgent(standings, start + tick / 10) for tick in range(90))
+
+    assert [rounds(1), rounds(240), rounds(610)] == [30, 5, 0]
+    check(standings, "a", True, now=700)
+    assert [rounds(700), rounds(710)] == [17, 0]
+
+
+def test_urgent_checks_spare_a_backend_that_is_busy_or_answers_them_slowly() -> None:
+    standings = healthy("ab")
+    standings.succeeded(ord("a"), 1, AnswerTimes(1, 0.01, 0.0), 1.0)
+    time_out(standings, "a")
+    for _ in range(3):
+        standings.checked(ord("b"), False, "503", 1.0, seconds=1.5)
+    assert (urgent(standings, 2.0), urgent(standings, 2.5)) == ("", "b")
+
+
+def test_an_outage_does_not_shorten_the_confirmation_of_a_role() -> None:
+    standings = healthy("ab", HealthCheck(role="primary", healthy_after=2, unhealthy_after=1))
+    for name in "ab":
+        check(standings, name, False)
+    assert urgent(standings) == "ab"
+    check(standings, "b", True)
+    assert (eligible(standings), urgent(standings, 2.0)) == ("", "a")
+
+
+def test_a_declining_backend_takes_overflow_only_below_the_threshold_and_while_it_is_reachable() -> None:
+    standings = healthy("abc")
+    check(standings, "b", False, False, False)
+    assert not standings.standing(ord("b")).overflow
+    check(standings, "c", False, False, False)
+    fail(standings, "c", 1, reason="connect_failed")
+    assert [each.overflow for each in standings.standings()] == [False, True, False]

@@ -203,6 +203,7 @@ def test_a_probable_mistake_causes_a_warning(keys: str, path: str, right: str) -
         "outlier_detection: {mode: observe, max_ejected: 1%}",
         "outlier_detection: {base_ejection: 5m}",
         "panic_threshold: 100%",
+        "panic_threshold: auto",
         "retry: {attempts: 10, when: [400, 599, timeout], budget: 0.5%}",
         "timeouts: {attempt: 1s, connect: 1s}",
     ],

@@ -43,6 +43,8 @@ def test_a_pool_lacks_only_lines_that_it_does_not_decide_and_that_have_an_effect
         (loaded("strategy: adaptive"), [SLOW_START, LATENCY]),
         (loaded("queue_timeout: off"), [SLOW_START, LATENCY]),
         (loaded(backend='{address: "a:1", max_connections: 4}'), [SLOW_START, LATENCY]),
+        (loaded("health_check: /up"), [SLOW_START, LATENCY, LIMIT, "panic_threshold: 50%"]),
+        (loaded("health_check: /up", "panic_threshold: auto"), [SLOW_START, LATENCY, LIMIT]),
         (loaded(listener="tcp: p0"), [SLOW_START, LATENCY]),
         (loaded(listener="udp: p0"), [SLOW_START, LATENCY]),
     ]

@@ -418,3 +418,14 @@ def test_random_configurations_keep_the_rules_of_the_schedule() -> None:
         assert recent == set(configured)
 
     run(main)
+
+
+def test_an_urgent_probe_replaces_the_next_one_and_never_runs_beside_another() -> None:
+    async def main(loop: CountingLoop) -> None:
+        bench = Bench(loop, takes=1.0)
+        bench.schedule.configure(checks_of(1))
+        steps = [(when, lambda: bench.schedule.probe_now([1, 99])) for when in (0.5, 3.0, 3.5)]
+        await for_seconds(bench, *steps, (10.0, nothing))
+        assert bench.times(1) == pytest.approx([0, 3, 9], abs=0.5)
+
+    run(main)

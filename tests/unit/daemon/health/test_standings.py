@@ -526,7 +526,9 @@ def value(fleet: Fleet, family: str, *labels: str) -> float:
 
 
 def test_metrics_show_the_current_standings() -> None:
-    fleet = Fleet(config_of(p={"backends": "abcd", "health_check": CHECK, "outlier_detection": EJECT}))
+    fleet = Fleet(
+        config_of(p={"backends": "abcd", "health_check": CHECK, "outlier_detection": EJECT, "panic_is_auto": False})
+    )
     assert value(fleet, metrics.BACKEND_UP, "p", "a") == 0
     for name in "abcd":
         fleet.check(name, True)
@@ -566,7 +568,7 @@ def test_the_series_of_removed_backends_are_removed() -> None:
 
 
 def test_each_change_is_logged_once_with_its_evidence() -> None:
-    settings = {"backends": "abcd", "health_check": CHECK, "outlier_detection": EJECT}
+    settings = {"backends": "abcd", "health_check": CHECK, "outlier_detection": EJECT, "panic_is_auto": False}
     fleet = Fleet(config_of(p=settings))
     with capture_logs() as logged:
         for name in "abcd":
@@ -593,6 +595,22 @@ def test_each_change_is_logged_once_with_its_evidence() -> None:
     assert by_event[events.BACKEND_UNHEALTHY]["address"] == "10.0.0.1:99"
     assert by_event[events.BACKEND_EJECTED]["duration_ms"] >= 9000
     assert by_event[events.PANIC_BEGAN]["evidence"] == "1 of 4 usable, 2 unhealthy, 1 ejected"
+
+
+def test_pools_in_an_outage_take_turns_within_one_limit_of_urgent_checks() -> None:
+    config = config_of(**{f"p{n}": {"backends": "abcdefgh", "health_check": CHECK} for n in range(20)})
+    fleet, slots = Fleet(config), {each.slot for each in resolved(config)}
+    for slot in slots:
+        fleet.states.checked(slot, False, "refused")
+    for _ in range(20):
+        fleet.tick()
+        taken = fleet.states.take_urgent_checks()
+        assert len(taken) == 20
+        slots -= set(taken)
+    assert not slots
+    after = config_of(other={"backends": "z"})
+    fleet.states.configure(after, resolved(after))
+    assert fleet.states.take_urgent_checks() == []
 
 
 # ---- the invariant, with random operations
@@ -671,7 +689,9 @@ def test_many_pools_are_checked_in_batches_and_no_pool_is_omitted() -> None:
 
 
 def test_the_next_process_continues_with_the_known_states() -> None:
-    config = config_of(p={"backends": "abcd", "health_check": CHECK, "outlier_detection": EJECT})
+    config = config_of(
+        p={"backends": "abcd", "health_check": CHECK, "outlier_detection": EJECT, "panic_is_auto": False}
+    )
     before = Fleet(config)
     for letter in "abcd":
         before.states.checked(ord(letter), letter != "b", f"{letter} said so")
