@@ -33,7 +33,7 @@ from loadtest.harness.sites import build_at, running_site
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
 _FIRST_LEAST_TIME = (1, 31)  # the free nginx has this strategy since then
-_WITH_NEWER_PEERS = ("cpu", "udp", "uneven", "overload")
+_WITH_NEWER_PEERS = ("cpu", "udp", "uneven", "retries", "overload")
 _VERSION_OPTIONS = {"nginx": "-v", "haproxy": "-v", "zookeeper": "version"}
 _TOOLS = ("wrk", "h2load", "gcc", "openssl", "nginx")
 
@@ -172,12 +172,22 @@ def _measure_parts(
 @click.option("--gates", is_flag=True, help="Print the limits of the ratios, and exit with 1 if one is not met.")
 @click.option("--balancer", metavar="COMMAND", help="Measure VENV/bin/balancer, and not a new installation.")
 @click.option(
-    "--nginx", default="nginx", envvar="LOADTEST_NGINX", show_envvar=True, help="For cpu, udp, uneven and overload."
+    "--nginx",
+    default="nginx",
+    envvar="LOADTEST_NGINX",
+    show_envvar=True,
+    help="For cpu, udp, uneven, retries, overload.",
 )
 @click.option(
-    "--haproxy", default="haproxy", envvar="LOADTEST_HAPROXY", show_envvar=True, help="For cpu, uneven and overload."
+    "--haproxy",
+    default="haproxy",
+    envvar="LOADTEST_HAPROXY",
+    show_envvar=True,
+    help="For cpu, uneven, retries, overload.",
 )
-@click.option("--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="For uneven and overload.")
+@click.option(
+    "--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="For uneven, retries, overload."
+)
 @click.option("--caddy", default="caddy", envvar="LOADTEST_CADDY", show_envvar=True, help="For http3.")
 @click.option(
     "--nginx-http3", default="", envvar="LOADTEST_NGINX_HTTP3", show_envvar=True, help="For http3, if --nginx lacks it."

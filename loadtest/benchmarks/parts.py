@@ -190,8 +190,8 @@ def _capacity(order: Order) -> Samples:
     samples = Samples(facts={"runs": 0, "disturbed": 0})
     for condition in conditions:
         for proxy, runs in results[condition.name].items():
-            ended = condition.figure is Figure.ENDED
-            samples.add(condition.name, proxy, *(run.count if ended else run.percent for run in runs))
+            is_absolute = condition.figure in (Figure.ENDED, Figure.EXPORT)
+            samples.add(condition.name, proxy, *(run.count if is_absolute else run.percent for run in runs))
             samples.facts["runs"] += len(runs)
             samples.facts["disturbed"] += sum(run.disturbed for run in runs)
     return samples
@@ -206,7 +206,6 @@ _UNEVEN: dict[str, tuple[float, tuple[str, ...]]] = {
     "w2": (20, ("round_robin", "least_connections", *_BY_TIME)),
     "w3": (30, _BY_TIME),
     "w4": (10, ("adaptive-hedge", *_BY_AGE, "envoy-hedge")),
-    "w6": (10, _BY_COUNT),
     "w7-limits": (10, UNEVEN_WORKLOADS["w7-limits"].contestants),
     "w9": (12, ("round_robin",)),
     "equal": (3, _BY_COUNT),
@@ -249,6 +248,18 @@ def _uneven(order: Order) -> Samples:
             predicted = predictions.simulated(name, strategy, seconds)
             for figure in predictions.PERCENTILES:
                 samples.add(f"{name} {figure} simulated", strategy, *predicted[figure])
+    return samples
+
+
+_RETRIES_ROUND_SECONDS = 30
+
+
+def _retries(order: Order) -> Samples:
+    """All contestants make three attempts, also after a 500."""
+    contestants = ("adaptive-retry-500", *_BY_COUNT[1:])
+    samples, runs = _uneven_runs(order, {"w6": (10, contestants)}, _RETRIES_ROUND_SECONDS)
+    for name, contestant, figures in runs:
+        samples.add(f"{name} failed", contestant, 100 - figures.in_time)
     return samples
 
 
@@ -361,8 +372,9 @@ PARTS = {
     "latency": Part(_latency, PEERS, 7, 5, 9),
     "workers": Part(_workers, (), 5, 5, 18),
     "faults": Part(_faults, PEERS, 3, 10, 60),
-    "capacity": Part(_capacity, PEERS, 3, 25, 50),
+    "capacity": Part(_capacity, PEERS, 3, 25, 65),
     "uneven": Part(_uneven, (*PEERS, "envoy"), 3, 30, _UNEVEN_ROUND_SECONDS),
+    "retries": Part(_retries, (*PEERS, "envoy"), 3, 5, _RETRIES_ROUND_SECONDS),
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
     "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 60, 59),
     "changes": Part(_changes, (), 4, 45, 15),

@@ -92,6 +92,11 @@ _CAPACITY_TITLES = {
     "poison_get": "One GET crashes each backend that gets it",
     "mixed_pages": "A tenth of the pages are slow",
     "dead_neighbours": "100 of 200 backends die",
+    "slow_error": "Other pages beside a slow 504",
+    "long_export": "An export of 15 s blocks checks",
+    "restart_of_two": "Two with checks restart in turn",
+    "two_leave": "Two of three leave by their check",
+    "bad_posts": "Bad POSTs, and a canary of 5 %",
     "one_hangs": "One of three hangs",
     "one_drips_head": "One sends its head very slowly",
     "one_flaps": "One alternates between 503 and 200",
@@ -106,6 +111,8 @@ _CAPACITY_UNITS = {
     Figure.ENDED: "crashes",
     Figure.DELAYED: "% delayed",
     Figure.CAPACITY: "% of capacity used",
+    Figure.EXPORT: "s",
+    Figure.CANARY: "% at the canary",
 }
 CAPACITY = {
     one.name: Measure(
@@ -156,7 +163,9 @@ def compared(record: Record, measures: Mapping[str, Measure]) -> dict[str, Compa
     found = {}
     for key, measure in measures.items():
         if row := record.samples.rows.get(key):
-            ours = next(name for name in ("adaptive-hedge", "adaptive", "raft", OURS) if name in row)
+            ours = next(
+                name for name in ("adaptive-hedge", "adaptive-retry-500", "adaptive", "raft", OURS) if name in row
+            )
             found[key] = Comparison(measure, row, ours, [name for name in row if product_of(name) != OURS])
     return found
 
@@ -167,6 +176,8 @@ def beside_caddy(record: Record) -> dict[str, Estimate]:
 
 
 def compared_workloads(records: Mapping[str, Record]) -> dict[str, Comparison]:
-    """The rows of UNEVEN, which two parts measure."""
-    found = compared(records["uneven"], UNEVEN) | compared(records["overload"], UNEVEN)
+    """The rows of UNEVEN, which three parts measure."""
+    found: dict[str, Comparison] = {}
+    for part in ("uneven", "retries", "overload"):
+        found |= compared(records[part], UNEVEN)
     return {key: found[key] for key in UNEVEN if key in found}

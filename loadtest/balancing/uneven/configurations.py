@@ -63,7 +63,8 @@ def _balancer(setup: Setup) -> list[str]:
     more = ["hedge: on"] if contestant.hedge else []
     more += ["adaptive_concurrency: false"] if contestant.unlimited else []
     more += [f"queue_timeout: {setup.short_wait() * 1000:.0f}ms"] if contestant.short_queue else []
-    more += ["retry: {when: [connect_failure, reset, timeout, 500, 502, 503, 504]}"] if contestant.retries_500 else []
+    if contestant.retries_500:
+        more.append("retry: {attempts: 3, when: [connect_failure, reset, timeout, 500, 502, 503, 504]}")
     values = {
         "WORKERS": contestant.workers,
         "RUNTIME": setup.folder / "runtime",

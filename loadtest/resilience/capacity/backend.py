@@ -12,6 +12,7 @@ from tests.support.origins.faulty_origin import body_of
 
 SLOW_PAGE, SLOW_PAGE_SECONDS = "/report", 1.0
 _NUMBER = re.compile(rb"\r\nx-number: (\d+)", re.IGNORECASE)
+_LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,13 +48,14 @@ async def work(call: Call) -> None:
 
 
 class Backend:
-    """`seconds` is the time for one request. `crashes` counts the calls of `crash`."""
+    """`seconds` is the time for one request. `crashes` counts the calls of `crash`, `requests` all but checks."""
 
     def __init__(self, port: int, slots: int, seconds: float) -> None:
         self.port, self.seconds = port, seconds
         self.slots = asyncio.Semaphore(slots)
         self.handler: Handler = work
         self.crashes = 0
+        self.requests = 0
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.StreamWriter] = set()
         self._busy: set[asyncio.StreamWriter] = set()
@@ -92,9 +94,12 @@ class Backend:
         try:
             while self.listens:
                 head = await reader.readuntil(b"\r\n\r\n")
+                if length := _LENGTH.search(head):
+                    await reader.readexactly(int(length[1]))
                 if writer.is_closing():  # a stopped backend must not handle what it had buffered
                     break
                 number = _NUMBER.search(head)
+                self.requests += number is not None
                 self._busy.add(writer)
                 await self.handler(Call(self, head.split()[1].decode(), number[1].decode() if number else "", writer))
                 self._busy.discard(writer)

@@ -22,6 +22,8 @@ class Figure(Enum):
     ENDED = "backends ended"
     DELAYED = "delayed requests"
     CAPACITY = "capacity used"
+    EXPORT = "seconds of the export"
+    CANARY = "requests at the canary"
 
 
 def _many_pages(random: Random) -> str:
@@ -38,7 +40,7 @@ def _tenth_slow(random: Random) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Condition:
-    """One row. `bad_requests` are the times of the requests for the bad page, which count in no figure."""
+    """One row. `bad_requests` are the times of the requests for the bad page, which only EXPORT counts."""
 
     name: str
     what: str
@@ -55,12 +57,16 @@ class Condition:
     counted_from: float = 0.0
     page: Callable[[Random], str] = lambda _random: "/"
     bad_requests: tuple[float, ...] = ()
+    bad_patience: float = PATIENCE_SECONDS
+    method: str = "GET"
 
     fallback: bool = False
     by_load: bool = False  # `adaptive`, and least connections in the peers
     peers_retry: bool = False
-    checks_and_timeout: bool = False
+    checks: bool = False  # by HTTP, in the balancer and HAProxy
+    short_timeout: bool = False
     queue: bool = False
+    weights: tuple[int, ...] = ()  # the last backend is the canary
 
     @property
     def capacity(self) -> float:
@@ -78,7 +84,8 @@ def _one_bad(name: str, what: str, trouble: Trouble, *, checks_and_timeout: bool
         rate=20,
         seconds=24,
         peers_retry=True,
-        checks_and_timeout=checks_and_timeout,
+        checks=checks_and_timeout,
+        short_timeout=checks_and_timeout,
     )
 
 
@@ -100,7 +107,7 @@ CONDITIONS = (
     Condition(
         name="rolling_restart",
         what="The backends are 50 % busy. Each in turn stops gracefully for 3 s. The next stops 2 s after its return.",
-        trouble=troubles.rolling_restart,
+        trouble=troubles.rolling_restart(),
         rate=40,
         seconds=37,
     ),
@@ -158,6 +165,70 @@ CONDITIONS = (
         backends=200,
         rate=100,
         seconds=25,
+    ),
+    Condition(
+        name="slow_error",
+        what=f"One page holds a slot for {troubles.SLOW_ERROR_SECONDS:g} s and answers 504, three times per second. "
+        "Only the other pages count.",
+        trouble=troubles.at(_ALL, troubles.slow_bad_page(troubles.SLOW_ERROR_SECONDS, 504)),
+        calm_seconds=0,
+        slots=4,
+        work_seconds=0.03,
+        rate=20,
+        seconds=22,
+        page=_many_pages,
+        bad_requests=tuple(third / 3 for third in range(3, 63)),
+        bad_patience=15,
+    ),
+    Condition(
+        name="long_export",
+        what=f"One GET blocks its backend for {troubles.EXPORT_SECONDS} s, and the HTTP checks wait behind it.",
+        figure=Figure.EXPORT,
+        trouble=troubles.at(_ALL, troubles.slow_bad_page(troubles.EXPORT_SECONDS, 200)),
+        calm_seconds=0,
+        backends=3,
+        slots=1,
+        work_seconds=0.01,
+        rate=20,
+        seconds=18,
+        bad_requests=(2.5,),
+        bad_patience=45,
+        checks=True,
+    ),
+    Condition(
+        name="restart_of_two",
+        what="Each of two backends with HTTP checks stops for 10 s. The second stops 1.5 s after the first is back.",
+        trouble=troubles.rolling_restart(down=10.0, between=1.5),
+        backends=2,
+        work_seconds=0.03,
+        rate=20,
+        seconds=20,
+        checks=True,
+    ),
+    Condition(
+        name="two_leave",
+        what=f"Two of three backends answer their checks with 503, and after {troubles.NOTICE_SECONDS:g} s everything "
+        "with 404.",
+        trouble=troubles.all_but_first_leave,
+        backends=3,
+        work_seconds=0.03,
+        rate=20,
+        seconds=18,
+        checks=True,
+    ),
+    Condition(
+        name="bad_posts",
+        what="A tenth of the POSTs get 500 at any backend, because of their data. A canary has 5 % of the weight.",
+        figure=Figure.CANARY,
+        trouble=troubles.at(_ALL, troubles.fail_bad_data),
+        calm_seconds=0,
+        backends=2,
+        slots=4,
+        work_seconds=0.02,
+        rate=40,
+        seconds=12,
+        method="POST",
+        weights=(19, 1),
     ),
     _one_bad("one_hangs", "One backend accepts requests, but never answers.", troubles.at(_FIRST, troubles.hang)),
     _one_bad(

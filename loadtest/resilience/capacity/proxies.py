@@ -53,14 +53,23 @@ def running_proxy(proxy: Proxy, condition: Condition, ports: Sequence[int], fold
             yield port
 
 
+def _weighted(condition: Condition, regular: list[str]) -> Iterator[tuple[str, int]]:
+    return zip(regular, condition.weights or [1] * len(regular), strict=True)
+
+
 def _balancer(condition: Condition, regular: list[str], fallback: list[str]) -> dict[str, object]:
     limit = {"max_connections": condition.slots} if condition.queue else {}
-    web: dict[str, object] = {"backends": [{"address": address, **limit} for address in regular]}
+    backends = [{"address": address, "weight": weight, **limit} for address, weight in _weighted(condition, regular)]
+    web: dict[str, object] = {"backends": backends}
     route, pools = {"name": "all", "pool": "web"}, {"web": web}
     if condition.by_load:
         web["strategy"] = "adaptive"
-    if condition.checks_and_timeout:
-        web |= {"health_check": "/healthz", "timeouts": {"first_byte": "1s"}}
+    if condition.weights:
+        web["strategy"] = "weighted"
+    if condition.checks:
+        web["health_check"] = "/healthz"
+    if condition.short_timeout:
+        web["timeouts"] = {"first_byte": "1s"}
     if fallback:
         route["fallback"] = "maintenance"
         pools["maintenance"] = {"backends": fallback}
@@ -68,9 +77,10 @@ def _balancer(condition: Condition, regular: list[str], fallback: list[str]) -> 
 
 
 def _nginx(condition: Condition, regular: list[str], fallback: list[str]) -> dict[str, object]:
-    servers = [f"server {address}{' max_fails=5' if condition.peers_retry else ''};" for address in regular]
+    fails = " max_fails=5" if condition.peers_retry else ""
+    servers = [f"server {address} weight={weight}{fails};" for address, weight in _weighted(condition, regular)]
     servers += [f"server {address} backup;" for address in fallback]
-    more = ["proxy_read_timeout 1s;"] if condition.checks_and_timeout else []
+    more = ["proxy_read_timeout 1s;"] if condition.short_timeout else []
     if condition.peers_retry:
         more += ["proxy_next_upstream error timeout http_502 http_503 http_504;", "proxy_next_upstream_tries 3;"]
     return {
@@ -83,13 +93,16 @@ def _nginx(condition: Condition, regular: list[str], fallback: list[str]) -> dic
 
 def _haproxy(condition: Condition, regular: list[str], fallback: list[str]) -> dict[str, object]:
     limit = f" maxconn {condition.slots}" if condition.queue else ""
-    servers = [f"server s{number} {address} check{limit}" for number, address in enumerate(regular)]
+    servers = [
+        f"server s{number} {address} weight {weight} check{limit}"
+        for number, (address, weight) in enumerate(_weighted(condition, regular))
+    ]
     servers += [f"server maintenance {address} check backup" for address in fallback]
-    more = ["option httpchk GET /healthz"] if condition.checks_and_timeout else []
+    more = ["option httpchk GET /healthz"] if condition.checks else []
     if condition.peers_retry:
         more += ["retries 2", "retry-on conn-failure empty-response response-timeout 502 503 504"]
     return {
-        "SERVERTIMEOUT": 1 if condition.checks_and_timeout else 60,
+        "SERVERTIMEOUT": 1 if condition.short_timeout else 60,
         "STRATEGY": "leastconn" if condition.by_load else "roundrobin",
         "SERVERS": "\n  ".join(servers),
         "MORE": "\n  ".join(more),

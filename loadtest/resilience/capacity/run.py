@@ -17,7 +17,7 @@ from loadtest.harness.processes import reserved_port
 from loadtest.resilience.capacity.backend import SLOW_PAGE, Backend
 from loadtest.resilience.capacity.conditions import DELAYED_SECONDS, PATIENCE_SECONDS, Condition, Figure
 from loadtest.resilience.capacity.proxies import Proxy, running_proxy
-from loadtest.resilience.capacity.troubles import BAD_PAGE, answer
+from loadtest.resilience.capacity.troubles import BAD_PAGE, EXPORT_SECONDS, answer
 from tests.integration.faults.load import Load, Request, Size
 
 MOST_LAG_SECONDS = 0.1  # after a longer pause, the balancer takes backends for silent
@@ -50,7 +50,10 @@ class RandomLoad(Load):
         plan = [(at / 1e9, condition.page(random)) for at in planned_times(condition.rate, condition.seconds, seed)]
         plan = sorted(plan + [(at, BAD_PAGE) for at in condition.bad_requests])
         super().__init__(("127.0.0.1", port), Size(gets=len(plan), posts=0, seconds=condition.seconds), seed=seed)
-        self.requests = [Request(number, "GET", path=path) for number, (_, path) in enumerate(plan)]
+        self.requests = [
+            Request(number, condition.method, path=path, patience=condition.bad_patience if path == BAD_PAGE else 0.0)
+            for number, (_, path) in enumerate(plan)
+        ]
         self.due = [at for at, _ in plan]
         self.patience = PATIENCE_SECONDS
 
@@ -77,7 +80,7 @@ def measure(condition: Condition, proxy: Proxy, seed: int, on_ready: Callable[[]
                 trouble.cancel()
             for backend in backends:
                 backend.stop()
-            return count(condition, load, sum(backend.crashes for backend in backends))
+            return count(condition, load, backends)
 
         return uvloop.run(play())
 
@@ -88,7 +91,7 @@ async def _cause_trouble(condition: Condition, load: Load, backends: Sequence[Ba
     await condition.trouble(backends)
 
 
-def count(condition: Condition, load: Load, crashes: int) -> Run:
+def count(condition: Condition, load: Load, backends: Sequence[Backend]) -> Run:
     """The figure of a finished load."""
     lag = max(result.sent - load.began - load.due[result.request.number] for result in load.results)
     results = [
@@ -103,7 +106,12 @@ def count(condition: Condition, load: Load, crashes: int) -> Run:
         case Figure.DELAYED:
             return Run(sum(one.failed or one.seconds > DELAYED_SECONDS for one in results), len(results), lag)
         case Figure.ENDED:
-            return Run(crashes, condition.backends, lag)
+            return Run(sum(backend.crashes for backend in backends), condition.backends, lag)
+        case Figure.EXPORT:
+            export = next(result for result in load.results if result.request.path == BAD_PAGE)
+            return Run(round(condition.bad_patience if export.failed else export.seconds), EXPORT_SECONDS, lag)
+        case Figure.CANARY:
+            return Run(backends[-1].requests, len(results), lag)
         case Figure.CAPACITY:
             served = sum(not one.failed and one.ended <= load.began + condition.seconds for one in results)
             return Run(served, round(condition.capacity * condition.seconds), lag)

@@ -2,12 +2,16 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
+from random import Random
 
 from loadtest.resilience.capacity.backend import Backend, Call, Handler, work
 
 Trouble = Callable[[Sequence[Backend]], Coroutine[None, None, None]]
 BAD_PAGE = "/item/666"
 OUTAGE_SECONDS = 13.0
+SLOW_ERROR_SECONDS = 2.0
+EXPORT_SECONDS = 15  # default checks need up to 14 s to find that a backend does not answer
+NOTICE_SECONDS = 9.0  # and up to 8 s to find that it answers 503
 MOST_IN_FLIGHT = 6  # of a backend that rejects requests: enough that its slots are never idle in an overload
 _DOWN_SECONDS, _BETWEEN_RESTARTS_SECONDS, _FLAP_SECONDS, _BYTE_SECONDS = 3.0, 2.0, 2.0, 0.2
 
@@ -26,13 +30,30 @@ async def none(_backends: Sequence[Backend]) -> None:
     """The load alone is the trouble."""
 
 
-async def rolling_restart(backends: Sequence[Backend]) -> None:
+def rolling_restart(down: float = _DOWN_SECONDS, between: float = _BETWEEN_RESTARTS_SECONDS) -> Trouble:
     """Only one backend is down at a time."""
-    for backend in backends:
-        backend.stop()
-        await asyncio.sleep(_DOWN_SECONDS)
-        await backend.start()
-        await asyncio.sleep(_BETWEEN_RESTARTS_SECONDS)
+
+    async def trouble(backends: Sequence[Backend]) -> None:
+        for backend in backends:
+            backend.stop()
+            await asyncio.sleep(down)
+            await backend.start()
+            await asyncio.sleep(between)
+
+    return trouble
+
+
+async def all_but_first_leave(backends: Sequence[Backend]) -> None:
+    """They announce it by their health checks, and later lose their application."""
+    for backend in backends[1:]:
+        backend.handler = _fail_checks
+    await asyncio.sleep(NOTICE_SECONDS)
+    for backend in backends[1:]:
+        backend.handler = answer(404)
+
+
+async def _fail_checks(call: Call) -> None:
+    await (work if call.number else answer(503))(call)
 
 
 async def shared_outage(backends: Sequence[Backend]) -> None:
@@ -75,6 +96,25 @@ async def fail_bad_page(call: Call) -> None:
     await (answer(503) if call.path == BAD_PAGE else work)(call)
 
 
+def slow_bad_page(seconds: float, status: int) -> Handler:
+    """The handler for which one URL holds a slot for `seconds`. Health checks wait for a slot too."""
+
+    async def handler(call: Call) -> None:
+        is_bad = call.path == BAD_PAGE
+        async with call.backend.slots:
+            if call.number:
+                await asyncio.sleep(seconds if is_bad else call.backend.seconds)
+        call.respond(status if is_bad else 200)
+
+    return handler
+
+
+async def fail_bad_data(call: Call) -> None:
+    """Answer 500 to a tenth of the requests, and to the same ones at each backend."""
+    is_bad = call.number and Random(call.number).random() < 0.1
+    await (answer(500) if is_bad else work)(call)
+
+
 async def crash_at_bad_page(call: Call) -> None:
     """Crash at one URL, and start again later."""
     if call.path != BAD_PAGE:
@@ -87,7 +127,7 @@ async def crash_at_bad_page(call: Call) -> None:
 
 async def hang(_call: Call) -> None:
     """Never answer."""
-    await asyncio.Event().wait()
+    await asyncio.sleep(3600)  # without a timer, the garbage collector would destroy the task
 
 
 async def drip_head(call: Call) -> None:

@@ -10,7 +10,14 @@ from loadtest.resilience.capacity.run import Run
 
 ROUNDS = 3
 MOST_ENDED = 2
-TOLERANCE = {Figure.FAILED: 0.5, Figure.ENDED: 0.0, Figure.DELAYED: 3.0, Figure.CAPACITY: 3.0}
+TOLERANCE = {
+    Figure.FAILED: 0.5,
+    Figure.ENDED: 0.0,
+    Figure.DELAYED: 3.0,
+    Figure.CAPACITY: 3.0,
+    Figure.EXPORT: 0.0,
+    Figure.CANARY: 1.0,
+}
 """The points by which two medians may differ and still be a tie. Medians of builds with equal rules differed by up to
 2.7 points of delayed requests, and by 0.4 points of the capacity. A needless ejection costs about 25 points of it.
 """
@@ -44,7 +51,7 @@ def unmet(condition: Condition, row: Row) -> list[str]:
 def _losses(condition: Condition, row: Row) -> Iterator[str]:
     if condition.figure is Figure.ENDED and (ended := max(run.count for run in row[OURS])) > MOST_ENDED:
         yield f"{ended} backends ended, {MOST_ENDED} are allowed"
-    for other in PEERS if condition.figure is Figure.FAILED else (EARLIER,):
+    for other in PEERS if condition.figure in (Figure.FAILED, Figure.EXPORT, Figure.CANARY) else (EARLIER,):
         if standing(condition, row, OURS, other) == "lost":
             yield f"{-lead(condition, row[OURS], row[other]):.1f} points behind {other}"
     for peer in PEERS:

@@ -41,13 +41,15 @@ class Size:
 class Request:
     """`number` is the id that the backends log. `reset`: the backend will interrupt the response.
 
-    With a `path`, the number is in a header field, so that several requests can have the same URL.
+    With a `path`, the number is in a header field, so that several requests can have the same URL. `patience`
+    replaces that of the load.
     """
 
     number: int
     method: str
     reset: bool = False
     path: str = ""
+    patience: float = 0.0
 
     def wire(self) -> bytes:
         """The bytes of the request."""
@@ -111,7 +113,7 @@ class _Connection(asyncio.Protocol):
         if self.closed:
             self._ended("unanswered")
             return
-        self.timer = asyncio.get_running_loop().call_later(self.load.patience, self._late)
+        self.timer = asyncio.get_running_loop().call_later(request.patience or self.load.patience, self._late)
         self.transport.write(request.wire())
 
     def data_received(self, data: bytes) -> None:
@@ -220,7 +222,7 @@ class Load:
             if early > 0:
                 await asyncio.sleep(early)
             self._due(request)
-        until = time.monotonic() + 3 * self.patience
+        until = time.monotonic() + 3 * self.patience + max((each.patience for each in self.requests), default=0.0)
         while len(self.results) < len(self.requests):
             assert time.monotonic() < until, f"{len(self.requests) - len(self.results)} requests never ended"
             await asyncio.sleep(0.01)

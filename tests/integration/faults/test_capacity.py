@@ -8,7 +8,7 @@ import pytest
 from loadtest.harness.builds import CHECKOUT
 from loadtest.harness.processes import RunError
 from loadtest.resilience.capacity import side_by_side
-from loadtest.resilience.capacity.backend import SLOW_PAGE
+from loadtest.resilience.capacity.backend import SLOW_PAGE, Backend
 from loadtest.resilience.capacity.conditions import CONDITIONS, Condition
 from loadtest.resilience.capacity.proxies import Proxy
 from loadtest.resilience.capacity.run import RandomLoad, Run, count
@@ -43,6 +43,7 @@ def row(**counts: int | tuple[int, ...]) -> dict[str, list[Run]]:
             row(balancer=139, earlier=10, nginx=139, haproxy=200),
             ["only the earlier build wins against nginx"],
         ),
+        ("bad_posts", row(balancer=300, nginx=50, haproxy=300), ["25.0 points behind nginx"]),
         ("overload_503", row(balancer=800, earlier=810, nginx=990, haproxy=990), []),
         ("overload_limits", row(balancer=900, earlier=990, haproxy=200), ["9.0 points behind earlier"]),
     ],
@@ -70,14 +71,25 @@ def finished(name: str, kind: str, seconds: float) -> tuple[Condition, RandomLoa
 def test_each_figure_counts_only_its_own_requests() -> None:
     outage, load = finished("shared_outage", "500", 0.1)
     after = sum(due >= outage.counted_from for due in load.due)
-    run = count(outage, load, crashes=0)
+    run = count(outage, load, backends=())
     assert (run.count, run.total, round(run.lag, 6)) == (after, after, 0.01)
     for name, left_out, kind in (("bad_record", BAD_PAGE, "503"), ("mixed_pages", SLOW_PAGE, "200")):
         condition, load = finished(name, kind, 1.0)
         others = sum(request.path != left_out for request in load.requests)
-        assert count(condition, load, crashes=0).count == others < len(load.requests)
+        assert count(condition, load, backends=()).count == others < len(load.requests)
     overload, load = finished("overload_queue", "200", 2.0)
-    assert count(overload, load, crashes=0).count == sum(due + 2.01 <= overload.seconds for due in load.due)
+    assert count(overload, load, backends=()).count == sum(due + 2.01 <= overload.seconds for due in load.due)
+
+
+def test_an_export_that_fails_counts_with_the_whole_patience() -> None:
+    assert count(*finished("long_export", "200", 15.2), backends=()).count == 15
+    assert count(*finished("long_export", "502", 1.0), backends=()).count == BY_NAME["long_export"].bad_patience
+
+
+def test_the_canary_is_the_last_backend() -> None:
+    canary = Backend(0, 1, 0.0)
+    canary.requests = 7
+    assert count(*finished("bad_posts", "200", 0.1), [Backend(0, 1, 0.0), canary]).count == 7
 
 
 @pytest.mark.parametrize(("lags", "kept"), [((1.0, 0.0), 1), ((1.0, 1.0, 1.0, 0.0), side_by_side.REPEATS)])
@@ -104,9 +116,11 @@ def test_a_build_that_does_not_start_is_reported() -> None:
 def test_each_proxy_runs_with_all_settings_of_the_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Run, "disturbed", False)  # the machine may be busy
     short = replace(BY_NAME["poison_get"], seconds=1, calm_seconds=0, bad_requests=(0.5,))
-    short = replace(short, fallback=True, by_load=True, peers_retry=True, checks_and_timeout=True)
+    short = replace(short, fallback=True, by_load=True, peers_retry=True, checks=True, short_timeout=True)
     proxies = [Proxy("balancer", CHECKOUT), Proxy("nginx"), Proxy("haproxy")]
-    results = side_by_side.run_all([short, replace(short, name="queue", queue=True)], proxies, 1, 5, print)
+    results = side_by_side.run_all(
+        [short, replace(short, name="queue", queue=True, weights=(2,) * 6)], proxies, 1, 5, print
+    )
     assert {name: set(seen) for name, seen in results.items()} == {
         "poison_get": {"balancer", "nginx", "haproxy"},
         "queue": {"balancer", "haproxy"},

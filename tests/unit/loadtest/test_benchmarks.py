@@ -36,7 +36,7 @@ def test_the_page_the_plots_and_the_readme_show_the_stored_results() -> None:
     files = published_files(RESULTS)
     stale = [name for name, text in files.items() if (PROJECT / name).read_text(encoding="utf-8") != text]
     assert stale == [], "run python -m loadtest benchmarks --stored"
-    assert len(files[PAGE].encode()) <= 16_000
+    assert len(files[PAGE].encode()) <= 17_000
     assert all(len(ElementTree.fromstring(text)) for name, text in files.items() if name.endswith(".svg"))
 
 
@@ -76,6 +76,7 @@ def test_numbers_have_three_digits() -> None:
 def test_a_loss_reaches_the_table_the_summary_and_the_readme() -> None:
     records = {name: reliable(name) for name in PARTS}
     records["uneven"].samples.rows.clear()
+    records["retries"].samples.rows.clear()
     records["overload"].samples.rows["w7 failed"] = {"adaptive": [58, 58, 58], "envoy-concurrency": [58, 58, 58]}
     records["uneven"].samples.rows["w1 failed"] = {"adaptive": [4, 4, 4], "haproxy-leastconn": [1, 1, 1]}
     text, readme = page(records), with_headlines("a\n<!-- benchmarks -->\nold\n<!-- /benchmarks -->\nb", records)
