@@ -36,6 +36,7 @@ _SECTIONS = {
         "fair-queue": ("resilience.fair_queue", "Whether the queue is fair and keeps its order."),
         "floods": ("resilience.floods", "What other clients notice of a flood over HTTP/2."),
         "harm": ("resilience.harm.command", "Simulated sites with troubles, beside models of the peers."),
+        "peer-models": ("resilience.harm.validation", "How well these models predict nginx and HAProxy."),
     },
     "Daemon": {
         "reload": ("daemon.reload", "Pauses of a reload, and how soon a new backend is used."),
