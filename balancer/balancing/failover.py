@@ -2,7 +2,8 @@
 
 A first attempt goes to the backend where the client is logged in, or else to the backend of its session. Next comes a
 backend that needs a trial. Otherwise the strategy picks. A retry goes to a backend that works, a backup that works, the
-fallback pool, a failing backend, an ejected backend, in this order.
+fallback pool, a failing backend, an ejected backend, in this order. If all refuse the connection, the request may wait
+out their restart. Work that a backend has already had is repeated only if the retry budget allows it (`_can_afford`).
 
 Invariant: a method that returns a backend has reserved room there (`PoolState.claim`), so an attempt must follow. The
 strategy is asked only after all other checks, because each pick advances it.
@@ -19,6 +20,7 @@ from balancer.balancing.pool import PoolState
 from balancer.config import model
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
+    BACKEND_UNHEALTHY,
     COMPLETED,
     CONNECT_FAILED,
     FIRST_BYTE_TIMEOUT,
@@ -31,7 +33,7 @@ from balancer.errors import (
 from balancer.health.page_faults import page_of
 from balancer.health.recent_failures import url_id
 from balancer.health.retry import RetryRule, failure_reason
-from balancer.health.retry_budget import RetryBudget
+from balancer.health.retry_budget import Permit, RetryBudget
 
 if TYPE_CHECKING:
     from random import Random
@@ -41,8 +43,6 @@ NONE: Final[frozenset[BackendState]] = frozenset()
 # The search is limited in count and in seconds, because a host that is gone may "refuse" only after a while.
 REFUSALS_MAX: Final = 100
 REFUSALS_SECONDS: Final = 2.0
-# A request that times out at this many working backends is slow itself. Another backend would do the same long work.
-SLOW_MAX: Final = 2
 _ANSWERS_LAG: Final = 1.0  # seconds by which `answered_at` of a backend can be late
 
 
@@ -54,7 +54,6 @@ class GiveUp(Enum):
     UNLISTED = "not repeated: `retry.when` of the pool does not list this failure"
     UNSAFE = "not repeated: the backend may have processed the request, and its method is not idempotent"
     NOT_KEPT = "not repeated: the body was too large to keep it for another attempt"
-    TOO_SLOW = "not repeated: this request was too slow at several backends that answered other requests"
     OVERLOADED = "not repeated: the request timed out, and the other backends were overloaded"
     DROPPED = "not repeated: several backends dropped this request, and may have crashed because of it"
     ATTEMPTS = "not repeated: the request has had all attempts that `retry.attempts` allows"
@@ -111,7 +110,7 @@ class Queue(Protocol):
 class PoolPolicy:
     """A pool with the settings that decide about its attempts. `budget` and `queue` survive a reload."""
 
-    __slots__ = ("avoids_failures", "budget", "by_address", "has_affinity", "queue", "retry", "state")
+    __slots__ = ("avoids_failures", "budget", "by_address", "has_affinity", "queue", "restart_wait", "retry", "state")
 
     def __init__(self, pool: model.Pool, state: PoolState) -> None:
         self.state = state
@@ -119,6 +118,8 @@ class PoolPolicy:
         self.avoids_failures = pool.outlier_detection is not None and pool.outlier_detection.mode == "enforce"
         self.has_affinity = pool.sticky is not None or pool.strategy == "consistent_hash"
         self.by_address = pool.sticky is not None and pool.sticky.by == "address"
+        has_roles = pool.health_check is not None and pool.health_check.role is not None
+        self.restart_wait = 0.0 if self.retry is None or has_roles else self.retry.wait
         self.budget: RetryBudget | None = None
         self.queue: Queue | None = None
 
@@ -131,9 +132,9 @@ class PoolPolicy:
         """Whether an overload limits retries. Without outlier detection, it only ends slow starts."""
         return self.avoids_failures and self.state.overloaded
 
-    def take_token(self, now: float, *, anyway: bool = False) -> bool:
-        """Pay for a retry from the budget. Return False if the budget is used up, unless `anyway` is set."""
-        return self.budget is None or self.budget.take(now, anyway=anyway)
+    def take_token(self, now: float) -> bool:
+        """Pay for an attempt whose result does not matter to the budget. Return False if the budget is used up."""
+        return self.budget is None or self.budget.take(now)
 
     def loses_race(self, status: int) -> bool:
         """Whether a response yields to a running attempt of the same request, which may have caused a 4xx."""
@@ -198,15 +199,18 @@ class Failover:
         "_fallback",
         "_last",
         "_patient_until",
+        "_permit",
         "_pool",
         "_refusals",
         "_refused_since",
         "_request",
         "_rng",
-        "_slow",
         "_state",
         "_trial",
         "_unsent",
+        "_waits_until",
+        "_was_trial",
+        "_wasted",
         "tried",
     )
 
@@ -223,18 +227,24 @@ class Failover:
         self._refusals = 0
         self._refused_since = 0.0
         self._dropped_by: frozenset[BackendState] = NONE
-        self._slow = 0
+        self._wasted: float | None = None  # a backend's seconds for the last failure, unless its retry is free
+        self._permit: Permit | None = None  # of the running retry, whose result the budget awaits
+        self._waits_until = 0.0  # for a restart
+        self._was_trial = False
         self._trial = False
         # Until this time, a waiting request takes only a preferred backend: that of its session, or one that works.
         self._patient_until = 0.0
 
     def update(self, pool: PoolPolicy, request: Request, fallback: PoolPolicy | None) -> None:
         """Continue in the fallback pool, or with what a reload has changed during a wait."""
+        if pool.state is not self._state:
+            self._permit = None
         self._pool, self._state, self._request, self._fallback = pool, pool.state, request, fallback
 
     def began(self, backend: BackendState) -> bool:
         """Count an attempt. Return whether it is a trial, whose result decides about the backend."""
         trial = self._trial or (self._attempts > 0 and backend.doubtful and not backend.eligible)
+        self._was_trial = self._trial and not self._attempts
         self._trial = False
         self._attempts += 1
         self._last = backend
@@ -249,6 +259,8 @@ class Failover:
         """Return the object for a copy of the request, which runs at the same time."""
         other = Failover(self._pool, self._request, self._fallback, self._rng)
         other.merge(self)
+        other._permit = self._permit
+        self._permit = None
         return other
 
     def merge(self, other: "Failover") -> None:
@@ -396,7 +408,7 @@ class Failover:
         if not self._pool.avoids_failures or state.overloaded or not (state.failed_lately or state.failed_pages):
             return NONE
         url, has_retries = url_id(request.target), self._pool.retry is not None and self._pool.retry.attempts > 1
-        avoided = set() if self._may_retry() else state.recent_failures.avoided(now, url, refusing=not has_retries)
+        avoided = set() if self._may_retry() else state.recent_failures.unreachable(now, refusing=not has_retries)
         if state.failed_pages:
             avoided.update(state.page_faults.avoided(self._page(), now, url=url))
         return avoided
@@ -409,7 +421,7 @@ class Failover:
 
     # Retries.
 
-    def after_stale(self, now: float, *, kept: bool, dropped: bool) -> Decision:
+    def after_stale(self, *, kept: bool, dropped: bool) -> Decision:
         """Decide after the loss of a reused connection. `kept` means that the whole request is still in memory, and
         `dropped` that the backend had received it.
         """
@@ -419,7 +431,6 @@ class Failover:
             return GiveUp.NOT_KEPT
         if dropped and self.note_drop():
             return GiveUp.DROPPED
-        self._pool.take_token(now, anyway=True)
         return Next.RESEND
 
     def note_drop(self) -> bool:
@@ -434,6 +445,14 @@ class Failover:
         invalid response had a `status`, the rule for this status applies.
         """
         rule, backend = self._pool.retry, self._last
+        unsent = outcome.retryable is Retryable.ALWAYS
+        timed_out = outcome is FIRST_BYTE_TIMEOUT or outcome is ATTEMPT_TIMEOUT
+        if unsent:
+            self._wasted = None
+        elif timed_out and self._backend_hangs(asked):
+            self._charge(0.0, now)
+        else:
+            self._charge(now - asked, now)
         if rule is None:
             return GiveUp.OFF
         if not rule.allows(outcome, status, repeatable=True):
@@ -442,29 +461,31 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        if backend is not None and (outcome is FIRST_BYTE_TIMEOUT or outcome is ATTEMPT_TIMEOUT):
-            self._slow += backend.counters.answered_at > asked + _ANSWERS_LAG
-            if self._slow >= SLOW_MAX:
-                return GiveUp.TOO_SLOW
-            if self._pool.lacks_room:  # the backend may still work on it, and no other has room to do that again
-                return GiveUp.OVERLOADED
+        if timed_out and self._pool.lacks_room:  # the backend may still work on it, and no other has room for that
+            return GiveUp.OVERLOADED
         if outcome is UPSTREAM_RESET and self.note_drop():
             return GiveUp.DROPPED
-        unsent = outcome.retryable is Retryable.ALWAYS
         if unsent and backend not in self._dropped_by:  # otherwise the backend had the request before the resend
             self._unsent += 1
         if outcome is CONNECT_FAILED:
             self._refused_since = self._refused_since if self._refusals else now
             self._refusals += 1
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
-        return self._next(rule, outcome.reason, why, now, unsent=unsent)
+        return self._next(rule, outcome.reason, why, now)
 
-    def after_status(self, status: int, now: float, *, kept: bool, trial: bool, in_backoff: bool = False) -> Decision:
+    def after_status(
+        self, status: int, now: float, *, kept: bool, asked: float, trial: bool, in_backoff: bool = False
+    ) -> Decision:
         """Decide after a response with an error status. `in_backoff`: its Retry-After has paused the backend."""
         rule, reason = self._pool.retry, f"status_{status}"
         if rule is None:
             return GiveUp.OFF
-        if not in_backoff and status not in rule.statuses:
+        is_listed = in_backoff or status in rule.statuses
+        if is_listed or status >= 500:
+            self._charge(now - asked, now)
+        else:
+            self.answered()
+        if not is_listed:
             return self._after_unlisted(rule, status, now, trial=trial) if kept else GiveUp.UNLISTED
         if not self._request.repeatable:
             return GiveUp.UNSAFE
@@ -475,32 +496,44 @@ class Failover:
             if in_backoff
             else "`retry.when` of the pool lists this failure"
         )
-        decision = self._next(rule, reason, why, now, unsent=False)
+        decision = self._next(rule, reason, why, now)
         if decision is not Next.FALL_BACK:
             return decision
         if in_backoff and self._attempts < rule.again and self._may_wait(NONE):  # all are in backoff
             return Retry(None, reason, why)
         return decision if self._may_fall_back(now) else GiveUp.NO_BACKEND
 
-    def after_unhealthy(self, outcome: Outcome, now: float, *, kept: bool) -> Retry | None:
-        """Decide whether a request leaves a backend that fails its health checks and has not answered yet."""
-        left_out = self._unreliable(now)
-        if not self._request.may_overlap or not (self._has_free(left_out) or self._may_wait(left_out)):
+    def for_rescue(self, now: float, asked: float) -> BackendState | None:
+        """Return the backend for a copy of a request whose own backend answers no health checks. That backend may only
+        be busy with this request, so the running attempt goes on. A request that is a retry already gets no copy.
+        """
+        rule = self._pool.retry
+        if rule is None or not rule.after_failure(BACKEND_UNHEALTHY, repeatable=self._request.may_overlap):
             return None
-        decision = self.after_failure(outcome, now, kept=kept, asked=now)
-        return decision if isinstance(decision, Retry) else None
+        if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
+            return None
+        self._wasted = now - asked
+        return self._pick_for_copy(now) if self._can_afford(BACKEND_UNHEALTHY.reason, now) else None
 
     def for_copy(self, now: float) -> BackendState | GiveUp:
-        """Return the backend for the copy of a late request. A copy never takes room that a waiting request needs, and
-        never goes to a backup or to a failing backend.
-        """
-        left_out, queue = self._unreliable(now), self._pool.queue
-        if (queue is not None and queue.is_awaited()) or not self._state.has_free(exclude=left_out):
+        """Return the backend for the copy of a late request."""
+        if not self._has_room_for_copy(now):
             return GiveUp.NO_BACKEND
         if not self._has_attempts_left() or not self._pool.take_token(now):
             return GiveUp.BUDGET
-        backend = self._state.pick_for_copy(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
-        return backend or GiveUp.NO_BACKEND
+        return self._pick_for_copy(now) or GiveUp.NO_BACKEND
+
+    def _has_room_for_copy(self, now: float) -> bool:
+        """A copy never takes room that a waiting request needs, and never goes to a backup or a failing backend."""
+        queue = self._pool.queue
+        return (queue is None or not queue.is_awaited()) and self._state.has_free(exclude=self._unreliable(now))
+
+    def _pick_for_copy(self, now: float) -> BackendState | None:
+        left_out = self._unreliable(now)
+        client = self._displaced_client()
+        if client is not None:
+            return self._state.pick_at_random(exclude=left_out, rng=self._rng, client=client)
+        return self._state.pick_for_copy(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
 
     def _after_unlisted(self, rule: RetryRule, status: int, now: float, *, trial: bool) -> Decision:
         """An error that `retry.when` does not list, such as 500, is usually the application's intended answer.
@@ -519,21 +552,20 @@ class Failover:
         are_broken = pool.avoids_failures and state.recent_failures.are_broken(state.eligible, now, url)
         if pool.has_affinity and not trial and (self._request.homes or not are_broken):
             return GiveUp.UNLISTED
+        reason = f"status_{status}"
         left_out, other = self._unreliable(now), None
         if not are_broken and (trial or state.page_faults.is_served_elsewhere(self._page(), backend)):
-            if not pool.lacks_room and self._has_free(left_out) and pool.take_token(now, anyway=trial):
+            if not pool.lacks_room and self._has_free(left_out) and self._can_afford(reason, now):
                 other = self._pick(left_out, now)
         elif are_broken or (pool.avoids_failures and state.page_faults.fails_everywhere(self._page(), state.eligible)):
             other = state.pick_reserve(exclude=left_out, rng=self._rng)
             if other is None and self._fallback_works(now):
                 return Next.FALL_BACK
-        return GiveUp.UNLISTED if other is None else Retry(other, f"status_{status}", "other servers may answer it")
+        return GiveUp.UNLISTED if other is None else Retry(other, reason, "other servers may answer it")
 
-    def _next(self, rule: RetryRule, reason: str, why: str, now: float, *, unsent: bool) -> Decision:
-        """The budget must allow a retry at a failing backend. Other retries are always allowed, but they use the
-        budget as well, because they add load.
-        """
-        pool, tried, allowed = self._pool, self.tried, self._has_attempts_left()
+    def _next(self, rule: RetryRule, reason: str, why: str, now: float) -> Decision:
+        tried = self.tried
+        allowed = self._has_attempts_left()
         for works in (True, False):
             left_out = self._unreliable(now) if works else tried
             free = self._has_free(left_out)
@@ -543,22 +575,34 @@ class Failover:
             if free or self._may_wait(left_out):
                 if not allowed and not (works and self._may_search_on(rule, now)):
                     return GiveUp.ATTEMPTS
-                if not pool.take_token(now, anyway=works or unsent):
-                    return GiveUp.BUDGET
+                if not self._can_afford(reason, now):
+                    return self._beyond_budget(reason, why, now)
                 backend = self._pick_for_retry(left_out, now) if free else None
                 if backend is not None or self._may_wait(left_out):  # another worker may have filled the backend
                     return Retry(backend, reason, why)
             if works and self._fallback_works(now):
                 return Next.FALL_BACK
-        if allowed and self._state.ejected(tried) and pool.take_token(now, anyway=unsent):
+        if allowed and self._state.ejected(tried) and self._can_afford(reason, now):
             backend = self._state.pick_ejected(exclude=tried, rng=self._rng)
             if backend is not None:
                 return Retry(backend, reason, why)
-        if self._attempts < rule.again and self._has_free(NONE) and pool.take_token(now):
+        if (
+            self._attempts < rule.again
+            and not self._waits_until
+            and self._has_free(NONE)
+            and self._can_afford(reason, now)
+        ):
             backend = self._pick(NONE, now)
             if backend is not None or self._may_wait(NONE):
                 return Retry(backend, reason, why)
         return Next.FALL_BACK
+
+    def _beyond_budget(self, reason: str, why: str, now: float) -> Decision:
+        """A backup or a fallback pool that works still gets the request, because no other client needs its time."""
+        backup = self._state.pick_reserve(exclude=self._unreliable(now), rng=self._rng, client=self._displaced_client())
+        if backup is not None:
+            return Retry(backup, reason, why)
+        return Next.FALL_BACK if self._fallback_works(now) else GiveUp.BUDGET
 
     def _may_search_on(self, rule: RetryRule, now: float) -> bool:
         if not 0 < self._refusals < REFUSALS_MAX or now > self._refused_since + REFUSALS_SECONDS:
@@ -588,6 +632,57 @@ class Failover:
         found = self.tried | self._failing(now) | self._state.doubtful
         # A second drop would end the request, so failures for other URLs count as well.
         return found | self._state.recent_failures.without_answers() if self._dropped_by else found
+
+    # The retry budget.
+
+    def answered(self) -> None:
+        """The last attempt has brought a response that is no failure."""
+        self._state.outage.end()
+        budget = self._pool.budget
+        if budget is not None and self._permit is not None:
+            budget.succeeded(self._permit)
+        self._permit = None
+
+    def _charge(self, seconds: float, now: float) -> None:
+        """A backend has spent `seconds` on the last attempt in vain. A failed trial is not the request's fault."""
+        budget = self._pool.budget
+        if budget is not None and self._permit is not None:
+            budget.failed(self._permit, seconds, now)
+        self._permit = None
+        self._wasted = None if self._was_trial else seconds
+
+    def _can_afford(self, reason: str, now: float) -> bool:
+        budget = self._pool.budget
+        if budget is None or self._wasted is None:
+            return True
+        if self._permit is None:
+            self._permit = budget.permit(reason, self._page(), self._wasted, now)
+        return self._permit is not None
+
+    def _backend_hangs(self, asked: float) -> bool:
+        """Whether a timeout says nothing about the request's own time. At a second backend, it always does."""
+        if self._last is None or self._permit is not None:
+            return False
+        return bool(self._last.counters.answered_at <= asked + _ANSWERS_LAG)
+
+    # A restart of all backends.
+
+    def awaits_restart(self, now: float) -> bool:
+        """Decide when no backend is left. If the request waits, ask `may_start_over` every `outage.POLL` seconds."""
+        was_only_refused = self._attempts == self._refusals == self._unsent
+        if not self._pool.restart_wait or not was_only_refused:
+            return False
+        began = self._state.outage.note(now, was_down=self._state.down)
+        self._waits_until = self._waits_until or began + self._pool.restart_wait
+        return now < self._waits_until
+
+    def may_start_over(self, now: float) -> bool:
+        """Whether the waiting request should call `first` again. All backends then count as untried."""
+        if now < self._waits_until and not self._state.outage.take_probe(now):
+            return False
+        self._attempts = self._refusals = self._unsent = 0
+        self.tried.clear()
+        return True
 
     # The fallback pool.
 

@@ -23,6 +23,7 @@ from balancer.balancing.weighted import Weighted
 from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.config.model import StrategyName
+from balancer.health.outage import Outage
 from balancer.health.page_faults import PageFaults
 from balancer.health.recent_failures import RecentFailures
 from balancer.health.slow_start import lifted
@@ -116,7 +117,7 @@ class PoolState:
     - `counts_attempts`: whether the strategy needs calls of `strategy.started` and `strategy.finished`.
     - `trials`: backends that wait for a trial request, each with the time from which any request may be the trial.
     - `overloaded`: the backends have no room for further traffic, so no protection moves traffic (see `headroom`).
-    - `down`: no backend is usable.
+    - `down`: no backend is usable. `outage` also covers the time in which all refuse connections.
     - `doubtful`: backends that are eligible only because too few are usable.
     - `failed_pages`: the pages in `page_faults`. While this is empty, fast code skips `page_faults`.
     - `recent_failures`: which backends have failed in the last seconds. `failed_lately` is its table, for fast code.
@@ -144,6 +145,7 @@ class PoolState:
         "limiter",
         "loads",
         "name",
+        "outage",
         "overloaded",
         "page_faults",
         "pick",
@@ -165,6 +167,7 @@ class PoolState:
         self.loads = loads
         self.counts_attempts = strategy.counts_attempts
         self.down = False
+        self.outage = Outage()
         self.overloaded = False
         self.limiter = Limiter()
         self.waiters = Waiters(self.limiter)
@@ -242,6 +245,13 @@ class PoolState:
         self.overloaded = overloaded
         self.rebuild()
         return True
+
+    def set_down(self, down: bool, now: float) -> None:
+        if down:
+            self.outage.note(now, was_down=self.down)
+        elif self.down:
+            self.outage.end()
+        self.down = down
 
     def offer_trial(self, backend: BackendState, now: float, patience: float | None) -> None:
         """`patience` is as in `Standing.trial_patience`."""

@@ -11,7 +11,16 @@ from balancer.admin.kept_requests import RequestList
 from balancer.cli.running_daemon import RunningDaemon, with_daemon
 from balancer.cli.terminal import printable
 from balancer.errors import COMPLETED, OUTCOMES, POOL_FULL
-from balancer.telemetry.request_record import CACHE, LOGIN, QUEUE, RATE_LIMIT, UPLOAD, AttemptRecord, RequestRecord
+from balancer.telemetry.request_record import (
+    CACHE,
+    LOGIN,
+    QUEUE,
+    RATE_LIMIT,
+    RESTART,
+    UPLOAD,
+    AttemptRecord,
+    RequestRecord,
+)
 
 _WAITS = {
     LOGIN: "for the check of its login",
@@ -19,6 +28,7 @@ _WAITS = {
     CACHE: "for the cache",
     UPLOAD: "for its whole body",
     QUEUE: "in the queue for a free backend",
+    RESTART: "for a backend to return",
 }
 _ALL_ARE_BAD = "If every request gets it, the pool may need `tls`, or the backend does not accept this Host."
 _TIME_WIDTH = 10

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 FAILING = 2  # a backend with this many failures in a row is no better than one that would be ejected
 PROOF = 5  # after all backends have failed, a backend does better only with this many answers in a row
+CERTAIN = 4  # times `consecutive_failures` need no comparison, for which idle backups have no requests
 RECHECK = 0.1  # seconds between two searches for a better backend while all fail; a search is O(backends)
 
 
@@ -117,9 +118,15 @@ class OutlierDetector:
         self._streaks[slot], self._failed_at[slot] = streak, now
         self._rates.add(slot, 1 + max(0, succeeded), 1)
         limit = self._settings.consecutive_failures
-        if limit is not None and streak >= limit:
-            return self._propose(slot, "consecutive_failures", f"{streak} failures in a row, last {reason}", now)
-        return []
+        if limit is None or streak < limit or self._may_be_chance(slot, streak, limit):
+            return []
+        return self._propose(slot, "consecutive_failures", f"{streak} failures in a row, last {reason}", now)
+
+    def _may_be_chance(self, slot: int, streak: int, limit: int) -> bool:
+        if self._reasons[slot] in UNREACHABLE or streak >= CERTAIN * limit:
+            return False
+        failing = {each for each, count in self._streaks.items() if count >= limit}
+        return self._rates.explains_streak(slot, streak, failing)
 
     def succeeded(self, slot: int, count: int, times: AnswerTimes, now: float) -> list[Decision]:
         """Report `count` successful attempts with the times of their responses."""

@@ -14,12 +14,14 @@ failure is held back until it is clear what causes it:
 Each worker does this for itself, per pool. For a pool without failures nothing is stored.
 
 Invariant: a request is steered away from a backend only if its own URL has failed there, or several URLs of its page in
-a row.
+a row, and only if the others do better with this page.
 """
 
 import re
 from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Generic, TypeVar
+
+from balancer.health.comparison import Results, others_do_better
 
 B = TypeVar("B", bound=Hashable)
 
@@ -42,6 +44,9 @@ HELD_MAX = 20
 """At most this number of failures is held back for one page at one backend. More would not change the result."""
 AVOIDED_FIRST, AVOIDED_MAX = 2.0, 10.0
 """Seconds for which a backend gets no requests for a page that failed there. This time doubles with each failure."""
+CHANCE = 0.1  # that a page which fails equally often everywhere is ever avoided
+COUNTED = 10.0  # seconds for which a page keeps its counts when it fails nowhere any more
+COUNTED_MAX = 10_000  # requests of one backend, at which its counts are halved so that old failures fade
 PAGE_BYTES = 200
 BAD_URLS_MAX = 256  # a URL that is forgotten only counts once more
 
@@ -60,11 +65,12 @@ class _Failures:
     `urls` up to SEVERAL of their URLs.
     """
 
-    __slots__ = ("avoided_for", "avoided_until", "held", "urls")
+    __slots__ = ("avoided_for", "avoided_until", "held", "in_a_row", "urls")
 
     def __init__(self) -> None:
         self.held: list[str] = []
         self.urls: set[int] = set()
+        self.in_a_row = 0
         self.avoided_for = 0.0
         self.avoided_until = 0.0
 
@@ -79,12 +85,30 @@ class _Failures:
 
 
 class _Page(Generic[B]):
-    __slots__ = ("answered", "failed", "until")
+    __slots__ = ("answered", "failed", "failed_at", "results")
 
     def __init__(self) -> None:
-        self.until = 0.0
+        self.failed_at = 0.0
+        self.results: dict[B, Results] = {}
         self.answered: set[B] = set()  # the backends whose last request for the page succeeded
         self.failed: dict[B, _Failures] = {}  # the backends whose last request for the page failed
+
+    def count(self, backend: B, failures: int) -> None:
+        results = self.results.setdefault(backend, Results())
+        results.add(1, failures)
+        if results.requests >= COUNTED_MAX:
+            self.results[backend] = Results(results.requests // 2, results.failures // 2)
+
+    def is_better_elsewhere(self, backend: B) -> bool:
+        others = Results()
+        for each in self.answered:
+            others.add(self.results[each].requests, self.results[each].failures)
+        streak = self.failed[backend].in_a_row
+        chances = self.results[backend].requests + others.requests  # a streak could have begun at each request
+        return others_do_better(Results(streak, streak), others, CHANCE / chances)
+
+    def is_over(self, now: float) -> bool:
+        return now >= self.failed_at + (KEPT if self.failed else COUNTED)
 
 
 class PageFaults(Generic[B]):
@@ -112,9 +136,11 @@ class PageFaults(Generic[B]):
         pages[name] = page
         if len(pages) > PAGES_MAX:
             del pages[next(iter(pages))]
-        page.until = now + KEPT
+        page.failed_at = now
+        page.count(backend, 1)
         page.answered.discard(backend)
         failures = page.failed.setdefault(backend, _Failures())
+        failures.in_a_row += 1
         if len(failures.urls) < SEVERAL:
             failures.urls.add(url)
         is_evidence = self._note_bad(url) or trial or not self._last_target(backend, now - SERVES)
@@ -123,7 +149,8 @@ class PageFaults(Generic[B]):
         if page.answered:
             if trial or not self._serves_others(backend, name, now):
                 return _release(backend, failures)
-            failures.avoid(now)
+            if page.is_better_elsewhere(backend):
+                failures.avoid(now)
         elif len(page.failed) > 1:
             return ()
         elif trial:
@@ -150,7 +177,7 @@ class PageFaults(Generic[B]):
         self._bad_urls.pop(url, None)
         pages = self.pages
         oldest = next(iter(pages))
-        if pages[oldest].until <= now:
+        if pages[oldest].is_over(now):
             del pages[oldest]
         page = pages.get(name)
         if page is None:
@@ -163,11 +190,10 @@ class PageFaults(Generic[B]):
                 failures.held.clear()
             elif not self._serves_others(each, name, now):
                 counted += _release(each, failures)
-            elif each is not backend and not page.answered:
-                failures.avoid(now)
         page.failed.pop(backend, None)
         page.answered.add(backend)
-        if not page.failed:
+        page.count(backend, 0)
+        if page.is_over(now):
             del pages[name]
         return counted
 

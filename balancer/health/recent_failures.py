@@ -112,14 +112,13 @@ class RecentFailures(Generic[B]):
                     found.add(backend)
         return found
 
-    def avoided(self, now: float, url: int, *, refusing: bool) -> set[B]:
-        """Return the failing backends that a request should avoid if it cannot be retried. `refusing` includes those
-        that refuse connections. The pause is short, because a backend without requests cannot show that it works.
+    def unreachable(self, now: float, *, refusing: bool) -> set[B]:
+        """Return the backends to which a connection has just timed out. `refusing` includes those that refused one. The
+        pause is short, because a backend without requests cannot show that it works.
         """
-        records = [(each, self.backends[each]) for each in self.failing(now, url)]
-        return {
-            each for each, one in records if now < one.at + PAUSE and (refusing or one.url != ANY_URL or one.timed_out)
-        }
+        records = [(each, self.backends[each]) for each in self.failing(now)]
+        recent = [(each, one) for each, one in records if one.url == ANY_URL and now < one.at + PAUSE]
+        return {each for each, one in recent if refusing or one.timed_out}
 
     def are_broken(self, backends: Iterable[B], now: float, url: int, *, by_timeouts: bool = False) -> bool:
         """Whether the last SURE or more requests have failed at each of these backends."""

@@ -64,9 +64,10 @@ class RetryRule:
     - `total`: the maximum number of attempts for one request, including attempts that sent nothing.
     - `again`: if no other backend is left, the same backend may be tried again, up to this number of attempts.
     - `drops`: no attempt follows when this many backends have dropped the request, because they may have died of it.
+    - `wait`: the seconds of an outage in which a request that was never sent waits for a backend.
     """
 
-    __slots__ = ("_reasons", "again", "attempts", "drops", "statuses", "total")
+    __slots__ = ("_reasons", "again", "attempts", "drops", "statuses", "total", "wait")
 
     def __init__(self, retry: model.Retry) -> None:
         self.attempts = retry.attempts or ATTEMPTS_MAX
@@ -75,6 +76,8 @@ class RetryRule:
         self.drops = retry.attempts or 2
         self.statuses = frozenset(int(word) for word in retry.when if word.isdigit())
         self._reasons = frozenset(reason for reason, word in WORDS.items() if word in retry.when)
+        reconnects = self.attempts > 1 and "connect_failure" in retry.when
+        self.wait = retry.wait if reconnects and retry.wait is not None else 0.0
 
     def hides(self, reason: str) -> bool:
         """Whether a client hardly notices a failure with this reason, if its request can be repeated."""

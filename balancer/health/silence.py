@@ -14,7 +14,7 @@ length is remembered for some minutes. Meanwhile, a new silence must be three ti
 
 from typing import NamedTuple
 
-from balancer.health.failure_rate import chance_of
+from balancer.health.comparison import Results, others_do_better
 
 WAITING_MIN = 5  # fewer requests may all be slow by chance
 CHANCE = 0.002  # five unanswered requests beside seven answered ones are less likely than this
@@ -116,9 +116,9 @@ class Silence:
         seconds = min(self._watched, evidence.seconds)
         self.evidence = evidence
         self.seconds = seconds if evidence.unanswered >= WAITING_MIN and seconds >= self._limit else 0.0
-        count = evidence.unanswered
-        chance = chance_of(count, count, evidence.others_unanswered, evidence.others)
-        self.silent = self.seconds > 0 and chance <= (CHANCE_KEPT if self.silent else CHANCE)
+        own = Results(evidence.unanswered, evidence.unanswered)
+        others = Results(evidence.others, evidence.others_unanswered)
+        self.silent = self.seconds > 0 and others_do_better(own, others, CHANCE_KEPT if self.silent else CHANCE)
 
     @property
     def is_blank(self) -> bool:

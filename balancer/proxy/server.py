@@ -41,6 +41,7 @@ from balancer.proxy.upstream.connections.http2_window import WindowBudget
 from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
 from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
+from balancer.proxy.upstream.hedge import rescue
 from balancer.proxy.upstream.silence_watch import SilenceWatch
 from balancer.telemetry import metrics
 from balancer.telemetry.access_log import AccessLog
@@ -349,8 +350,8 @@ class ProxyServer(ConnectionServer):
         )
         unhealthy = frozenset(each.slot for each in changes if each.unhealthy and not each.ends_connections)
         if unhealthy:
-            self._leave_fetches(Attempt.leave_unhealthy, unhealthy)
-            self._leave(Attempt.leave_unhealthy, unhealthy, list(self.downstreams), MOVING_PER_TURN)
+            self._leave_fetches(rescue, unhealthy)
+            self._leave(rescue, unhealthy, list(self.downstreams), MOVING_PER_TURN)
         slots = frozenset(standing.slot for standing in changes if standing.ends_connections)
         if not slots or self._snapshot is None:
             return

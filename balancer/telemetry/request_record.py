@@ -19,6 +19,7 @@ FAILED, REPEATED, WAS_SLOW = "failed", "repeated", "slow"
 # What a request can wait for before an attempt.
 LOGIN, RATE_LIMIT, UPLOAD, QUEUE = "login", "rate_limit", "upload", "queue"
 CACHE = "cache"
+RESTART = "restart"
 
 
 class Wait(msgspec.Struct, frozen=True, gc=False):

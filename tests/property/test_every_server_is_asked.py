@@ -8,7 +8,7 @@ Each request is a test. Before the request begins, each server has decided how i
 yet. A GET can always be repeated, and a POST until a backend has received it. These servers count: the backends in use,
 the backups, and the fallback pool. The exceptions are:
 
-- The server fails at the moment, and a retry budget of the route's pools is used up.
+- A retry budget of the route's pools is used up, unless the server is a backup or fallback that works.
 - The server is full, and the request cannot wait for it or has waited in vain.
 - The server is a backup or in the fallback pool, and a main backend is full. In this case, neither new nor waiting
   requests go to another server.
@@ -151,6 +151,7 @@ class World:
             timeouts=model.PoolTimeouts(connect=TIMEOUT, first_byte=TIMEOUT),
             keepalive=model.Keepalive(max_idle=0),
             health_check=rng.choice((None, model.HealthCheck())),
+            retry=model.Retry(wait=None),  # servers do not return during a request
             slow_start=None,  # with a slow start, new backends would skip some of their turns
             queue_timeout=rng.choice((None, 0.1, 0.1)),
         )
@@ -306,12 +307,12 @@ class World:
         return not self.server.snapshot.pools[server.pool].state.is_full(self.states[server.slot])
 
     def can_pay(self) -> bool:
-        """Whether the retry budgets allow another attempt at a server that fails."""
+        """Whether the retry budgets allow another attempt, also after a timeout."""
         policies = [plan.policy for plan in self.server.snapshot.pools.values()]
         budgets = [policy.budget for policy in policies if policy.budget is not None]
         for budget in budgets:
             budget.tick(self.timeline.now)
-        return all(self.tokens.total(budget._column) >= TOKEN for budget in budgets)
+        return all(self.tokens.total(budget._column) >= 3 * TOKEN for budget in budgets)
 
     # ---- a request, and the laws
 
@@ -373,7 +374,8 @@ class World:
             if again and (works or other.pool == server.pool):
                 self.broken(f"{server.name} is asked twice, and {other.name} never")
             arrives = server.pool != last.pool == other.pool or server.pool == last.pool
-            if works and arrives and not self.waited and (self.rank(other) or 0) < (rank or 0):
+            comes_first = (self.rank(other) or 0) < (rank or 0) and (rank == LAST or self.can_pay())
+            if works and arrives and not self.waited and comes_first:
                 self.broken(f"{server.name} is asked before {other.name}")
         if fails and server.pool == last.pool and last.does not in UNSENT and not self.waited:
             self.seen[f"paid by {server.pool}"] += 1
@@ -407,7 +409,9 @@ class World:
                 continue
             may_wait = self.rank(server) == MAIN and self.server.snapshot.pools["main"].queue and not self.waited
             returns = last is not None and last.pool == "spare" and server.pool == "main"
-            if (self.has_room(server) or may_wait) and (self.works(server) or (not returns and self.can_pay())):
+            is_spare = self.rank(server) != MAIN and self.pool == "main"
+            is_allowed = (is_spare or self.can_pay()) if self.works(server) else (not returns and self.can_pay())
+            if (self.has_room(server) or may_wait) and is_allowed:
                 self.broken(f"{server.name} is not asked")
 
     # ---- the history

@@ -59,12 +59,10 @@ def test_without_retries_an_ejection_lasts_its_whole_time_and_each_failed_trial_
         virtual.advance(0.1)
 
 
-def test_posts_avoid_a_backend_for_a_second_after_each_failure_and_can_end_its_ejection(virtual: VirtualDaemon) -> None:
-    site, failures = Site(virtual, 2), []
-    site.backends[0].reply = lambda _: failures.append(virtual.now) or RESET
+def test_posts_can_begin_and_end_an_ejection(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2)
+    site.backends[0].reply = RESET
     assert site.ask_until(lambda: ejected(virtual), method="POST").count("502") == IN_A_ROW
-    # The first failure may be that of one URL.
-    assert [round(later - earlier) for earlier, later in pairwise(failures)] == [0, 1, 1, 1]
     site.repair(site.backends[0])
     virtual.advance(BASE_EJECTION * (1 + JITTER) + 2)
     assert site.answers(4, method="POST") == {"a": 2, "b": 2}

@@ -37,7 +37,7 @@ def test_clients_get_503_at_once_if_a_pool_has_no_healthy_backend(virtual: Virtu
     site = checked(virtual, 1)
     [backend] = site.backends
     backend.check_reply = SICK
-    virtual.advance(NOTICED)
+    virtual.advance(NOTICED + 3)  # `retry.wait`
     call = virtual.begin()
     assert (call.status, call.wait().field("retry-after"), backend.requests) == (503, "1", [])
     virtual.logged(reason="pool_down", attempts=0)

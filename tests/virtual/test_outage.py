@@ -1,6 +1,10 @@
-"""While all backends of a pool are down, clients do not wait. They are served again after one health check."""
+"""All backends of a pool are down. Clients wait out a restart, and get their error at once in a long outage."""
 
+import pytest
+
+from tests.support.virtual.backends import HOLD
 from tests.support.virtual.daemon import VirtualDaemon
+from tests.support.virtual.site import Site
 
 
 def test_clients_get_503_at_once_and_200_within_a_check_after_the_return(virtual: VirtualDaemon) -> None:
@@ -19,3 +23,92 @@ def test_clients_get_503_at_once_and_200_within_a_check_after_the_return(virtual
     for backend in virtual.backends():
         backend.connects = "accept"
     assert virtual.traffic(20, 1.25)[-1].wait().status == 200
+
+
+def crashed(virtual: VirtualDaemon, size: int = 1, pool: str = "", **options) -> Site:
+    site = Site(virtual, size, pool, **options)
+    site.answers(2)
+    for backend in site.backends:
+        backend.crash()
+    virtual.advance(0.01)
+    return site
+
+
+@pytest.mark.parametrize(("size", "pool"), [(1, ""), (9, ""), (2, "health_check: /healthz"), (2, "hedge: 50ms")])
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_requests_wait_out_each_restart(virtual: VirtualDaemon, size: int, pool: str, method: str) -> None:
+    site = crashed(virtual, size, pool, workers=2)
+    for _ in range(2):
+        before = sum(len(backend.requests) for backend in site.backends)
+        calls = virtual.traffic(5, 2, method=method)
+        site.repair(*site.backends)
+        assert {call.wait().status for call in calls} == {200}
+        assert sum(len(backend.requests) for backend in site.backends) == before + len(calls)
+        site.answers(4)
+        for backend in site.backends:
+            backend.crash()
+        virtual.advance(0.01)
+
+
+@pytest.mark.parametrize("pool", ["", "buffer_requests: 1MiB"])
+def test_a_large_body_arrives_whole_after_the_restart(virtual: VirtualDaemon, pool: str) -> None:
+    site = crashed(virtual, pool=pool)
+    [backend] = site.backends
+    body = bytes(range(256)) * 1000
+    call = virtual.begin(method="POST", body=body)
+    virtual.advance(1.2)
+    backend.connects, backend.reply = "accept", HOLD
+    served = backend.take()
+    assert served.body() == body
+    served.answer()
+    assert call.wait().status == 200
+
+
+def test_nobody_waits_beyond_the_first_seconds_of_an_outage(virtual: VirtualDaemon) -> None:
+    crashed(virtual)
+    calls = virtual.traffic(1, 6)
+    assert [(call.status, round(call.seconds)) for call in calls] == [(502, each) for each in (3, 2, 1, 0, 0, 0)]
+
+
+def test_waiting_requests_take_turns_to_try_the_backend(virtual: VirtualDaemon) -> None:
+    crashed(virtual)
+    calls = [virtual.begin() for _ in range(30)]
+    virtual.advance(4)
+    assert sum(line["attempts"] for line in virtual.log(status=502)) in range(3 * len(calls), 3 * len(calls) + 7)
+
+
+@pytest.mark.parametrize(
+    ("pool", "route", "status"),
+    [
+        ("retry: {wait: off}", "", 502),
+        ("retry: off", "", 502),
+        ("retry: {when: [503]}", "", 502),
+        ("health_check: {path: /primary, role: primary}", "", 502),
+        ("", "fallback: sorry", 200),
+        ("", "timeout: 50ms", 504),
+    ],
+)
+def test_these_settings_come_before_the_wait(virtual: VirtualDaemon, pool: str, route: str, status: int) -> None:
+    crashed(virtual, pool=pool, route=route)
+    call = virtual.begin()
+    virtual.advance(0.1)
+    assert call.status == status
+
+
+def test_the_request_of_a_client_that_has_left_is_not_sent(virtual: VirtualDaemon) -> None:
+    site = crashed(virtual)
+    call = virtual.begin("/left", method="POST")
+    virtual.advance(1)
+    call.leave()
+    site.repair(*site.backends)
+    virtual.advance(3)
+    assert "/left" not in site.backends[0].targets
+    virtual.assert_at_rest()
+
+
+def test_a_drained_backend_gets_no_waiting_request(virtual: VirtualDaemon) -> None:
+    site = crashed(virtual)
+    call = virtual.begin()
+    site.change("a", state="drain")
+    site.repair(*site.backends)
+    assert call.wait().status == 503

@@ -78,7 +78,8 @@ class Retry(Struct, frozen=True, kw_only=True):
 
     attempts: int | None = None
     when: tuple[str, ...] = ("connect_failure", "reset", "timeout", "502", "503", "504")
-    # The limit for retries that go to a backend which is currently failing, as a share of all requests of the pool. All
-    # workers count together. None means no limit.
+    # The limit for retries that fail, as a share of all requests of the pool. All workers count together. None means no
+    # limit.
     budget: float | None = 0.15
     budget_min: float = 3.0  # retries per second that are allowed in addition to `budget`
+    wait: float | None = 3.0  # seconds of an outage in which requests that were never sent wait

@@ -356,13 +356,19 @@ class Retry(Base):
     )
     budget: Annotated[float | None, share_or_off("0.1%", "100%")] = key(
         "15%",
-        description="Retries as a share of the pool's requests, in all workers together, or off for no limit. If more "
-        "are needed, they only go to backends that work. 15%: a pool that is overloaded gets hardly more "
-        "load by retries.",
+        description="Retries that may fail, as a share of the pool's requests, in all workers together, or off for no "
+        "limit. A slow one counts once for each 100 ms. 15%: a broken page or an overload causes hardly more load "
+        "by retries.",
     )
     budget_min: Annotated[int, integer_or_off(1, 100_000, off=0)] = key(
         3,
-        description="Retries per second that are allowed in addition to the budget, or off for none. Unused ones "
+        description="Retries per second that may fail in addition to the budget, or off for none. Unused ones "
         "remain for about 10 s, so 30 are possible at once after a quiet time. 3: with little traffic, 15% would be "
         "almost nothing.",
+    )
+    wait: Annotated[float | None, duration_or_off("100ms", "1m")] = key(
+        "3s",
+        description="If all backends refuse connections or fail their checks, requests that were never sent wait for "
+        "one to return, until the outage has lasted this long. With off they get their error at once. 3s: enough for "
+        "most restarts, and as long as HAProxy tries.",
     )

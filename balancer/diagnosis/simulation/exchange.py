@@ -17,6 +17,7 @@ from balancer.balancing.overload.waste import EVERYONE
 from balancer.diagnosis.simulation.clients import Clients
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.errors import CLIENT_GONE, COMPLETED, OVERTAKEN, POOL_FULL, Outcome
+from balancer.health.outage import POLL
 from balancer.health.retry import IDEMPOTENT, SAFE
 from balancer.proxy.upstream.accounting import Account
 from balancer.proxy.upstream.wait_queue import RETRIES
@@ -103,7 +104,13 @@ class Exchange:
         repeatable = request.method in IDEMPOTENT
         key = request.client if self.worker.policy.has_affinity else None
         return failover.Request(
-            request.method, request.target, repeatable=repeatable, key=key, homes=homes, client=lambda: request.client
+            request.method,
+            request.target,
+            repeatable=repeatable,
+            may_overlap=request.method in SAFE,
+            key=key,
+            homes=homes,
+            client=lambda: request.client,
         )
 
     def _start(self, backend: BackendState, now: float) -> None:
@@ -119,11 +126,18 @@ class Exchange:
 
     def _copy(self, first: "Attempt") -> None:
         now = self.worker.machine.timeline.now
-        found = None if first.over else self._decisions().for_copy(now)
+        found = None if self.running != [first] else self._decisions().for_copy(now)
         if isinstance(found, BackendState):
             self._start(found, now)
 
-    # The queue and the fallback pool.
+    def rescue(self, first: "Attempt") -> None:
+        """Called when the backend of `first` answers no health checks."""
+        now = self.worker.machine.timeline.now
+        backend = self._decisions().for_rescue(now, first.started) if self.running == [first] else None
+        if backend is not None:
+            self._start(backend, now)
+
+    # The queue, the fallback pool, and restarts.
 
     @property
     def client_number(self) -> int:
@@ -158,13 +172,32 @@ class Exchange:
 
     def refuse(self, *, full: bool) -> None:
         """Called when the present pool has no backend for the request. A `full` pool does not use its fallback."""
-        if full or self._fallback is None:
+        if full:
             self._end(None, self._last)
+            return
+        if self._fallback is None:
+            self._wait_or_fail()
             return
         decisions = self._decisions()
         self.worker, self._fallback, self.fell_back = self._fallback, None, True
         decisions.update(self.worker.policy, self._facts(), None)
         self._enter_pool()
+
+    def _wait_or_fail(self) -> None:
+        timeline = self.worker.machine.timeline
+        if (self.attempts or self.worker.state.down) and self._decisions().awaits_restart(timeline.now):
+            timeline.at(timeline.now + POLL, Exchange._start_over, self)
+        else:
+            self._end(None, self._last)
+
+    def _start_over(self) -> None:
+        timeline = self.worker.machine.timeline
+        if self.over:
+            return
+        if self._decisions().may_start_over(timeline.now):
+            self._enter_pool()
+        else:
+            timeline.at(timeline.now + POLL, Exchange._start_over, self)
 
     # Results.
 
@@ -179,7 +212,7 @@ class Exchange:
             attempt.end(outcome, 0, now)
             decision = self._decisions().after_failure(outcome, now, kept=True, asked=attempt.started)
             if not self._follow(decision, now):
-                self._end(None, attempt.backend)
+                self._wait_or_fail()
         elif status < 400 or (self.fell_back and status == 503):
             self._pass_on(attempt, status, now)
         else:
@@ -190,7 +223,9 @@ class Exchange:
         rule = self.worker.policy.retry
         if status < 500 and rule is not None and status in rule.statuses:
             attempt.account.note_listed_status(now)
-        decision = self._decisions().after_status(status, now, kept=True, trial=attempt.account.trial)
+        decision = self._decisions().after_status(
+            status, now, kept=True, asked=attempt.started, trial=attempt.account.trial
+        )
         if isinstance(decision, failover.GiveUp):
             self._pass_on(attempt, status, now)
         else:
@@ -209,6 +244,8 @@ class Exchange:
         return True
 
     def _pass_on(self, attempt: "Attempt", status: int, now: float) -> None:
+        if self._failover is not None and attempt is self.running[-1]:
+            self._failover.answered()
         for other in [each for each in self.running if each is not attempt]:
             other.end(OVERTAKEN, 0, now)
         transfer, backend, sticky = self.request.transfer, attempt.backend, self.worker.machine.pool.sticky
@@ -288,6 +325,7 @@ class Attempt:
         if status:
             self._first_byte = now - self.started
             self.account.head_arrived()
+            self._worker.state.outage.end()
         self.exchange.replied(self, outcome, status, now)
 
     def expire(self) -> None:

@@ -94,15 +94,16 @@ class Timeouts(Generic[E]):
         self._is_planned = False
 
     def start(self, limited: E) -> None:
-        if self._seconds == math.inf:
-            return
         running = self._running
         while running and running[0][1].over:
             running.popleft()
         running.append((self._timeline.now + self._seconds, limited))
-        if not self._is_planned:
+        if not self._is_planned and self._seconds < math.inf:
             self._is_planned = True
             self._timeline.at(running[0][0], self._expire, None)
+
+    def running(self) -> list[E]:
+        return [limited for _end, limited in self._running if not limited.over]
 
     def _expire(self, _: None) -> None:
         running = self._running

@@ -73,11 +73,15 @@ class Worker:
     # Messages of the supervisor.
 
     def apply(self, standings: Sequence[Standing], *, down: bool) -> None:
-        self.state.down = down
+        self.state.set_down(down, self.machine.timeline.now)
         changed = [self.state.backends[standing.slot].apply(standing) for standing in standings]
         if any(changed):
             self.state.rebuild()
             self.machine.queue.wake()
+        unhealthy = {self.state.backends[standing.slot] for standing in standings if standing.unhealthy}
+        for attempt in self.machine.head_timeouts.running() if unhealthy else ():
+            if attempt.backend in unhealthy:
+                attempt.exchange.rescue(attempt)
 
     def offer_trial(self, standing: Standing) -> None:
         self.state.offer_trial(self.state.backends[standing.slot], self.machine.timeline.now, standing.trial_patience)

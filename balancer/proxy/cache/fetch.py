@@ -164,6 +164,9 @@ class Fetch(Requester):
         if self._lookup is not None and self._lookup.exchange is not None:
             self._lookup.exchange.on_interim(head)
 
+    def may_wait(self) -> bool:
+        return not self._cache.covers_error(self._stale, monotonic())
+
     def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
         if head.status >= 400 and self.attempt.replace_response(head, content, last, trailers):
             return

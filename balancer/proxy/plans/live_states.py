@@ -69,7 +69,7 @@ class LiveStates:
         self._budgets = {name: each for name, each in self._budgets.items() if name in self._plans}
         self._queues = {name: each for name, each in self._queues.items() if name in self._plans or len(each)}
         for name, plan in self._plans.items():
-            plan.state.down = name in self._down
+            plan.state.set_down(name in self._down, monotonic())
         self._apply(self._standings.values(), again=True)
         self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
@@ -169,7 +169,7 @@ class LiveStates:
         before, self._down = self._down, frozenset(down)
         for name in before ^ self._down:
             if name in self._plans:
-                self._plans[name].state.down = name in self._down
+                self._plans[name].state.set_down(name in self._down, monotonic())
         self._apply(changes)
 
     def failed_elsewhere(self, failures: Iterable[tuple[int, int]]) -> None:

@@ -146,9 +146,7 @@ class RoutePlanner:
     ) -> Destination:
         pool, hedge = self._pools[name], None
         if pool.hedge is not None and route.hedge != "off":
-            hedge = HedgePlan(
-                pool.hedge, stores_bodies=any(self._pools[each].stores_bodies for each in route.answering_pools)
-            )
+            hedge = HedgePlan(pool.hedge)
         return Destination(
             pool,
             AttemptTimeouts(pool.timeouts, route.timeouts),

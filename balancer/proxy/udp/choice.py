@@ -53,6 +53,10 @@ class Choice:
         self._context.count_retry(self._pool.name, decision.reason)
         return self._take(decision.backend)
 
+    def answered(self) -> None:
+        if self._failover is not None:
+            self._failover.answered()
+
     def release(self, backend: BackendState) -> None:
         self._pool.state.release(backend)
 

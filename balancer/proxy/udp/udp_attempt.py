@@ -190,6 +190,8 @@ class UdpAttempt(Reader):
             self._settle(OVERTAKEN, 0, 0.0, now)
 
     def succeed(self, now: float, *, has_answer: bool) -> None:
+        if self.choice is not None:
+            self.choice.answered()
         self.choice = None
         if has_answer:
             self._account.head_arrived()

@@ -2,7 +2,7 @@
 
     first -> [collect the body] -> pick -> [queue] -> [connect] -> send -> head -> body or tunnel -> end
                                     ^                                |
-                                    +------ retry, or fall back -----+
+                                    +--- retry, fall back, or wait --+
 
 `Failover` decides where each attempt goes, and whether another one follows. The attempt receives the events of its
 `BackendStream`, applies the timeouts, and passes them on to its `Requester`. While either side reads slowly, the other
@@ -28,9 +28,9 @@ from balancer.balancing.overload.long_pages import asks_for_events
 from balancer.clock import monotonic
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
-    BACKEND_UNHEALTHY,
     BAD_RESPONSE,
     BODY_IDLE_TIMEOUT,
+    CONNECT_FAILED,
     CONNECT_TIMEOUT,
     DEADLINE_EXCEEDED,
     DEADLINE_IN_RESPONSE,
@@ -53,6 +53,7 @@ from balancer.errors import (
     Outcome,
     Retryable,
 )
+from balancer.health.outage import POLL
 from balancer.health.retry import IDEMPOTENT, SAFE
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
@@ -69,7 +70,7 @@ from balancer.proxy.upstream.stream import NO_OWNER, BackendStream, ResponseRece
 from balancer.proxy.upstream.wait_queue import RETRIES, WaitQueue
 from balancer.telemetry import metrics
 from balancer.telemetry.cells import observe
-from balancer.telemetry.request_record import QUEUE, UPLOAD
+from balancer.telemetry.request_record import QUEUE, RESTART, UPLOAD
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -85,7 +86,6 @@ INTERIM_MAX: Final = 20  # interim responses that one request may have
 HASTY: Final = 0.1  # a deadline of fewer seconds says nothing about a backend
 _NUMBER_LINE: Final = re.compile(rb"\r\nX-Balancer-Attempt:[^\r]*", re.IGNORECASE)
 _FORMER_ROLE: Final = "the backend has lost the role that its pool requires"
-_UNHEALTHY: Final = "its health checks fail"
 
 
 class Attempt(ResponseReceiver):
@@ -163,7 +163,7 @@ class Attempt(ResponseReceiver):
         self._retry_reason = ""  # of a retry that waits in `queue`
         self._to_wake: WaitQueue | None = None  # see `end`
         self._failover: Failover | None = None
-        self._task: asyncio.Task[None] | None = None  # collects the body, or opens a connection
+        self._task: asyncio.Task[None] | None = None  # collects the body, awaits a restart, or opens a connection
         self._upload: BufferedUpload | None = None
         self._sending: asyncio.Task[None] | None = None  # sends `_upload`
         self._unsent = 0  # bytes of the request that the backend had not read when the deadline was set
@@ -184,6 +184,10 @@ class Attempt(ResponseReceiver):
     def trial(self) -> bool:
         return self._account.trial
 
+    @property
+    def stores_body(self) -> bool:
+        return self._upload is not None or self._pool.stores_bodies
+
     # Beginning.
 
     def clear(self) -> None:
@@ -198,7 +202,7 @@ class Attempt(ResponseReceiver):
         """Get a response to a new request from the pool of `destination`, or from its fallback pool."""
         self.clear()
         unavailable = self.first(destination, request, now)
-        if unavailable is not None and not self._fall_back(unavailable, now):
+        if unavailable is not None and not self._finds_other_way(unavailable, now):
             self.requester.on_error(unavailable, "", 0)
 
     def read_from(self, stream: BackendStream, asked: float) -> None:
@@ -406,8 +410,38 @@ class Attempt(ResponseReceiver):
     def leave_queue(self, reason: Outcome, now: float) -> None:
         """Called when the request got no backend. Try the fallback pool, or fail with `reason`."""
         self.give_up()
-        if not self._fall_back(reason, now):
+        if not self._finds_other_way(reason, now):
             self.fail(reason)
+
+    def _finds_other_way(self, unavailable: Outcome, now: float) -> bool:
+        return self._fall_back(unavailable, now) or (unavailable is POOL_DOWN and self._awaits_restart(now))
+
+    def _awaits_restart(self, now: float) -> bool:
+        requester = self.requester
+        if requester.destination is None or self.request is None or not requester.may_wait():
+            return False
+        if not self.failover().awaits_restart(now):
+            return False
+        self._note("repeated after a pause: the backends may be restarting")
+        requester.open_journal().begin_wait(RESTART, now)
+        if requester.uploading:
+            requester.pause_upload()
+        self._task = self._context.loop.create_task(self._start_over(requester.destination, self.request))
+        return True
+
+    async def _start_over(self, destination: Destination, request: BackendRequest) -> None:
+        await asyncio.sleep(POLL)
+        while not self.failover().may_start_over(monotonic()):
+            await asyncio.sleep(POLL)
+        self._task = None
+        is_retry = self.number > 0
+        now = monotonic()
+        self.requester.resume_upload()
+        unavailable = self.first(destination, request, now, True)
+        if unavailable is not None:
+            self.leave_queue(unavailable, now)
+        elif is_retry:
+            self._context.count_retry(destination.pool.name, CONNECT_FAILED.reason)
 
     def _stop_waiting(self, now: float) -> None:
         self.queue = None
@@ -527,6 +561,7 @@ class Attempt(ResponseReceiver):
             self.fail(error.outcome, str(error))
             return
         self._task = None
+        self._pool.state.outage.end()
         requester, now = self.requester, monotonic()
         self.connect_s = now - self.started
         if is_private:
@@ -826,6 +861,8 @@ class Attempt(ResponseReceiver):
         if self.running:
             self._account.answered(self.requester.status, self.first_byte_s, now)
             self._account.stop_waiting(self.requester.status, now)
+        if self._failover is not None:
+            self._failover.answered()
         self.request = None
         if self.hedge is not None:
             self.hedge.answered(now)
@@ -861,6 +898,7 @@ class Attempt(ResponseReceiver):
                 self.hedge.answered(now)
         self.end(COMPLETED, requester.status, now)
         if self._failover is not None:
+            self._failover.answered()
             self.forget()
 
     def end_tunnel(self, outcome: Outcome, now: float) -> None:
@@ -912,7 +950,7 @@ class Attempt(ResponseReceiver):
         if status < 500 and not in_backoff and rule is not None and status in rule.statuses and self.running:
             self._account.note_listed_status(now)
         action = self.failover().after_status(
-            status, now, kept=self.request is not None, trial=self.trial, in_backoff=in_backoff
+            status, now, kept=self.request is not None, asked=self.asked, trial=self.trial, in_backoff=in_backoff
         )
         if isinstance(action, GiveUp):
             if status >= 500 or action not in (GiveUp.UNLISTED, GiveUp.OFF):  # a usual 404 needs no explanation
@@ -1040,7 +1078,7 @@ class Attempt(ResponseReceiver):
             return False
         failover = self.failover()
         if outcome is STALE_CONNECTION:
-            action = failover.after_stale(now, kept=self._account.keeps_place, dropped=self._dropped)
+            action = failover.after_stale(kept=self._account.keeps_place, dropped=self._dropped)
             self._dropped = False
             if action is not Next.RESEND:
                 self._account.free_place()
@@ -1060,6 +1098,8 @@ class Attempt(ResponseReceiver):
             self._context.count_retry(backend.pool, outcome.reason)
             return True
         if action is Next.FALL_BACK and self._fall_back(POOL_DOWN, now):
+            return True
+        if outcome is CONNECT_FAILED and self._awaits_restart(now):
             return True
         self._note((action if isinstance(action, GiveUp) else GiveUp.NO_BACKEND).value)
         return False
@@ -1104,24 +1144,6 @@ class Attempt(ResponseReceiver):
 
     def is_at(self, slots: "Collection[int]") -> bool:
         return self.running and self.backend is not None and self.backend.slot in slots
-
-    def leave_unhealthy(self) -> None:
-        """Move the request to a working backend, because its own fails its health checks and has not answered yet. If
-        that is impossible or not safe, the request continues to wait.
-        """
-        requester, now = self.requester, monotonic()
-        if requester.status or self._task is not None or requester.is_gone():
-            return
-        if self.hedge is not None and self.hedge.is_racing:  # another backend already has the request
-            return
-        action = self.failover().after_unhealthy(BACKEND_UNHEALTHY, now, kept=self.request is not None)
-        if action is not None:
-            self.give_up()
-            self.end(BACKEND_UNHEALTHY, 0, now, hold=True)
-            self._context.log_failure(requester.request_id, self.backend, BACKEND_UNHEALTHY, _UNHEALTHY)
-            requester.open_journal().end_attempt(self, BACKEND_UNHEALTHY, 0, _UNHEALTHY)
-            self._retry(action, now)
-            self._wake_queue(now)
 
     def leave_former_role(self) -> None:
         """End the attempt at once, because its backend has lost the role that the pool requires.

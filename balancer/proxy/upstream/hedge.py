@@ -1,5 +1,7 @@
 """Hedged requests: sends a copy of a late request to another backend, and passes on the first good response.
 
+A request is late after the delay of `hedge`, or when its backend answers no health checks (`rescue`).
+
 A requester has one attempt at a time. So the copy gets a requester of its own, `Copy`, which never answers the client.
 The race between the two attempts ends in one of four ways:
 
@@ -21,7 +23,7 @@ from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import GiveUp
 from balancer.balancing.hedge_delay import HedgeDelay
 from balancer.clock import monotonic
-from balancer.errors import COMPLETED, EXCHANGE_TIMEOUT, OVERTAKEN, Outcome
+from balancer.errors import BACKEND_UNHEALTHY, COMPLETED, EXCHANGE_TIMEOUT, OVERTAKEN, Outcome
 from balancer.health.retry import SAFE, TOO_MANY_REQUESTS
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.attempt import Attempt
@@ -40,28 +42,48 @@ if TYPE_CHECKING:
 
 _LATE: Final = "late, so another backend got a copy"
 _COPY: Final = "this was the copy of a late request"
+_UNHEALTHY: Final = "its health checks fail"
 _HELD: Final = "held back, because the other attempt was still running"
 _REPLACED: Final = "not repeated: the client got the response that was held back"
 
 
 class HedgePlan:
-    """The setting `hedge` for one route and pool. `stores_bodies` means that a pool of the route collects bodies."""
+    """The setting `hedge` for one route and pool."""
 
-    __slots__ = ("_stores_bodies", "delay")
+    __slots__ = ("delay",)
 
-    def __init__(self, setting: Literal["on"] | float, *, stores_bodies: bool = False) -> None:
+    def __init__(self, setting: Literal["on"] | float) -> None:
         self.delay = HedgeDelay(None if isinstance(setting, str) else setting)
-        self._stores_bodies = stores_bodies
 
     def watch(self, requester: Requester, now: float) -> "Hedge | None":
         """Watch the first attempt of `requester`, which begins now. Return None if the request must not be copied."""
-        head, destination = requester.head, requester.destination
-        if destination is None or not (head.method in SAFE or destination.repeatable):
-            return None
-        # A WebSocket and a login belong to one connection. A body can be sent twice only if it is in memory.
-        if head.rare.upgrade or head.rare.login or requester.uploading or (head.length and self._stores_bodies):
+        destination = requester.destination
+        if destination is None or not _may_copy(requester, destination):
             return None
         return Hedge(requester, destination, self.delay, now)
+
+
+def rescue(attempt: Attempt) -> None:
+    """Send a copy, because the backend of `attempt` answers no health checks."""
+    requester = attempt.requester
+    destination = requester.destination
+    if requester.status or attempt.stream is None or requester.is_gone():
+        return
+    if destination is not None and _may_copy(requester, destination):
+        hedge = attempt.hedge or Hedge(requester, destination, HedgeDelay(math.inf), monotonic())
+        hedge.rescue()
+
+
+def _may_copy(requester: Requester, destination: "Destination") -> bool:
+    head = requester.head
+    if head.method not in SAFE and not destination.repeatable:
+        return False
+    if head.rare.upgrade or head.rare.login:  # these belong to one connection
+        return False
+    # A body can be sent twice only if it is in memory.
+    fallback = destination.fallback
+    may_be_stored = requester.attempt.stores_body or (fallback is not None and fallback.pool.stores_bodies)
+    return not requester.uploading and not (head.length and may_be_stored)
 
 
 class Hedge:
@@ -73,6 +95,7 @@ class Hedge:
         "_delay",
         "_destination",
         "_held",
+        "_is_rescue",
         "_is_timed",
         "_requester",
         "_timer",
@@ -87,6 +110,7 @@ class Hedge:
         self._copy: Copy | None = None
         self._held: HeldResponse | None = None
         self._is_timed = True  # the response time of the first attempt is still missing
+        self._is_rescue = False
         self.is_passing = False
         self._timer: Deadline | None = None
         if delay.seconds < math.inf:
@@ -100,20 +124,44 @@ class Hedge:
 
     def _send_copy(self) -> None:
         self._timer = None
-        requester, now = self._requester, monotonic()
-        first, logins = requester.attempt, requester.logins()
-        if first.queue is not None or first.request is None or requester.destination is not self._destination:
+        if not self._can_race():
             return
-        if first.stream is not None and first.stream.has_unread():
-            return  # the response has arrived, but this worker has not read it yet
-        if logins is not None and logins.backend(self._destination.pool.name):
-            return  # only this backend knows the client's login
-        found = first.failover().for_copy(now)
+        now = monotonic()
+        found = self._requester.attempt.failover().for_copy(now)
         if isinstance(found, GiveUp):
             self._count("no_budget" if found is GiveUp.BUDGET else "no_backend")
         else:
-            self._copy = copy = Copy(requester, self)
-            copy.attempt.repeat(first, found, now)
+            self._race(found, now)
+
+    def rescue(self) -> None:
+        if not self._can_race():
+            return
+        now = monotonic()
+        first = self._requester.attempt
+        backend = first.failover().for_rescue(now, first.asked)
+        if backend is None:
+            return
+        self.stop()  # the planned copy
+        first.set_hedge(self)
+        self._is_rescue = True
+        self._requester.context.count_retry(backend.pool, BACKEND_UNHEALTHY.reason)
+        self._race(backend, now)
+
+    def _can_race(self) -> bool:
+        requester = self._requester
+        first = requester.attempt
+        if self._copy is not None or self._held is not None or self._is_rescue:
+            return False
+        if not first.running or first.request is None or requester.destination is not self._destination:
+            return False
+        if first.stream is not None and first.stream.has_unread():
+            return False  # the response has arrived, but this worker has not read it yet
+        logins = requester.logins()
+        return logins is None or not logins.backend(self._destination.pool.name)  # only that backend knows the login
+
+    def _race(self, backend: BackendState, now: float) -> None:
+        self._copy = copy = Copy(self._requester, self)
+        copy.attempt.repeat(self._requester.attempt, backend, now)
 
     # The race ends.
 
@@ -155,7 +203,13 @@ class Hedge:
         # could increase the hedge delay without limit.
         if _answers_of(requester.attempt) > self._answered:
             self._delay.observe(now - requester.attempt.started)
-        _overtake(requester, now)
+        if self._is_rescue:
+            requester.context.log_failure(
+                requester.request_id, requester.attempt.backend, BACKEND_UNHEALTHY, _UNHEALTHY
+            )
+            _overtake(requester, now, BACKEND_UNHEALTHY)
+        else:
+            _overtake(requester, now)
         self.continue_with_copy()
         return requester
 
@@ -246,7 +300,8 @@ class Hedge:
         return status >= 500 or status == TOO_MANY_REQUESTS or (rule is not None and status in rule.statuses)
 
     def _count(self, result: str) -> None:
-        self._requester.context.registry.cells(metrics.HEDGES, self._destination.pool.name, result)[0] += 1
+        if not self._is_rescue:
+            self._requester.context.registry.cells(metrics.HEDGES, self._destination.pool.name, result)[0] += 1
 
 
 class Copy(Requester):
@@ -375,9 +430,9 @@ class HeldResponse(Requester):
         attempt.read_from(stream, now - attempt.first_byte_s)
 
 
-def _overtake(requester: Requester, now: float) -> None:
-    requester.attempt.cancel(OVERTAKEN, now)
-    requester.open_journal().end_attempt(requester.attempt, OVERTAKEN, 0)
+def _overtake(requester: Requester, now: float, outcome: Outcome = OVERTAKEN) -> None:
+    requester.attempt.cancel(outcome, now)
+    requester.open_journal().end_attempt(requester.attempt, outcome, 0)
 
 
 def _answers_of(attempt: Attempt) -> int:

@@ -97,6 +97,10 @@ class Requester(ResponseReceiver):
         """Whether the request may be repeated although a backend may have processed it (RFC 9110 section 9.2.2)."""
         return self.head.method in IDEMPOTENT or (self.destination is not None and self.destination.repeatable)
 
+    def may_wait(self) -> bool:
+        """Whether waiting out a restart of the backends is better than an error."""
+        return self.retries
+
     def is_stream(self) -> bool:
         """Whether the request may be silent and last for days."""
         return self.call is not None

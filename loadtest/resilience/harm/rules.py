@@ -52,7 +52,7 @@ RULES: dict[str, Switch] = {
     "latency in a pair": _returns(latency_outliers, "_judge_of_two", None),
     "page hold-back": _patched(PageFaults, "failed", _count_at_once),
     "page avoidance": _returns(PageFaults, "avoided", []),
-    "POST avoidance": _returns(RecentFailures, "avoided", set()),
+    "avoidance after a connect timeout": _returns(RecentFailures, "unreachable", set()),
     "skip pool": _returns(Failover, "_skips_pool", False),
     "early trials": _returns(PoolStandings, "_gets_early_trials", False),
     "others do better": _returns(OutlierDetector, "_has_better", True),

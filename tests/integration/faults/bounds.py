@@ -10,6 +10,7 @@ DOWN_WITHIN = 0.005
 CHECK_INTERVAL = 1.0
 _ENOUGH = 10_000  # requests, from which on times are judged
 _JITTER = 0.25  # of the check, a tenth; and of this client, whose next request must come and be answered
+_RESTART = 3.5  # seconds until `retry.wait` is over, and the waiting clients have their errors
 _SETTLED = 1.5  # seconds until it is known that all are down: a check interval, and the checks that are under way
 
 
@@ -74,14 +75,14 @@ def only_cut_fail(row: Row) -> list[str]:
 
 
 def down_is_told_and_return_is_seen(row: Row) -> list[str]:
-    """While a pool is known to be down, clients get 503 at once. After its return, they get 200 after one check."""
+    """In a long outage, clients get 503 at once. After the return, they get 200 after one check."""
     down = known_down(row)
     # A proxy that waits for the CPU can read a request only after the return.
     others = [one for one in down if one.kind != "503" and (one.failed or one.ended < row.marks["returning"])]
     wrong = [f"not 503 while all were known to be down: {_shown(others)}"] if others or not down else []
     if row.size.requests < _ENOUGH:  # a small run shares the machine; tests/virtual/test_outage.py checks the times
         return wrong + (["no 200 came after the return"] if return_seen(row) == math.inf else [])
-    told = percentile((result.seconds for result in down), 0.99)
+    told = time_to_error(row) or 0.0
     if told > DOWN_WITHIN:
         wrong.append(f"told after {1000 * told:.1f} ms")
     if (seen := return_seen(row)) > CHECK_INTERVAL + _JITTER:
@@ -92,6 +93,12 @@ def down_is_told_and_return_is_seen(row: Row) -> list[str]:
 def known_down(row: Row) -> list[Result]:
     """Results of requests that were sent when the proxy must have known that all backends are down."""
     return row.between("down", "returning", after=_SETTLED)
+
+
+def time_to_error(row: Row) -> float | None:
+    """The p99 of the requests that came too late to wait for a restart, or None if the outage was shorter."""
+    late = row.between("down", "returning", after=_RESTART)
+    return percentile((result.seconds for result in late), 0.99) if late else None
 
 
 def return_seen(row: Row) -> float:

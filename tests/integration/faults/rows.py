@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from tests.integration.faults.load import Result, Size
 from tests.support.origins.faulty_origin import Journal
 
-MOST_ATTEMPTS = 1.25  # per request, when all backends fail half of the time
+MOST_ATTEMPTS = 1.45  # per request, when all backends fail half of the time: the budget, and as many that succeed
 
 
 @dataclass(slots=True)

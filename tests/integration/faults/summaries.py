@@ -3,9 +3,9 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from tests.integration.faults.bounds import known_down, return_seen
+from tests.integration.faults.bounds import return_seen, time_to_error
 from tests.integration.faults.load import OK
-from tests.integration.faults.rows import MOST_ATTEMPTS, Row, percentile
+from tests.integration.faults.rows import MOST_ATTEMPTS, Row
 from tests.integration.faults.run import problems
 from tests.integration.faults.scenarios import Scenario
 
@@ -53,7 +53,7 @@ def summarise(scenario: Scenario, row: Row) -> Summary:
         p99=row.latency(0.99),
         longest=row.latency(1.0),
         failures=Counter({kind: count for kind, count in row.kinds.items() if kind != OK}),
-        told=percentile((result.seconds for result in known_down(row)), 0.99) if returned else None,
+        told=time_to_error(row) if returned else None,
         seen=return_seen(row) if returned else None,
         problems=tuple(problems(scenario, row)),
     )

@@ -134,11 +134,13 @@ def test_an_early_trial_waits_until_the_previous_one_has_ended() -> None:
 # ---- recent failures
 
 
-def test_a_post_avoids_a_backend_that_has_failed_its_url_for_one_second() -> None:
+def test_a_post_avoids_a_backend_only_after_a_failure_that_no_request_can_cause() -> None:
     site = Site()
-    site.end(site.backends[0], UPSTREAM_RESET)
+    site.end(site.backends[0], CONNECT_TIMEOUT)
+    site.end(site.backends[1], COMPLETED, 500)
+    site.end(site.backends[2], UPSTREAM_RESET)
     assert site.firsts(b"POST", now=NOW + 0.9) == "bc"
-    assert site.firsts(b"GET") == site.firsts(b"POST", b"/other") == site.firsts(b"POST", now=NOW + 1.0) == "abc"
+    assert site.firsts(b"GET") == site.firsts(b"POST", now=NOW + 1.0) == "abc"
 
 
 def test_a_post_avoids_no_backend_while_the_others_are_overloaded() -> None:
@@ -228,10 +230,10 @@ def test_a_drop_on_a_reused_connection_counts_if_the_backend_had_the_request(dro
     site = Site()
     failover = site.request()
     failover.began(site.backends[0])
-    assert failover.after_stale(NOW, kept=True, dropped=dropped) is Next.RESEND
+    assert failover.after_stale(kept=True, dropped=dropped) is Next.RESEND
     assert isinstance(failover.after_failure(CONNECT_FAILED, NOW, kept=True, asked=NOW), Retry)
     failover.began(site.backends[1])
-    assert failover.after_stale(NOW, kept=True, dropped=dropped) is last
+    assert failover.after_stale(kept=True, dropped=dropped) is last
 
 
 @pytest.mark.parametrize(
@@ -268,11 +270,11 @@ def test_from_the_third_attempt_on_a_request_leaves_its_neighbours() -> None:
 
 
 @pytest.mark.parametrize(("method", "moves"), [(b"GET", True), (b"PUT", False), (b"DELETE", False), (b"POST", False)])
-def test_only_a_safe_request_leaves_an_unhealthy_backend(method: bytes, moves: bool) -> None:
+def test_only_a_safe_request_gets_a_copy_at_an_unhealthy_backend(method: bytes, moves: bool) -> None:
     site = Site()
     failover = site.request(method)
     failover.began(site.take_out(0, unhealthy=True))
-    assert (failover.after_unhealthy(UPSTREAM_RESET, NOW, kept=True) is not None) == moves
+    assert (failover.for_rescue(NOW, NOW) is not None) == moves
 
 
 # ---- overload
@@ -291,7 +293,7 @@ def test_a_500_is_not_repeated_at_overloaded_backends() -> None:
     site.state.hold_back(set(), overloaded=True)
     failover = site.request(b"GET")
     failover.began(site.backends[0])
-    assert failover.after_status(500, NOW, kept=True, trial=True) is GiveUp.UNLISTED
+    assert failover.after_status(500, NOW, kept=True, asked=NOW, trial=True) is GiveUp.UNLISTED
 
 
 class Watched(Site):
@@ -357,13 +359,13 @@ def test_a_request_that_a_backend_has_got_is_repeated_only_if_that_is_allowed_an
     method: bytes, kept: bool, settings: dict[str, Any], reason: GiveUp
 ) -> None:
     assert asked_once(method, **settings).after_failure(UPSTREAM_RESET, NOW, kept=kept, asked=NOW) is reason
-    assert asked_once(method, **settings).after_status(503, NOW, kept=kept, trial=False) is reason
+    assert asked_once(method, **settings).after_status(503, NOW, kept=kept, asked=NOW, trial=False) is reason
 
 
 def test_an_unlisted_status_is_passed_on_if_the_request_is_unsafe_or_has_only_one_attempt() -> None:
     once = model.Retry(attempts=1)
     for failover in (asked_once(b"POST"), asked_once(retry=once)):
-        assert failover.after_status(500, NOW, kept=True, trial=False) is GiveUp.UNLISTED
+        assert failover.after_status(500, NOW, kept=True, asked=NOW, trial=False) is GiveUp.UNLISTED
 
 
 def test_a_request_past_the_limit_keeps_its_home_unless_that_has_asked_for_a_pause() -> None:

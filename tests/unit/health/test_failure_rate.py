@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from balancer.health.failure_rate import ANSWERS_MIN, FailureRates, buckets_of, chance_of
+from balancer.health.comparison import chance_of
+from balancer.health.failure_rate import ANSWERS_MIN, FailureRates, buckets_of
 from tests.support.running.rows import failing
 
 

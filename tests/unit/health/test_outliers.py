@@ -61,6 +61,7 @@ def test_the_fifth_failure_in_a_row_ejects_a_backend() -> None:
 
 def test_a_success_before_a_failure_restarts_the_count() -> None:
     made = detector()
+    made.succeeded(1, 50, AnswerTimes.alike(50, 0.01), 0.0)
     for _ in range(10):
         assert fail(made, 0, 3) == []
         assert made.failed(0, "upstream_reset", 1, 0.0) == []
@@ -68,8 +69,21 @@ def test_a_success_before_a_failure_restarts_the_count() -> None:
     assert brief(fail(made, 0, 1)) == EJECTED_IN_A_ROW
 
 
+@pytest.mark.parametrize(("answers_elsewhere", "needed"), [(0, 20), (5, 18), (200, 5)])
+def test_among_scattered_failures_a_streak_needs_proof_that_others_do_better(
+    answers_elsewhere: int, needed: int
+) -> None:
+    made = detector()
+    made.succeeded(1, answers_elsewhere, AnswerTimes.alike(answers_elsewhere, 0.01), 0.0)
+    for _ in range(30):
+        assert made.failed(0, "status_500", 3, 0.0) == []
+    verdicts = [made.failed(0, "status_500", 0, 0.0) for _ in range(30)]
+    assert [streak for streak, verdict in enumerate(verdicts, start=2) if verdict] == [needed]
+
+
 def test_a_success_at_another_worker_restarts_the_count() -> None:
     made = detector()
+    made.succeeded(1, 50, AnswerTimes.alike(50, 0.01), 0.0)
     for _ in range(10):
         assert fail(made, 0, 4) == []
         assert made.succeeded(0, 1, AnswerTimes.alike(1, 0.01), 0.0) == []

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from balancer.config.model import OutlierDetection
-from balancer.health.page_faults import AVOIDED_FIRST, BAD_URLS_MAX, KEPT, SERVES, SEVERAL, PageFaults, page_of
+from balancer.health.page_faults import AVOIDED_FIRST, BAD_URLS_MAX, COUNTED, KEPT, SERVES, SEVERAL, PageFaults, page_of
 
 PAGE, OTHER = b"GET /report", b"GET /"
 URL, OTHER_URL = 1, 2
@@ -23,6 +23,15 @@ def fail(
 ) -> Sequence[tuple[str, str]]:
     """Report a status 500 for a URL that has not failed before."""
     return made.failed(page, backend, "status_500", now, url=next(NEW_URLS), trial=trial)
+
+
+def prove_broken(made: PageFaults[str], broken: str, working: str) -> None:
+    """URL fails twice at each `broken` backend, and is answered often at the `working` one."""
+    for _ in range(2):
+        for backend in broken:
+            made.failed(PAGE, backend, "status_500", 0.0, url=URL)
+        for _ in range(30):
+            made.answered(PAGE, working, 0.0, url=URL)
 
 
 def test_a_failure_counts_against_a_backend_once_another_backend_serves_the_page() -> None:
@@ -81,14 +90,14 @@ def test_a_failure_counts_if_the_backend_has_answered_the_same_page_before() -> 
 def test_a_backend_gets_fewer_and_fewer_requests_for_its_broken_page() -> None:
     made = faults(a=b"/other")
     now, pauses = 0.0, []
-    for _ in range(8):
+    for _ in range(9):
         made.failed(PAGE, "a", "status_500", now, url=URL)
         made.answered(PAGE, "b", now, url=URL)
         before = now
         while made.avoided(PAGE, now, url=URL):
             now += 0.5
         pauses.append(now - before)
-    assert pauses == [2, 4, 8, 10, 10, 10, 10, 10]
+    assert pauses == [0, 0, 0, 0, 2, 4, 8, 10, 10]
 
 
 def test_many_failures_at_the_same_time_cause_only_one_pause() -> None:
@@ -131,7 +140,7 @@ def test_a_page_avoids_a_backend_only_while_another_backend_serves_it() -> None:
     made = faults(a=b"/other", b=b"/other")
     made.failed(PAGE, "a", "status_500", 0.0, url=URL)
     assert not made.avoided(PAGE, 0.0, url=URL)
-    made.answered(PAGE, "b", 0.0, url=URL)
+    prove_broken(made, "a", "b")
     assert (made.avoided(PAGE, 0.0, url=URL), made.avoided(OTHER, 0.0, url=URL)) == (["a"], [])
     assert not made.fails_everywhere(PAGE, "ab")
     made.failed(PAGE, "b", "status_500", 0.0, url=URL)
@@ -143,7 +152,8 @@ def test_other_urls_of_a_page_avoid_a_backend_only_after_several_have_failed() -
     made, found = faults(a=b"/other"), []
     for _ in range(SEVERAL):
         fail(made, PAGE, "a", 0.0)
-        made.answered(PAGE, "b", 0.0, url=URL)
+        for _ in range(30):
+            made.answered(PAGE, "b", 0.0, url=URL)
         found.append(made.avoided(PAGE, 0.0, url=OTHER_URL))
     assert found == [[], [], ["a"]]
 
@@ -176,6 +186,7 @@ def test_a_failure_for_a_page_counts_if_the_same_backend_answers_the_page_later(
     made = faults()
     fail(made, PAGE, "a", 0.0)
     assert list(made.answered(PAGE, "a", 1.0, url=URL)) == [("a", "status_500")]
+    made.answered(PAGE, "a", COUNTED, url=URL)
     assert not made.pages, "nothing is suspected any more"
 
 
@@ -225,9 +236,7 @@ def test_only_a_recent_answer_shows_that_a_backend_serves_other_pages(age: float
 
 def test_a_failure_of_one_backend_does_not_extend_the_pause_of_another_backend() -> None:
     made = faults(a=b"/other", b=b"/other")
-    for backend in "ab":
-        made.failed(PAGE, backend, "status_500", 0.0, url=URL)
-    made.answered(PAGE, "c", 0.0, url=URL)
+    prove_broken(made, "ab", "c")
     assert made.avoided(PAGE, 0.0, url=URL) == ["a", "b"]
     made.failed(PAGE, "b", "status_500", AVOIDED_FIRST, url=URL)
     assert made.avoided(PAGE, AVOIDED_FIRST, url=URL) == ["b"]
@@ -235,8 +244,7 @@ def test_a_failure_of_one_backend_does_not_extend_the_pause_of_another_backend()
 
 def test_further_answers_of_other_backends_do_not_prolong_a_pause() -> None:
     made = faults(a=b"/other")
-    made.failed(PAGE, "a", "status_500", 0.0, url=URL)
-    made.answered(PAGE, "b", 0.0, url=URL)
+    prove_broken(made, "a", "b")
     assert list(made.avoided(PAGE, 0.0, url=URL)) == ["a"]
     made.answered(PAGE, "b", AVOIDED_FIRST, url=URL)
     assert not made.avoided(PAGE, AVOIDED_FIRST, url=URL)

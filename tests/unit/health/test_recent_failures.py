@@ -124,14 +124,14 @@ def test_failures_of_several_urls_concern_all_urls_until_only_one_url_fails() ->
     assert failures.failing(0.0, GOOD) == set()
 
 
-def test_a_request_without_a_retry_avoids_a_failing_backend_for_one_second() -> None:
+def test_a_request_without_a_retry_avoids_an_unreachable_backend_for_one_second() -> None:
     failures = Scene().failures
     failures.add("resets", 0.0, BAD)
     failures.add("refuses", 0.0, ANY_URL)
     failures.add("gone", 0.0, ANY_URL, timed_out=True)
-    assert failures.avoided(0.9, BAD, refusing=True) == {"resets", "refuses", "gone"}
-    assert failures.avoided(0.9, BAD, refusing=False) == {"resets", "gone"}
-    assert failures.avoided(1.0, BAD, refusing=True) == set()
+    assert failures.unreachable(0.9, refusing=True) == {"refuses", "gone"}
+    assert failures.unreachable(0.9, refusing=False) == {"gone"}
+    assert failures.unreachable(1.0, refusing=True) == set()
 
 
 def test_a_failure_counts_even_if_its_response_was_also_counted_as_an_answer() -> None:

@@ -80,13 +80,47 @@ def test_unused_retries_are_not_saved_for_long() -> None:
     assert not budget.take(LIFETIME * 10)
 
 
-def test_retries_that_ignore_the_budget_reduce_it_by_at_most_50_retries() -> None:
-    [budget] = budgets(1, share=0.2, reserve=0.0)
-    assert all(budget.take(0.0, anyway=True) for _ in range(1000))
-    budget.requests = 5 * 51  # every fifth request allows a retry, and 51 retries were used in advance
-    assert not budget.take(0.0)
+def test_retries_that_succeed_need_no_tokens() -> None:
+    [budget] = budgets(1, reserve=0.0)
+    for second in range(5):
+        permits = [budget.permit("reset", b"/", 60.0, second) for _ in range(1000)]
+        assert all(permits)
+        for permit in permits:
+            budget.succeeded(permit)
+
+
+@pytest.mark.parametrize(("seconds", "left"), [(0.001, 29), (1.0, 20), (60.0, 0)])
+def test_a_failed_retry_costs_its_time_but_leaves_no_debt(seconds: float, left: int) -> None:
+    [budget] = budgets(1)
+    budget.failed(budget.permit("504", b"/", seconds, 0.0), seconds, 0.0)
     budget.requests = 5
-    assert budget.take(0.0)
+    assert taken(budget, 0.0) == left + 1
+
+
+def test_after_a_failure_a_retry_pays_a_deposit_which_returns_with_a_success() -> None:
+    [budget] = budgets(1)
+    budget.failed(budget.permit("504", b"/", 1.0, 0.0), 1.0, 0.0)
+    first, second, third = (budget.permit("504", b"/", 1.0, 0.0) for _ in range(3))
+    assert third is None
+    budget.succeeded(first)
+    budget.failed(second, 1.0, 0.0)
+    assert taken(budget, 0.0) == 10
+
+
+def test_a_broken_page_loses_only_its_own_credit_and_only_for_a_while() -> None:
+    [budget] = budgets(1, reserve=0.0)
+    budget.failed(budget.permit("504", b"/", 3.0, 0.0), 3.0, 0.0)
+    assert budget.permit("504", b"/other", 3.0, 29.0)
+    assert budget.permit("reset", b"/", 3.0, 29.0)
+    assert not budget.permit("504", b"/", 3.0, 29.0)
+    assert budget.permit("504", b"/", 3.0, 30.0)
+
+
+@pytest.mark.parametrize(("pages", "granted"), [(1, 2), (40, 5)])
+def test_slow_retries_lose_their_credit_before_they_fail(pages: int, granted: int) -> None:
+    [budget] = budgets(1)
+    permits = [budget.permit("504", b"/%d" % (number % pages), 30.0, number / 2) for number in range(40)]
+    assert len(permits) - permits.count(None) == granted
 
 
 def test_a_retry_budget_without_a_share_has_no_limit() -> None:
@@ -146,13 +180,3 @@ def test_a_retry_hides_only_quick_failures_that_it_repeats() -> None:
     assert hidden(Retry(when=("reset", "timeout", "503"))) == ["upstream_reset", "status_503"]
     assert hidden(Retry(when=("connect_failure",))) == ["connect_failed"]
     assert hidden(Retry(attempts=1)) == []
-
-
-def test_retries_outside_of_the_budget_cause_only_a_limited_debt() -> None:
-    """After 50 tokens in advance, further ones are free. Otherwise, a later outage would get no retries."""
-    (budget,) = budgets(1, share=1.0, reserve=0.0)
-    assert all(budget.take(0.0, anyway=True) for _ in range(1000))
-    budget.requests = 51
-    assert not budget.take(0.0)
-    budget.requests = 1
-    assert budget.take(0.0)

@@ -37,8 +37,9 @@ class Watched:
         (Evidence(5, 5, 0.05, 1000, 0), False),
         (Evidence(500, 500, 1.0, 0, 0), False),
         (Evidence(500, 500, 1.0, 500, 500), False),
-        (Evidence(20, 20, 1.0, 1000, 800), False),
-        (Evidence(30, 30, 1.0, 1000, 800), True),
+        (Evidence(8, 8, 1.0, 1000, 500), False),
+        (Evidence(10, 10, 1.0, 1000, 500), True),
+        (Evidence(30, 30, 1.0, 1000, 800), False),
     ],
 )
 def test_the_more_requests_wait_elsewhere_the_more_it_takes(evidence: Evidence, is_silent: bool) -> None:

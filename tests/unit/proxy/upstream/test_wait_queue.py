@@ -285,12 +285,13 @@ def test_a_waiting_retry_does_not_block_new_requests() -> None:
     assert len(scene.queue) == 1
 
 
-def test_posts_wait_for_a_full_but_working_backend_rather_than_use_a_failing_one() -> None:
+def test_posts_wait_for_a_full_but_working_backend_rather_than_use_an_unreachable_one() -> None:
     scene = Scene(2)
     failing = scene.exchange()
     failed, other = failing.backend, scene.other(failing)
     scene.other_worker[other.slot] = 1
     assert scene.retry(failing)
+    scene.pool.state.recent_failures.add(failed, 0.0, timed_out=True)
     waits = [scene.exchange(method=b"POST") for _ in range(2)]
     scene.wake(PAUSE - 0.1)
     assert [each.backend for each in waits] == [None, None]

@@ -1,0 +1,38 @@
+"""The time in which no backend of a pool accepts connections, as one worker sees it.
+
+At its beginning, an outage may be only a restart, so requests that were never sent wait. Later they fail at once. Only
+one waiting request at a time tries the backends, because thousands may wait.
+"""
+
+import math
+
+POLL = 0.125  # seconds between two looks of a waiting request
+PROBE = 0.5  # seconds between two tries of all waiting requests together
+FORGOTTEN = 60.0  # seconds without a request, in which the backends may have returned and left again unseen
+
+
+class Outage:
+    __slots__ = ("_began", "_seen_at")
+
+    def __init__(self) -> None:
+        self._began = 0.0
+        self._seen_at = -math.inf
+
+    def note(self, now: float, *, was_down: bool = False) -> float:
+        """No backend is available. Return since when. `was_down`: health checks know that none has returned."""
+        if self._seen_at == -math.inf or (now >= self._seen_at + FORGOTTEN and not was_down):
+            self._began = now
+        self._seen_at = now
+        return self._began
+
+    def end(self) -> None:
+        self._seen_at = -math.inf
+
+    def take_probe(self, now: float) -> bool:
+        """Whether a waiting request should try the backends now."""
+        if self._seen_at == -math.inf:
+            return True
+        if now < self._seen_at + PROBE:
+            return False
+        self._seen_at = now
+        return True
