@@ -503,17 +503,26 @@ class Failover:
             return Retry(None, reason, why)
         return decision if self._may_fall_back(now) else GiveUp.NO_BACKEND
 
-    def for_rescue(self, now: float, asked: float) -> BackendState | None:
+    def for_rescue(self, now: float, asked: float, *, is_victim: bool) -> BackendState | None:
         """Return the backend for a copy of a request whose own backend answers no health checks. That backend may only
         be busy with this request, so the running attempt goes on. A request that is a retry already gets no copy.
+
+        `is_victim`: the backend was stuck before it got the request. Any other request may block a second backend too.
         """
         rule = self._pool.retry
         if rule is None or not rule.after_failure(BACKEND_UNHEALTHY, repeatable=self._request.may_overlap):
             return None
         if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
             return None
+        if not is_victim and not self._page_is_served():
+            return None
         self._wasted = now - asked
         return self._pick_for_copy(now) if self._can_afford(BACKEND_UNHEALTHY.reason, now) else None
+
+    def _page_is_served(self) -> bool:
+        """Whether the last response of a working backend was for this page."""
+        method = self._request.method
+        return self._page() in {page_of(method, backend.answered_target) for backend in self._state.eligible}
 
     def for_copy(self, now: float) -> BackendState | GiveUp:
         """Return the backend for the copy of a late request."""

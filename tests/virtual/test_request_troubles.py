@@ -49,7 +49,21 @@ def test_an_export_that_blocks_the_checks_runs_to_its_end(virtual: VirtualDaemon
     call = virtual.begin("/export")
     virtual.advance(45.1)
     assert call.status == 200
-    assert runs(site, "/export") <= 2
+    assert runs(site, "/export") == 1
+
+
+def test_requests_that_wait_behind_an_export_get_a_copy(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 2, "health_check: /healthz")
+    virtual.advance(1)
+    site.answer_with(Reply(after=45), "/export")
+    export = virtual.begin("/export")
+    [busy] = [backend for backend in site.backends if backend.requests]
+    busy.capacity, busy.check_reply = 1, SILENT
+    calls = [virtual.begin(site.new_page()) for _ in range(4)]
+    virtual.advance(25)
+    assert [call.status for call in (export, *calls)] == [0, 200, 200, 200, 200]
+    assert virtual.metric("balancer_retries_total", reason="backend_unhealthy") == 2
+    assert export.wait().status == 200
 
 
 @pytest.mark.parametrize("pages", ["a", "abcdefgh"])

@@ -133,7 +133,9 @@ class Exchange:
     def rescue(self, first: "Attempt") -> None:
         """Called when the backend of `first` answers no health checks."""
         now = self.worker.machine.timeline.now
-        backend = self._decisions().for_rescue(now, first.started) if self.running == [first] else None
+        if self.running != [first]:
+            return
+        backend = self._decisions().for_rescue(now, first.started, is_victim=first.account.is_behind_another())
         if backend is not None:
             self._start(backend, now)
 

@@ -111,6 +111,10 @@ class Account(Waiter):
         """Change `since` of `ask`. The earlier time stays, unless the backend waits for the client again."""
         self.since = since if since == math.inf else min(self.since, since)
 
+    def is_behind_another(self) -> bool:
+        """Whether the backend has been silent since an earlier request than this one."""
+        return self.heard == self._backend.heard and self.number > self._backend.first_unanswered
+
     def set_trial(self, trial: bool) -> None:
         self.trial = trial
 

@@ -1145,6 +1145,9 @@ class Attempt(ResponseReceiver):
     def is_at(self, slots: "Collection[int]") -> bool:
         return self.running and self.backend is not None and self.backend.slot in slots
 
+    def backend_for_rescue(self, now: float) -> BackendState | None:
+        return self.failover().for_rescue(now, self.asked, is_victim=self._account.is_behind_another())
+
     def leave_former_role(self) -> None:
         """End the attempt at once, because its backend has lost the role that the pool requires.
 

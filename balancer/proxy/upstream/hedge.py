@@ -138,7 +138,7 @@ class Hedge:
             return
         now = monotonic()
         first = self._requester.attempt
-        backend = first.failover().for_rescue(now, first.asked)
+        backend = first.backend_for_rescue(now)
         if backend is None:
             return
         self.stop()  # the planned copy

@@ -274,7 +274,7 @@ def test_only_a_safe_request_gets_a_copy_at_an_unhealthy_backend(method: bytes, 
     site = Site()
     failover = site.request(method)
     failover.began(site.take_out(0, unhealthy=True))
-    assert (failover.for_rescue(NOW, NOW) is not None) == moves
+    assert (failover.for_rescue(NOW, NOW, is_victim=True) is not None) == moves
 
 
 # ---- overload
