@@ -30,6 +30,7 @@ _METRICS = """# Metrics
 `GET /metrics` at the admin address returns these metrics. [Monitoring](../how-to/monitoring.md) shows how to use them.
 
 - The values are sums over all workers. When a worker ends, the supervisor keeps its counts, so counters never decrease.
+  A worker that crashes or is killed loses what it has counted since its last report, which it sends every second.
 - The values of labels are names from the configuration or words from a fixed list, never text from traffic. So the
   number of series depends only on the configuration. The value `-` means "none".
 - The label `code` is the class of a status (`1xx` to `5xx`), or `none` if there was no status.

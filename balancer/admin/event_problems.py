@@ -54,6 +54,10 @@ def _worker_ended(fields: _Fields) -> str:
     return f"worker {fields['worker']} crashed or was killed ({how}), and its connections were lost"
 
 
+def _backend_hangs(fields: _Fields) -> str:
+    return f"it hangs, unless it serves long polls: it has answered nothing for {_silent_seconds(fields):,.0f} s"
+
+
 def _backend_rests(fields: _Fields) -> str:
     duration_ms = fields["duration_ms"]
     rest = f"a rest of {duration_ms / 1000:,g} s" if isinstance(duration_ms, int) else "a rest"
@@ -96,9 +100,10 @@ _ROWS = (
     _Row(
         events.BACKEND_HANGS,
         problem_kinds.BACKEND_HANGS,
-        SHORT,
-        "it hangs, unless it serves long polls: it has answered nothing for {silent_ms:,} ms (waiting: {waiting})",
-        by=("pool", "backend"),
+        LONG,  # only waiting requests repeat the event, and a silent backend gets few
+        _backend_hangs,
+        by=("pool", "backend", "address"),
+        ended_by=events.HANG_ENDED,
     ),
     _Row(
         events.PROTECTIONS_SUSPENDED,
@@ -217,24 +222,31 @@ def _of_row(row: _Row, recent: RecentEvents, started: float, now: float, longest
             groups.pop(key, None)
     for logged in list(groups.values())[-EACH_MAX:]:
         fields = logged[-1].fields
-        if row.event == events.BACKEND_HANGS and _is_usual_silence(fields, longest):
-            continue
+        began = logged[0].time
+        if row.event == events.BACKEND_HANGS:
+            if _is_usual_silence(fields, longest):
+                continue
+            began = min(each.time - _silent_seconds(each.fields) for each in logged)
+            fields = {**fields, "silent_ms": round((now - began) * 1000)}
         text = row.text.format_map(fields) if isinstance(row.text, str) else row.text(fields)
         if text and row.lasts == PAST and len(logged) > 1:
             text += f"; {len(logged)} such cases in the last {PAST / 60:g} minutes"
         if text:
             listener, pool, backend = (_name(fields.get(name)) for name in ("listener", "pool", "backend"))
-            began = time_text(logged[0].time)
+            since = time_text(began)
             reason = "" if pool else row.event
             yield row.kind.problem(
-                text, remedy=row.remedy, since=began, listener=listener, pool=pool, backend=backend, reason=reason
+                text, remedy=row.remedy, since=since, listener=listener, pool=pool, backend=backend, reason=reason
             )
 
 
 def _is_usual_silence(fields: _Fields, longest: _LongestAnswer) -> bool:
     """Whether such a long silence is normal for this pool, for example because of long polls."""
-    silent_ms = fields["silent_ms"]
-    return isinstance(silent_ms, int) and silent_ms / 1000 <= HANG_RATIO * longest(str(fields["pool"]))
+    return _silent_seconds(fields) <= HANG_RATIO * longest(str(fields["pool"]))
+
+
+def _silent_seconds(fields: _Fields) -> float:
+    return float(str(fields["silent_ms"])) / 1000
 
 
 def _is_past_backoff(event: LoggedEvent, now: float) -> bool:

@@ -14,7 +14,7 @@ from balancer.admin.causes import FULL, LIMITED, Symptom, cause_of, symptom_of
 from balancer.admin.problem_kinds import Problem
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
-from balancer.telemetry.metrics import CODES, ERROR_RESPONSE, QUEUED, REQUEST_ERRORS, RETRIES
+from balancer.telemetry.metrics import CANCELLED_POLLS, CODES, ERROR_RESPONSE, QUEUED, REQUEST_ERRORS, RETRIES
 
 REQUESTS_MIN = 10  # with fewer requests, a few random errors would look like a problem
 UNANSWERED_MIN = 3  # this lower minimum applies if most requests fail without an answer from the application
@@ -41,7 +41,7 @@ class _Counts:
         self.requests = Counter[str]()  # by route
         self.errors: dict[str, Counter[str]] = defaultdict(Counter)  # by route, and then by reason
         self.retries = Counter[str]()  # by reason
-        self.waited = self.refused = self.given_up = 0
+        self.waited = self.refused = self.given_up = self.cancelled_polls = 0
 
 
 class FailingRequests:
@@ -54,7 +54,8 @@ class FailingRequests:
         self._errors = LastMinute(counted, now, REQUEST_ERRORS)
         self._retries = LastMinute(counted, now, RETRIES)
         self._queued = LastMinute(counted, now, QUEUED)
-        self.counts = (self._errors, self._retries, self._queued)
+        self._polls = LastMinute(counted, now, CANCELLED_POLLS)
+        self.counts = (self._errors, self._retries, self._queued, self._polls)
         self.without_http: Collection[str] = ()
         self.adaptive_pools: Collection[str] = ()
 
@@ -88,6 +89,10 @@ class FailingRequests:
         for (pool,), cells in self._queued.each():
             if cells:
                 by_pool[pool].waited += round(cells[0])
+            yield
+        for (pool,), cells in self._polls.each():
+            if cells:
+                by_pool[pool].cancelled_polls += round(cells[0])
             yield
         for (listener, route, pool), cells in self._requests.each():
             if cells:
@@ -158,8 +163,10 @@ def _delays(pool: str, counts: _Counts, *, is_adaptive: bool) -> Iterator[Proble
         parts += [f"{refused} refused with 503"] if counts.refused else []
         kind, cause = (problem_kinds.POOL_LIMITED, LIMITED) if is_adaptive else (problem_kinds.POOL_FULL, FULL)
         yield kind.problem(f"{cause.words}, so {' and '.join(parts)} in the last minute", pool=pool)
-    if counts.given_up >= max(REQUESTS_MIN, requests * MOST):
-        text = f"the backends answer too late: clients gave up {counts.given_up:,} of {requests:,} requests"
+    given_up = counts.given_up - counts.cancelled_polls
+    ordinary = requests - counts.cancelled_polls
+    if given_up >= max(REQUESTS_MIN, ordinary * MOST):
+        text = f"the backends answer too late: clients gave up {given_up:,} of {ordinary:,} requests"
         yield problem_kinds.CLIENTS_GIVE_UP.problem(f"{text} in the last minute", pool=pool)
     failed = sum(reasons.total() for reasons in counts.errors.values())
     if retries >= max(REQUESTS_MIN, requests * RETRIED) and failed < requests * MOST:

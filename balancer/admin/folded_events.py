@@ -25,6 +25,7 @@ _BACKEND = ("pool", "backend", "address")
 _TROUBLES = (
     _Trouble(events.BACKEND_EJECTED, events.BACKEND_RETURNED, _BACKEND, trial=events.BACKEND_HALF_OPEN),
     _Trouble(events.BACKEND_UNHEALTHY, events.BACKEND_HEALTHY, _BACKEND),
+    _Trouble(events.BACKEND_HANGS, events.HANG_ENDED, _BACKEND),
     _Trouble(events.BACKEND_SLOWED, events.BACKEND_SPED_UP, _BACKEND),
     _Trouble(events.POOL_WENT_DOWN, events.POOL_CAME_BACK, ("pool",)),
     _Trouble(events.PANIC_BEGAN, events.PANIC_ENDED, ("pool",)),

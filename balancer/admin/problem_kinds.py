@@ -334,7 +334,9 @@ BACKEND_HANGS = _kind(
     "pool",
     "At least 5 requests of a worker have waited at the backend, and it has answered none for 5 s. This needs "
     "`silent_after`, which is on by default. Long polling looks the same at first. So the silence must also last 1.5 "
-    "times as long as the slowest successful request of the pool in the last 10 minutes.",
+    "times as long as the slowest successful request of the pool in the last 10 minutes. In a pool that has never "
+    "answered, it takes 15 s unless clients leave. The problem ends when the backend answers, or after 10 minutes "
+    "without waiting requests.",
     "If it hangs, look for what the application waits for, or restart it. Long polls look the same until one is "
     "answered. For them, set `outlier_detection.silent_after` of the pool to more than their time.",
 )
@@ -415,7 +417,8 @@ BACKEND_SLOW = _kind(
 CLIENTS_GIVE_UP = _kind(
     "clients_give_up",
     "requests",
-    "Clients cancelled many requests before the answer began: at least 10, and at least half of all requests.",
+    "Clients cancelled many requests before the answer began: at least 10, and at least half of all requests. Event "
+    "streams and long polls do not count: pages that have waited for 5 s, while others were answered much sooner.",
     "Look for what the application waits for, such as a database, or restart it.",
 )
 POOL_LIMITED = _kind(

@@ -52,10 +52,13 @@ class Waiter:
         self.method, self.target, self.fields, self.since = method, target, fields, since
         self._is_long = -1
 
+    def is_long_poll(self, limiter: Limiter, now: float) -> bool:
+        return asks_for_events(self.fields) or limiter.passes(self.method, self.target, now)
+
     def as_unanswered(self, limiter: Limiter, now: float) -> "_Unanswered":
         """Only the first call asks whether this is a long poll. Later, the hang itself can make its page seem one."""
         if self._is_long < 0:
-            self._is_long = int(asks_for_events(self.fields) or limiter.passes(self.method, self.target, now))
+            self._is_long = int(self.is_long_poll(limiter, now))
         since = math.inf if self._is_long else self.since
         return _Unanswered(self.number, self.slot, self.heard, since, self.is_listed)
 
@@ -71,12 +74,13 @@ class _Unanswered(NamedTuple):
 class Waiters:
     """`limiter` knows the pages that are long polls or streams. All methods but `examine` cost O(1)."""
 
-    __slots__ = ("_begun", "_horizon", "_limiter", "_lost", "_newest")
+    __slots__ = ("_begun", "_cancelled_polls", "_horizon", "_limiter", "_lost", "_newest")
 
     def __init__(self, limiter: Limiter) -> None:
         self._limiter = limiter
         self._newest: Waiter | None = None
         self._begun = self._horizon = 0
+        self._cancelled_polls = 0
         self._lost: deque[_Unanswered] = deque()  # attempts that have ended without a response
 
     def add(self, waiter: Waiter, backend: BackendState) -> None:
@@ -107,6 +111,16 @@ class Waiters:
         self._lost.append(waiter.as_unanswered(self._limiter, now))
         if len(self._lost) > LOST_MAX:
             self._horizon = max(self._horizon, self._lost.popleft().number)
+
+    def note_cancelled(self, waiter: Waiter, now: float) -> None:
+        """The client has left before the response. That is the usual end of a long poll."""
+        if waiter.is_long_poll(self._limiter, now):
+            self._cancelled_polls += 1
+
+    def take_cancelled_polls(self) -> int:
+        count = self._cancelled_polls
+        self._cancelled_polls = 0
+        return count
 
     def examine(self, suspects: Collection[BackendState], now: float) -> tuple[dict[BackendState, Evidence], int]:
         """Return the evidence against each suspect, and the number n of examined attempts. O(n log n)."""

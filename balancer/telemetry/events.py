@@ -264,8 +264,14 @@ BACKEND_EJECTED = _event(
 BACKEND_HANGS = _event(
     "backend.hangs",
     "The backend has answered none of several requests of a worker for at least 5 s. `waiting` of them still wait. "
-    "Each worker logs this at most every 10 s for a backend.",
+    "Each worker logs this at most every 10 s for a hang.",
     *("pool", "backend", "address", "waiting", "silent_ms"),
+)
+HANG_ENDED = _event(
+    "backend.hang_ended",
+    "A backend that hung has answered, refused or closed a connection. A worker also logs this if the backend is "
+    "removed, or `outlier_detection` changes.",
+    *("pool", "backend", "address"),
 )
 BACKEND_RESTS = _event(
     "backend.rests",

@@ -282,6 +282,12 @@ BACKEND_SILENCES = _family(
     "pool",
     "backend",
 )
+CANCELLED_POLLS = _family(
+    "balancer_cancelled_long_polls_total",
+    Kind.COUNTER,
+    "Attempts whose client left before the response, at pages that are known as long polls or streams.",
+    "pool",
+)
 DOWNSTREAM_CONNECTIONS = _family("balancer_downstream_connections", Kind.GAUGE, "Open client connections.", "listener")
 BYTES = _family(
     "balancer_bytes_total",

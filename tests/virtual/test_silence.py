@@ -273,3 +273,43 @@ def test_clients_that_leave_a_silent_backend_do_not_make_their_page_a_long_poll(
     virtual.traffic(8, 10)
     assert silent(virtual) == [first.address, second.address]
     assert first.address in [each["address"] for each in virtual.events("backend.hangs")[reports:]]
+
+
+def problems(virtual: VirtualDaemon) -> dict[str, str]:
+    return {each["kind"]: each["text"] for each in virtual.admin("/api/v1/status")["problems"]}
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_hang_is_a_problem_with_its_whole_duration_until_an_answer(virtual: VirtualDaemon, count: int) -> None:
+    bad = start(virtual, *[1] * count)[0]
+    virtual.traffic(6, 1)
+    bad.reply = SILENT
+    for seconds in (70, 140):
+        for call in virtual.traffic(3, 8):
+            call.leave()
+        virtual.advance(62)
+        *_, reported, unit = problems(virtual)["backend_hangs"].split()
+        assert (int(reported), unit) == (pytest.approx(seconds, abs=1), "s")
+    bad.reply = QUICK
+    virtual.traffic(3, 3)
+    assert "backend_hangs" not in problems(virtual)
+
+
+def test_a_pool_that_has_never_answered_hangs_until_the_operator_allows_the_wait(virtual: VirtualDaemon) -> None:
+    start(virtual, 1, reply=SILENT)
+    virtual.traffic(1, 17)
+    assert list(problems(virtual)) == ["backend_hangs"]
+    virtual.reload(text_of((1,), "outlier_detection: {silent_after: 1m}"))
+    virtual.advance(2)
+    assert problems(virtual) == {}
+
+
+@pytest.mark.parametrize(("patience", "kinds"), [(8, []), (1, ["clients_give_up"])], ids=["long polls", "slow page"])
+def test_cancelled_long_polls_are_no_problem(virtual: VirtualDaemon, patience: float, kinds: list[str]) -> None:
+    start(virtual, 1)[0].reply = lambda asked: QUICK if asked.target == "/" else SILENT
+    for _ in range(10):
+        for call in virtual.traffic(2, 1, "/wait"):
+            virtual.loop.call_later(patience, call.leave)
+        virtual.ask("/")
+    virtual.advance(10)
+    assert list(problems(virtual)) == kinds

@@ -136,7 +136,8 @@ class Keepalive(Base):
     max_idle: Annotated[int, integer_or_off(1, 100_000, off=0)] = key(
         100,
         description="Number of idle connections to keep, or off for none. 100: a client of HTTP/2 can send so many "
-        "requests at once, for example for the parts of a page.",
+        "requests at once, for example for the parts of a page. Write off if each open connection occupies a process "
+        "of the backend, as with Apache's prefork.",
     )
     max_requests: Annotated[int, integer(1, 1_000_000_000)] = key(
         1000,

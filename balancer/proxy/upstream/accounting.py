@@ -233,6 +233,8 @@ class Account(Waiter):
         if status < 500 and outcome is COMPLETED:
             counters.succeeded_at = now
             return
+        if not status and outcome is errors.CLIENT_GONE:
+            self._state.waiters.note_cancelled(self, now)
         head_at = self._answered_at if self._answering else now
         was_stale = self.keeps_place and (outcome is STALE_CONNECTION or outcome is STREAM_REFUSED)
         if counters.count_unusual(outcome, status, head_at, now, excused=self.excused or was_stale):

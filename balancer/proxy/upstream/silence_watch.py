@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
 from balancer.clock import monotonic
-from balancer.health.silence import USUAL_RATIO, Silence
+from balancer.health.silence import Silence
+from balancer.proxy.upstream.hang_reports import HangReports
 from balancer.proxy.upstream.overload_reports import OverloadReports
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
@@ -23,7 +24,6 @@ log = get_logger()
 
 LOG_EVERY = 10.0  # seconds between two equal events about the same backend
 NAMES_LOGGED = 10
-HANGS_AFTER = 5.0  # seconds of silence after which a backend is reported as a problem; shorter pauses are common
 
 
 @dataclass(slots=True)
@@ -33,12 +33,17 @@ class _Pool:
     looked_at: float = -math.inf
     suspension_logged_at: float = -math.inf
     held: set[BackendState] = field(default_factory=set)
-    logged_at: dict[tuple[str, BackendState], float] = field(default_factory=dict)  # by event and backend
+    logged_at: dict[BackendState, float] = field(default_factory=dict)  # that it fell silent
+    hangs: HangReports = field(default_factory=HangReports)
+    detection: "model.OutlierDetection | None" = None
 
     def configure(self, settings: "model.Pool") -> None:
         recent = monotonic() - LOG_EVERY
         self.logged_at = {key: time for key, time in self.logged_at.items() if time > recent}
         self.watch.configure(settings)
+        # Other settings may be the operator's answer to a false report. A true hang is found again.
+        self.hangs.keep_only(self.plan.state.backends if settings.outlier_detection == self.detection else ())
+        self.detection = settings.outlier_detection
 
 
 class SilenceWatch:
@@ -106,11 +111,12 @@ class SilenceWatch:
         for backend, silence in pool.watch.suspects.items():
             if backend.silent and backend not in pool.held:
                 self._registry.cells(metrics.BACKEND_SILENCES, backend.pool, backend.name)[0] += 1
-                if _is_due(pool, events.BACKEND_SILENT, backend, now):
+                if now >= pool.logged_at.get(backend, -math.inf) + LOG_EVERY:
+                    pool.logged_at[backend] = now
                     _log_silent(backend, silence)
-            hangs = _hangs(silence, pool.watch.usual) and pool.plan.state.loads.own[backend.slot]
-            if hangs and _is_due(pool, events.BACKEND_HANGS, backend, now):
-                _log_hang(backend, silence)
+        pool.hangs.look(pool.plan.state, pool.watch, now)
+        if cancelled := pool.plan.state.waiters.take_cancelled_polls():
+            self._registry.cells(metrics.CANCELLED_POLLS, pool.plan.name)[0] += cancelled
         if pool.plan.state.overloaded and now >= pool.suspension_logged_at + LOG_EVERY:
             _log_suspension(pool, now)
         if changed:
@@ -126,37 +132,9 @@ def _log_suspension(pool: _Pool, now: float) -> None:
         log.warning(events.PROTECTIONS_SUSPENDED, pool=pool.plan.name, backends=", ".join(names[:NAMES_LOGGED]))
 
 
-def _hangs(silence: Silence, usual: float) -> bool:
-    """Without other backends that answer, only the pool's usual time or lost requests show that the wait is a fault."""
-    evidence = silence.evidence
-    if silence.seconds < HANGS_AFTER or not evidence.waiting:  # without waiting requests, it may have recovered
-        return False
-    is_fault = silence.seconds > USUAL_RATIO * usual if usual else evidence.unanswered > evidence.waiting
-    return silence.silent or is_fault
-
-
-def _is_due(pool: _Pool, event: str, backend: BackendState, now: float) -> bool:
-    """If so, the event counts as logged."""
-    is_due = now >= pool.logged_at.get((event, backend), -math.inf) + LOG_EVERY
-    if is_due:
-        pool.logged_at[event, backend] = now
-    return is_due
-
-
 def _log_silent(backend: BackendState, silence: Silence) -> None:
     log.warning(
         events.BACKEND_SILENT,
-        pool=backend.pool,
-        backend=backend.name,
-        address=str(backend.address),
-        waiting=silence.evidence.waiting,
-        silent_ms=round(silence.seconds * 1000),
-    )
-
-
-def _log_hang(backend: BackendState, silence: Silence) -> None:
-    log.warning(
-        events.BACKEND_HANGS,
         pool=backend.pool,
         backend=backend.name,
         address=str(backend.address),
