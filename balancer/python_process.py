@@ -9,7 +9,8 @@ import gc
 import os
 import site
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 IS_LINUX = sys.platform == "linux"
 URGENT = -10
@@ -71,10 +72,25 @@ def _has_installed(folder: str) -> bool:
 def collect_rarely() -> None:
     """Run the garbage collector only after every 50,000 allocations. The default in Python 3.11 is 700.
 
-    At the start, a process loads objects that it keeps, so a collection finds nothing. Later, requests free their
-    memory by reference counting, so a collection finds little. Each collection delays everything else in the process.
+    Requests free their memory by reference counting, so a collection finds little. Each collection delays everything
+    else in the process.
     """
     gc.set_threshold(50_000, 20, 50)
+
+
+@contextmanager
+def permanent_imports() -> Iterator[None]:
+    """Hide all objects that exist at the end of the block from the garbage collector. Only for the start of a process.
+
+    Modules live as long as their process. The collector would visit their objects in vain: during the imports, after
+    the start, and several times at the exit.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def run_urgently(pid: int = 0) -> None:

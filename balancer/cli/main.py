@@ -2,13 +2,14 @@
 
 import io
 import sys
+from contextlib import nullcontext
 from difflib import get_close_matches
 from importlib import import_module
 from typing import Any
 
 import click
 
-from balancer.python_process import IS_LINUX, collect_rarely, use_installed_modules
+from balancer.python_process import IS_LINUX, collect_rarely, permanent_imports, use_installed_modules
 
 # For each command, the module that defines it as a click command named `command`.
 _COMMANDS = {
@@ -51,6 +52,8 @@ def _placeholder(name: str) -> click.Command:
 class LazyGroup(click.Group):
     """Imports a command's module only when that command is used. So `balancer check` does not load the proxy."""
 
+    _owns_process = False
+
     def main(self, *words: Any, **settings: Any) -> Any:
         """Run a command with the arguments `words`.
 
@@ -58,6 +61,7 @@ class LazyGroup(click.Group):
         finds its modules, how often it collects garbage, and how it writes characters that the terminal cannot show.
         """
         if not words and settings.get("args") is None:
+            self._owns_process = True
             use_installed_modules()
             collect_rarely()
             for stream in (sys.stdout, sys.stderr):
@@ -88,7 +92,8 @@ class LazyGroup(click.Group):
             return None
         if not IS_LINUX and cmd_name not in _PORTABLE:
             return _placeholder(cmd_name)
-        command: click.Command = import_module(module).command
+        with permanent_imports() if self._owns_process else nullcontext():
+            command: click.Command = import_module(module).command
         return command
 
 

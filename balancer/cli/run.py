@@ -52,9 +52,10 @@ def command(config: str) -> None:
         member = early_member.start(config)
         os.setpriority(os.PRIO_PROCESS, 0, usual)
     try:
-        from balancer.daemon.handover.keeper_link import KeeperLink
-        from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
-        from balancer.daemon.starting.startup import supervise
+        with python_process.permanent_imports():
+            from balancer.daemon.handover.keeper_link import KeeperLink
+            from balancer.daemon.handover.takeover import Predecessor, inherited_sockets
+            from balancer.daemon.starting.startup import supervise
     # This happens, for example, if a dependency of the new version is missing. The keeper shows the error to the
     # operator.
     except Exception as error:

@@ -6,7 +6,10 @@ still starts its children by this name.
 
 import sys
 
-from balancer.daemon.loading.loader_main import main
+from balancer.python_process import permanent_imports
 
 if __name__ == "__main__":
+    with permanent_imports():
+        from balancer.daemon.loading.loader_main import main
+
     main(sys.argv[1])

@@ -4,10 +4,12 @@ The name of this module must not change: when a new version is installed, the ru
 still starts its children by this name.
 """
 
+from balancer.python_process import permanent_imports
 from balancer.telemetry import standard_streams
 
 if __name__ == "__main__":
     standard_streams.install()  # before the imports, which can warn or fail
-    from balancer.daemon.cluster.member_main import main
+    with permanent_imports():
+        from balancer.daemon.cluster.member_main import main
 
     main()

@@ -64,10 +64,10 @@ FOR_SOME_USERS = (
     ("module", "unwanted"),
     [
         ("balancer.daemon.workers.worker_main", (*CHECKING, *UNUSED_AT_FIRST, "email", "balancer.daemon.supervisor")),
-        ("balancer.daemon.load_config", (*SUPERVISING, *UNUSED_AT_FIRST)),
+        ("balancer.daemon.loading.loader_main", (*SUPERVISING, *UNUSED_AT_FIRST)),
         ("balancer.daemon.starting.startup", (*UNUSED_AT_FIRST, "balancer.proxy.exchange")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
-        ("balancer.cli.status", CHECKING),
+        ("balancer.cli.status", (*CHECKING, "uvloop", "structlog", "prometheus_client", "balancer.proxy.exchange")),
         ("balancer.daemon.cluster.member_main", CHECKING),
     ],
     ids=["worker", "loader", "supervisor", "keeper", "status", "member"],
@@ -77,3 +77,19 @@ def test_a_process_loads_no_module_that_it_does_not_need(module: str, unwanted: 
     code = f"import sys, {module}; print([name for name in {unwanted + FOR_SOME_USERS} if name in sys.modules])"
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30, check=True)
     assert result.stdout.strip() == "[]"
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("module", "argument"),
+    [("balancer", "example"), *((f"balancer.daemon.{name}", "{}") for name in ("worker", "member", "load_config"))],
+)
+def test_the_garbage_collector_runs_but_ignores_the_imported_modules(module: str, argument: str) -> None:
+    """Each process ends right after its imports, because it has no valid orders or no input."""
+    code = (
+        "import atexit, gc, os, runpy\n"
+        "atexit.register(lambda: os.write(1, b'<%r %r>' % (gc.isenabled(), gc.get_freeze_count() > 5000)))\n"
+        f"runpy.run_module({module!r}, run_name='__main__')"
+    )
+    result = subprocess.run([sys.executable, "-c", code, argument], input=b"", capture_output=True, timeout=60)
+    assert b"<True True>" in result.stdout + result.stderr

@@ -96,7 +96,8 @@ def key(default: Any = ..., *, description: str, example: str | None = None) -> 
     """
     examples = None if example is None else [example]
     if isinstance(default, type):
-        return Field(default_factory=default, description=description, examples=examples)
+        # pydantic inspects the signature of each factory, which is slow for a class.
+        return Field(default_factory=lambda: default(), description=description, examples=examples)
     return Field(default, description=description, examples=examples)
 
 
