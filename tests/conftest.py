@@ -222,16 +222,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _import_in_turn(config: pytest.Config) -> None:
-    """Import the tier's test files, each process from another one on.
+    """Import the chosen test files, each process from another one on.
 
     So in a fresh clone, each process compiles some of them and finds the others compiled. This halves the CPU time
     until the first test.
     """
     process = getattr(config, "workerinput", None)
-    if process is None or _names_tests(config):
+    if process is None:
         return
     ignored = tuple(map(os.path.abspath, config.option.ignore or ()))
-    paths = sorted(path for path in Path(__file__).parent.rglob("test_*.py") if not str(path).startswith(ignored))
+    folders = [Path(os.path.abspath(argument)) for argument in config.args]
+    chosen = (path for path in Path(__file__).parent.rglob("test_*.py") if any(map(path.is_relative_to, folders)))
+    paths = sorted(path for path in chosen if not str(path).startswith(ignored))
     files = [path.relative_to(config.rootpath) for path in paths if not pytest_ignore_collect(path, config)]
     first = len(files) * int(process["workerid"].removeprefix("gw")) // process["workercount"]
     for path in files[first:] + files[:first]:
