@@ -520,9 +520,9 @@ class Failover:
         return self._pick_for_copy(now) if self._can_afford(BACKEND_UNHEALTHY.reason, now) else None
 
     def _page_is_served(self) -> bool:
-        """Whether the last response of a working backend was for this page."""
+        """Whether the last response of any backend was for this page."""
         method = self._request.method
-        return self._page() in {page_of(method, backend.answered_target) for backend in self._state.eligible}
+        return self._page() in {page_of(method, backend.answered_target) for backend in self._state.backends}
 
     def for_copy(self, now: float) -> BackendState | GiveUp:
         """Return the backend for the copy of a late request."""

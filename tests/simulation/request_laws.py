@@ -7,8 +7,8 @@ messages from the supervisor and its queue.
 - `limit`: no pick raises a backend above its `max_connections`, even if two workers pick at the same moment.
 - `conservation`: the cells in shared memory equal the numbers of requests at the backends. The row of a killed worker
   keeps its values until the supervisor clears it.
-- `whereabouts`: each request without an answer is either in the queue or in flight. One that was pushed out of a full
-  queue is refused at the next tick.
+- `whereabouts`: each request without an answer is in the queue, in flight, or awaits a restart. One that was pushed out
+  of a full queue is refused at the next tick.
 - `order`: requests leave the queue in the order of their arrival, and no later request is served first. But a retry
   does not delay a first attempt that can use a backend at which the retry has failed. And a request that is late (see
   `balancing.patience`) delays no other.
@@ -181,7 +181,8 @@ class RequestLaws:
         if self._served and not self._tried_out:
             self._look_at_trials()
         self._served = self._tried_out = False
-        if len(worker.clients) != len(here) + len(self._displaced) + sum(cells):
+        paused = sum(map(_awaits_restart, worker.clients))
+        if len(worker.clients) != len(here) + len(self._displaced) + paused + sum(cells):
             world.broken(f"of {len(worker.clients)} requests {len(here)} wait and {sum(cells)} are in flight")
         self._line = here
         self._whose = {exchange: _client(exchange) for exchange in here}
@@ -235,7 +236,9 @@ class RequestLaws:
     def _look_at_exit(self, exchange: "Exchange", client: "Client", overtaken: "list[Exchange]") -> None:
         if client.busy and exchange.attempt in self._displaced:
             return
-        if client.busy:
+        if _awaits_restart(client) and not self._anybody():
+            self._world.happened["waited for nobody"] += 1
+        elif client.busy:
             self._look_at_turn(exchange, overtaken)
         elif client.status == CANCELLED:
             self._world.happened["cancelled in line"] += 1
@@ -271,7 +274,10 @@ class RequestLaws:
 
     def _look_at_newcomer(self, client: "Client", here: "list[Exchange]", no_line: bool) -> None:
         """Check a request that arrived in this step. It was served or refused, or it waits."""
-        if client.busy:
+        if _awaits_restart(client):
+            if self._anybody():
+                self._world.broken("somebody awaits a restart although a backend is eligible")
+        elif client.busy:
             if client.joined_at is None and self._line and self._line[-1] in here and not no_line:
                 self._world.broken("somebody who came later is served first")
             self._served = self._served or client.joined_at is None
@@ -348,6 +354,11 @@ def _failed_at(exchange: "Exchange") -> set[BackendState]:
     attempt = getattr(exchange, "attempt", None)  # `Exchange.free` deletes it when the client is gone
     failover = None if attempt is None else attempt._failover
     return set() if failover is None else failover.tried
+
+
+def _awaits_restart(client: "Client") -> bool:
+    exchange = client.protocol.exchange
+    return client.busy and exchange is not None and exchange.attempt._task is not None and not exchange.attempt.running
 
 
 def _client(exchange: "Exchange") -> "Client":

@@ -144,8 +144,9 @@ def test_a_backend_that_begins_to_fail_its_checks_finishes_its_request(
     assert (call.status, other.requests) == (200, [])
 
 
-def test_a_waiting_get_moves_when_the_checks_get_no_answer_but_not_at_a_drain(virtual: VirtualDaemon) -> None:
+def test_a_waiting_get_is_copied_when_the_checks_get_no_answer_but_not_at_a_drain(virtual: VirtualDaemon) -> None:
     site = checked(virtual, 2, backup=True)
+    assert site.ask("/") == "a"
     site.backends[0].reply = SILENT
     call = virtual.begin()
     site.change("a", state="drain")
