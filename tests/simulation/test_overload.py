@@ -1,7 +1,13 @@
 """The short form of `python -m loadtest concurrency`."""
 
-import pytest
+from random import Random
 
+import pytest
+from msgspec.structs import replace
+
+from balancer.diagnosis.simulation.described_load import parse_load
+from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_of
+from balancer.diagnosis.simulation.engine import simulate
 from loadtest.resilience.concurrency import HARMLESS, LONG, LOSS_MAX, OVERLOADS, START, in_time
 from tests.support.running.tiers import others_in_ci
 
@@ -51,6 +57,26 @@ def test_a_dependency_that_looks_like_a_backlog_gets_only_a_short_trial():
 def test_a_small_site_serves_most_of_what_it_can(name, least):
     workload = OVERLOADS[name]._replace(lasts=30, after=0)
     assert in_time(workload.run(workers=2), START + 20, START + 30) > least
+
+
+@pytest.mark.parametrize("seed", others_in_ci([0, 3, 4]))
+def test_the_limit_stays_after_a_cold_start_at_backends_whose_speed_varies(seed):
+    """The slow first responses become the usual time, so the search aims too high."""
+    rng = Random(seed)
+    changes = ["{from: 0s, for: 1s, time: 300ms, slots: 99}"]
+    for start in range(2000, 10_000, 250):
+        changes.append(f"{{from: {start}ms, for: 250ms, time: {round(25 * rng.uniform(0.7, 2))}ms}}")
+    text = f"""
+        duration: 10s
+        rate: 80
+        deadline: 500ms
+        rates: [{{from: 2s, for: 8s, rate: 400}}]
+        backends: [{{name: a, count: 2, slots: 2, time: 25ms, changes: [{", ".join(changes)}]}}]
+    """
+    load = parse_load(text.encode(), "workload")
+    pool = replace(pool_of(load), strategy="adaptive", adaptive_concurrency=True)
+    result = simulate(scenario_of(load, warm_up=0.0), pool, workers=2, seed=seed)
+    assert in_time(result, 8, 10) > 20  # about 30 is possible
 
 
 @pytest.mark.full(small="test_an_overloaded_pool_serves_nearly_what_it_can")

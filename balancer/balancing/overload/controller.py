@@ -8,7 +8,8 @@ until responses take too long. Afterwards it is this rate times a target time (L
 twice the usual response time from before the overload. So it does not drift, and several balancers agree on it.
 
 The limit is a guess, and must prove itself. It is useless if responses at the floor are no faster than before, if it
-does not serve more requests than before, or if two searches in a row end in waste.
+does not serve more requests than before, or if two searches in a row end in waste, and have wasted most of
+their attempts. A search that wastes only its last attempts has merely gone too far, so the next is more careful.
 
 Invariant: the limit changes only at the end of a round, which is long enough to show the effect of the last change.
 """
@@ -26,7 +27,7 @@ RAISED_RATIO: Final = 1.5  # of the response time at the floor
 ROUND: Final = 0.1  # the least seconds of a round
 ROUND_ATTEMPTS: Final = 20  # the least attempts of a round, unless the pool has very few places
 SEARCH_MAX: Final = 4.0  # the largest growth in a round of the search
-SEARCH_REACH: Final = 2 / 3  # of the patience; the most work that the search gives to a backend, at its present rate
+SEARCH_REACH: Final = 2 / 3  # of the patience; the most work that the first search gives to a backend, at its rate
 STEP_MIN: Final = 1.1  # the smallest change, so that a limit without an effect reaches the floor or its end
 STEP_MAX: Final = 2.0
 BACKLOGS_DIFFER: Final = 1 / 3  # of the time in which the first backend finishes its backlog
@@ -64,6 +65,7 @@ class Controller:
         "_round_at",
         "_searches",
         "_served",
+        "_surplus",
         "_target",
         "_usual_target",
         "_waited_at",
@@ -80,6 +82,7 @@ class Controller:
         self._waited_at = now
         self._latency = 0.0  # of the last round
         self._has_failed = False  # most attempts were wasted above the floor, and the limit has not held since
+        self._surplus = 0.0  # answered minus wasted attempts, since the limit began or last held
         self._cut(now)
         self.begin_round(counts, now)
 
@@ -114,6 +117,7 @@ class Controller:
             return None
         was_full = self._waited_at > self._round_at
         self.begin_round(counts, now)
+        self._surplus += new.answered - new.wasted
         if was_full:
             self._note_rates(new, elapsed)
         # The time of wasted attempts counts too. Otherwise only the fast requests would be measured.
@@ -121,8 +125,9 @@ class Controller:
         rate, fails = new.answered / elapsed / backends, new.wasted > new.answered
         if latency <= self._target and not fails:
             self._drained_at = math.inf
-            if self.limit == FLOOR and self._target == self._usual_target:
-                # A usual time that was learned in the overload is too long. The floor shows the time without a backlog.
+            if self._searches and self._target == self._usual_target:
+                # A usual time that was learned in a backlog or a cold start is too long. The quickest round corrects
+                # it. That is seldom the round at the floor, whose first responses have waited behind the backlog.
                 self._target = self._usual_target = min(self._target, slow_from(latency, self.patience))
             if was_full:
                 self._grow(rate, latency, known_rate)
@@ -131,7 +136,7 @@ class Controller:
         elif not fails:
             self._searches = False
             self.limit = max(min(max(rate * self._target, self.limit / STEP_MAX), self.limit / STEP_MIN), FLOOR)
-        elif self._has_failed:
+        elif self._has_failed and self._surplus < 0.0:
             return End.USELESS
         else:
             self._cut(now)
@@ -147,13 +152,15 @@ class Controller:
     def _grow(self, rate: float, latency: float, known_rate: float) -> None:
         if not self._searches:
             self._has_failed, self._is_proven = False, True
+            self._surplus = 0.0
             self.limit = min(max(rate * self._target, self.limit * STEP_MIN), self.limit * STEP_MAX)
             return
         # Even if the backends are saturated already, they stay within a third of the patience.
         wanted = self.limit * min(max(self.patience / 3 / max(latency, 1e-6), STEP_MAX), SEARCH_MAX)
         if self._target == self._usual_target:
             # But `latency` may still be that of the previous limit. Then `rate` is too low, which is the safe side.
-            wanted = min(wanted, max(rate * self.patience * SEARCH_REACH, self.limit * STEP_MIN))
+            reach = self._target if self._has_failed else self.patience * SEARCH_REACH
+            wanted = min(wanted, max(rate * reach, self.limit * STEP_MIN))
             if not self._has_failed:  # the backends are as fast as ever, so they can serve what they have served
                 wanted = max(wanted, known_rate * self._target)
         self.limit = wanted

@@ -29,6 +29,13 @@ def test_the_search_slows_down_when_the_rate_stops_growing():
     assert limits[-1] == pytest.approx(128 * STEP_MIN**2)
 
 
+def test_a_second_search_gives_backends_only_the_work_that_they_do_in_the_target_time():
+    rounds = Rounds(usual=0.05, patience=1.0)
+    rounds.run(0.2, answered=20, latency=0.05)
+    assert rounds.run(0.2, answered=5, latency=0.3, wasted=20) == FLOOR
+    assert [rounds.run(0.2, answered=20, latency=0.05) for _ in range(2)] == pytest.approx([4, 11])
+
+
 def test_the_backlog_of_the_search_does_not_raise_the_target():
     rounds = Rounds(usual=0.05, patience=1.0)
     assert rounds.run(0.2, answered=20, latency=0.05) > FLOOR
@@ -63,10 +70,11 @@ def test_a_limit_must_serve_more_than_before(answered_before, helps):
     assert rounds.controller.served == 20
 
 
-def test_a_second_search_that_ends_in_waste_ends_the_limit():
+@pytest.mark.parametrize(("answered", "second_end"), [(10, End.USELESS), (20, FLOOR)])
+def test_a_second_search_that_ends_in_waste_ends_the_limit_if_most_attempts_were_wasted(answered, second_end):
     rounds = Rounds(usual=0.05, patience=1.0)
-    for expected in (FLOOR, End.USELESS):
-        assert rounds.run(0.2, answered=20, latency=0.05) > FLOOR
+    for expected in (FLOOR, second_end):
+        assert rounds.run(0.2, answered=answered, latency=0.05) > FLOOR
         assert rounds.run(0.2, answered=5, latency=0.3, wasted=20) == expected
 
 
@@ -74,6 +82,22 @@ def test_the_floor_corrects_a_usual_time_that_was_learned_in_the_overload():
     rounds = Rounds(usual=0.3, patience=0.5)
     limit = rounds.run(0.2, answered=4, latency=0.05)
     assert FLOOR < rounds.run(0.5, answered=10, latency=0.3) < limit
+
+
+def test_a_later_round_corrects_the_usual_time_if_the_floor_still_had_a_backlog():
+    rounds = Rounds(usual=0.3, patience=0.5)
+    rounds.run(0.2, answered=4, latency=0.15)
+    limit = rounds.run(0.2, answered=20, latency=0.02)
+    assert rounds.run(0.2, answered=20, latency=0.2) < limit
+
+
+def test_the_answers_of_a_limit_that_has_held_do_not_excuse_later_waste():
+    rounds = Rounds(usual=0.05, patience=1.0)
+    for latency in (0.05, 0.2, 0.1):
+        rounds.run(1.0, answered=100, latency=latency)
+    assert rounds.run(1.0, answered=5, latency=0.3, wasted=20) == FLOOR
+    assert rounds.run(0.2, answered=4, latency=0.05) > FLOOR
+    assert rounds.run(1.0, answered=5, latency=0.3, wasted=20) is End.USELESS
 
 
 def test_a_step_of_the_search_keeps_saturated_backends_within_a_third_of_the_patience():
