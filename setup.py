@@ -39,8 +39,8 @@ health: retry_budget
 routing: condition table
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
-balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice response_times room
-       round_robin strategy track_record unary_methods waiters weighted weighted_random
+balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice rejections
+       response_times room round_robin strategy track_record unary_methods waiters weighted weighted_random
 balancing/overload: limiter long_pages places waste
 proxy: server worker_context
 proxy/downstream: client_connection client_connections client_handshake connection_server downstream handshake_failures

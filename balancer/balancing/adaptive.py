@@ -4,6 +4,11 @@ A pick takes the backend with the lowest product of its load and its handicap. T
 over all workers, in relation to its weight. The handicap comes from its response times (see `track_record`). If the
 products are equal, the backend that has waited longest for a request wins.
 
+A low load can mislead in two ways:
+- Streams (tunnels and long responses) are mostly idle, and stay where they began. So they are load only for a request
+  that opens another stream.
+- A backend that rejects requests has little to do. So beyond its share, it counts as busier than all others.
+
 Invariant: backends that answer equally well have the handicap 1. So random differences in response times do not send
 most requests to a few backends.
 """
@@ -24,6 +29,12 @@ if TYPE_CHECKING:
 DRAWS: Final = 4
 """In a pool of more than EXACT_MAX backends, a pick compares this number of random backends. If a tenth of the
 backends are slow, only one pick in 10,000 draws nothing but slow backends.
+"""
+OPENS_STREAM: Final = b"opens a stream"
+"""The `key` of a pick for a request that will probably become a stream."""
+REJECTING_LOAD: Final = 8.0
+"""Beyond its share, a rejecting backend has this multiple of the highest load. That outweighs the handicaps that
+healthy backends get by chance, but not that of a backend that hangs.
 """
 
 
@@ -110,10 +121,11 @@ class Adaptive:
     ) -> BackendState | None:
         candidates = self._candidates
         count = len(candidates)
+        is_stream = key is not None and key == OPENS_STREAM
         best = None
         if count > EXACT_MAX:
-            best = self._best([candidates[int(rng.random() * count)] for _ in range(DRAWS)], exclude, now)
-        best = best or self._best(candidates, exclude, now)
+            best = self._best([candidates[int(rng.random() * count)] for _ in range(DRAWS)], exclude, now, is_stream)
+        best = best or self._best(candidates, exclude, now, is_stream)
         if best is None:
             return None
         best.turn = self._picks
@@ -121,25 +133,34 @@ class Adaptive:
         self._picks += 1.0
         return best.backend
 
-    def _best(self, candidates: list[_Candidate], exclude: Collection[BackendState], now: float) -> _Candidate | None:
-        own, others = self._loads.own, self._loads.others
+    def _best(
+        self, candidates: list[_Candidate], exclude: Collection[BackendState], now: float, is_stream: bool
+    ) -> _Candidate | None:
         best = None
         lowest = math.inf
-        longest = 0.0
+        longest = highest = 0.0
         for each in candidates:
-            count = own[each.slot]
-            for row in others:
-                count += row[each.slot]
             waited = (self._picks - each.turn) / each.gap
             # A backend with a low weight is often idle, so it would get more than its share. To prevent this, the new
             # request is also scaled by the weight, until the backend has waited for `gap` picks.
-            load = count * each.per_request + (each.per_request if waited < 1.0 else 1.0)
+            load = self._load(each, is_stream) + (each.per_request if waited < 1.0 else 1.0)
             if load > lowest or (load == lowest and waited <= longest) or each.backend in exclude:
                 continue
+            if waited < 1.0 and each.record.rejections(is_stream).are_unusual():
+                highest = highest or max([self._load(other, is_stream) + other.per_request for other in candidates])
+                load = REJECTING_LOAD * highest
             load *= each.record.handicap(each.advantage, now)
             if load < lowest or (load == lowest and waited > longest):
                 best, lowest, longest = each, load, waited
         return best
+
+    def _load(self, candidate: _Candidate, with_streams: bool) -> float:
+        """Return the load without the new request."""
+        count = self._loads.total(candidate.slot)
+        streams = self._loads.streams
+        if count and streams is not None and not with_streams:
+            count -= streams.total(candidate.slot)
+        return count * candidate.per_request
 
     def started(self, backend: BackendState, now: float) -> None:
         """Does nothing, because attempts are reported to `times` instead."""

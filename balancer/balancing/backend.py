@@ -40,19 +40,24 @@ class LoadTable:
     `claim` enforces a limit on the sum of a column without a lock. It first counts the request, and then reads the sum.
     If several workers do this at the same moment, the worker that counts last sees the claims of all other workers. To
     guarantee this, `publish` makes this worker's writes visible before the worker reads the other rows.
+
+    `streams` counts those of the requests in flight that are tunnels or long responses. Only `adaptive` reads it,
+    but all pools count, because a reload can change their strategy. Tables of other numbers have none.
     """
 
-    __slots__ = ("others", "own", "publish")
+    __slots__ = ("others", "own", "publish", "streams")
 
     def __init__(
         self,
         own: MutableSequence[int],
         others: Sequence[Sequence[int]] = (),
         publish: Callable[[], None] = _publish_nothing,
+        streams: "LoadTable | None" = None,
     ) -> None:
         self.own = own
         self.others = others
         self.publish = publish
+        self.streams = streams
 
     def total(self, slot: int) -> int:
         """Return the number of requests in flight from this machine at the backend in `slot`. O(workers)."""

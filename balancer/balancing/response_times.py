@@ -41,12 +41,13 @@ class RouteTime:
 class Question:
     """A request that a backend has received and not answered yet."""
 
-    __slots__ = ("asked_at", "record", "route")
+    __slots__ = ("asked_at", "is_stream", "record", "route")
 
-    def __init__(self, record: TrackRecord, route: RouteTime, asked_at: float) -> None:
+    def __init__(self, record: TrackRecord, route: RouteTime, asked_at: float, is_stream: bool) -> None:
         self.record = record
         self.route = route
         self.asked_at = asked_at
+        self.is_stream = is_stream
 
 
 class ResponseTimes:
@@ -66,19 +67,20 @@ class ResponseTimes:
         self._records = {backend: self._records.get(backend) or TrackRecord(self._average) for backend in backends}
         return [self._records[backend] for backend in backends]
 
-    def asked(self, backend: BackendState, route_name: str, now: float) -> Question:
-        """Note that the whole request is on its way to `backend`."""
+    def asked(self, backend: BackendState, route_name: str, now: float, is_stream: bool = False) -> Question:
+        """Note that the whole request is on its way to `backend`. `is_stream` means that it asks for a stream."""
         route = self._routes.get(route_name) or self._add_route(route_name, now)
         route.asked_at = now
         # A backup or an ejected backend has no record. The strategy does not pick it, so nothing needs to be kept.
         record = self._records.get(backend) or TrackRecord(self._average)
         record.asked(route.usual if route.responses else math.inf, now)
-        return Question(record, route, now)
+        return Question(record, route, now, is_stream)
 
     def answered(self, question: Question, now: float) -> None:
         """Note that a response head has arrived, and that it is no failure."""
         seconds = _seconds(question, now)
         question.record.responded()
+        question.record.rejections(question.is_stream).note_served()
         if question.route.responses:
             self._learn(question, math.log(seconds / question.route.usual), now, failed=False)
         question.route.add(seconds)
@@ -88,6 +90,7 @@ class ResponseTimes:
         its files would look fastest, and would get all requests.
         """
         question.record.responded()
+        question.record.rejections(question.is_stream).note_rejected()
 
     def failed(self, question: Question, now: float) -> None:
         """Note that the attempt has failed before a good response head. It counts as a very slow response."""

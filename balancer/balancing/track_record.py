@@ -21,6 +21,8 @@ Invariant: each handicap ends by itself, so a backend that has recovered gets re
 import math
 from typing import Final
 
+from balancer.balancing.rejections import Rejections, UsualRejections
+
 SLOWNESS_MAX: Final = 3.0
 """A response counts as at most 20 times slower than the pool. Larger values would only delay the recovery."""
 MEMORY: Final = 2.0
@@ -97,13 +99,15 @@ class PoolAverage:
       multiplied by `pace`, so they also fit backends that need a minute for each response.
     """
 
-    __slots__ = ("_variance", "_weight", "failures", "level", "pace", "trust")
+    __slots__ = ("_variance", "_weight", "failures", "level", "pace", "rejections", "stream_rejections", "trust")
 
     def __init__(self) -> None:
         self.level = 0.0
         self.trust = 1.0
         self.failures = 0.0
         self.pace = 1.0
+        self.rejections = UsualRejections()
+        self.stream_rejections = UsualRejections()
         self._variance = 0.0
         self._weight = 0.0
 
@@ -132,6 +136,8 @@ class TrackRecord:
         "_learned_at",
         "_margin",
         "_pause",
+        "_rejections",
+        "_stream_rejections",
         "_waits_since",
         "_workers",
         "picked_at",
@@ -151,6 +157,12 @@ class TrackRecord:
         self._waits_since = math.inf  # the time of the first request since the last response
         self._allowed = 1.0  # the seconds after which this request is overdue
         self._workers = 1
+        self._rejections = Rejections(average.rejections)
+        self._stream_rejections = Rejections(average.stream_rejections)
+
+    def rejections(self, of_streams: bool) -> Rejections:
+        """Requests for streams count apart. They are few, and a backend that rejects them would attract them all."""
+        return self._stream_rejections if of_streams else self._rejections
 
     def handicap(self, advantage: float, now: float) -> float:
         """Return the factor for the load of the backend. It is at least 1. `advantage` is the logarithm of the

@@ -65,8 +65,8 @@ class PeakTimes(ResponseTimes):
         self._peaks[backend] = peak, now
         return peak
 
-    def asked(self, backend: BackendState, route_name: str, now: float) -> Question:
-        question = super().asked(backend, route_name, now)
+    def asked(self, backend: BackendState, route_name: str, now: float, is_stream: bool = False) -> Question:
+        question = super().asked(backend, route_name, now, is_stream)
         self._open[question] = backend
         return question
 
@@ -96,8 +96,10 @@ def _blind_to_loads(loads: LoadTable, rng: Random) -> Adaptive:
     return _adaptive(LoadTable(zeros, [zeros] * len(loads.others)), rng)
 
 
-def _as_one_route(times: ResponseTimes, backend: BackendState, route_name: str, now: float) -> Question:
-    return _asked(times, backend, "", now)
+def _as_one_route(
+    times: ResponseTimes, backend: BackendState, route_name: str, now: float, is_stream: bool
+) -> Question:
+    return _asked(times, backend, "", now, is_stream)
 
 
 _asked = ResponseTimes.asked

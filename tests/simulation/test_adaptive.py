@@ -4,6 +4,7 @@ workers.
 Outlier detection is off, so only the strategy avoids bad backends. All simulations have fixed seeds.
 """
 
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -17,6 +18,9 @@ from balancer.diagnosis.simulation.described_scenario import pool_of, scenario_o
 from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.load import Load
 from balancer.diagnosis.simulation.result import Result
+from balancer.diagnosis.simulation.scenario import Job
+from balancer.diagnosis.simulation.timeline import Timeline
+from balancer.errors import COMPLETED
 from tests.support.running.tiers import others_in_ci
 
 WORKLOADS = Path(__file__).parents[2] / "loadtest" / "workloads_uneven"
@@ -90,6 +94,47 @@ def test_errors_at_all_backends_do_not_disturb_the_balance(workers: int) -> None
 def test_widely_varying_response_times_of_one_route_do_not_disturb_the_balance() -> None:
     load = described("{name: equal, count: 4, slots: 4, time: {median: 50ms, p99: 1s}}", seconds=40, rate=100)
     assert run(load, 1).percentile(0.75) < 0.85 * run(load, 1, "round_robin").percentile(0.75)
+
+
+class Rejecting:
+    """A server that answers a `share` of the requests with 404 after a millisecond."""
+
+    def __init__(self, make_server, share: float, timeline: Timeline, rng: Random) -> None:
+        self._server = make_server(timeline, rng)
+        self._share = share
+        self._timeline = timeline
+        self._rng = rng
+
+    def receive(self, job: Job) -> None:
+        if self._rng.random() < self._share:
+            self._timeline.at(self._timeline.now + 0.001, partial(job.reply, COMPLETED), 404)
+        else:
+            self._server.receive(job)
+
+
+def run_with_404(load: Load, workers: int, *, usual: float, odd: float) -> Result:
+    scenario = scenario_of(load, warm_up=2.0)
+    servers = {
+        name: partial(Rejecting, make, odd if name == "odd" else usual) for name, make in scenario.servers.items()
+    }
+    pool = replace(pool_of(load), strategy="adaptive", outlier_detection=None)
+    return simulate(replace(scenario, servers=servers), pool, workers=workers)
+
+
+@WORKERS
+@pytest.mark.parametrize(
+    ("others", "usual", "odd"), others_in_ci([(3, 0.0, 1.0), (1, 0.0, 1.0), (1, 0.0, 0.5), (3, 0.3, 0.8)], unpack=True)
+)
+def test_quick_rejections_attract_no_requests(others: int, usual: float, odd: float, workers: int) -> None:
+    load = described(f"{{name: usual, count: {others}, {TIME}}}, {{name: odd, {TIME}}}", seconds=5, rate=200)
+    result = run_with_404(load, workers, usual=usual, odd=odd)
+    assert result.served["odd"] / result.requests <= 1 / (others + 1) + 0.01
+
+
+@pytest.mark.parametrize("share", others_in_ci([0.3, 0.8]))
+def test_a_slow_backend_is_avoided_despite_rejections_at_all_backends(share: float) -> None:
+    result = run_with_404(with_odd_one("from: 0s, for: 9s, time: 3s", seconds=8), 1, usual=share, odd=share)
+    assert late(result, 0.8, since=1.0) <= 5
 
 
 class Mix(NamedTuple):

@@ -138,6 +138,9 @@ class Limiter:
         """Whether a request is known to be a stream or a long poll."""
         return self._pages.has(method, target, now)
 
+    def knows_stream(self, method: bytes, target: bytes, now: float) -> bool:
+        return self._pages.has_stream(method, target, now)
+
     def arrived(self) -> None:
         if self._board is not None:
             self._board.arrived()

@@ -66,5 +66,8 @@ class LongPages:
         self._until.pop(page, None)
         self._short.pop(page, None)
 
+    def has_stream(self, method: bytes, target: bytes, now: float) -> bool:
+        return self.has(method, target, now) and page_of(method, target) not in self._short
+
     def has(self, method: bytes, target: bytes, now: float) -> bool:
         return bool(self._until) and self._until.get(page_of(method, target), 0.0) > now

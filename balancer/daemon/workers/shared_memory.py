@@ -39,6 +39,7 @@ class Area(IntEnum):
     GIVEN = 4  # how many connections the row's worker has passed to the column's worker
     TAKEN = 5  # how many connections the row's worker has received from the column's worker
     OLDEST = 6  # the oldest generation that the worker still uses; 0 if it does not use any generation yet
+    STREAMS = 7  # the part of IN_FLIGHT that `LoadTable.streams` describes
 
 
 _lock = Lock()  # used only by `publish`, which the main thread of a worker calls
@@ -109,11 +110,13 @@ class SharedMemory:
         start = self._starts[area] + row * self._strides[area]
         return self._cells[start : start + self._columns(area)]
 
-    def table(self, area: Area, own: int, rows: Iterable[int] | None = None) -> LoadTable:
+    def table(
+        self, area: Area, own: int, rows: Iterable[int] | None = None, streams: LoadTable | None = None
+    ) -> LoadTable:
         """Return one worker's view of the table `area`. The worker writes to the row `own`, and reads `rows` (None
         means all rows).
         """
-        return LoadTable(self.writable(area, own), self.others(area, own, rows), publish)
+        return LoadTable(self.writable(area, own), self.others(area, own, rows), publish, streams)
 
     def others(self, area: Area, own: int, rows: Iterable[int] | None = None) -> list[memoryview]:
         """Return `rows` of the table `area` (None = all), but without the row `own`."""

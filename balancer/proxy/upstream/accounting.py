@@ -14,7 +14,7 @@ import math
 from typing import Final
 
 from balancer import errors
-from balancer.balancing.backend import BackendState
+from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.pool import PoolState
 from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.waiters import Waiter
@@ -45,6 +45,7 @@ class Account(Waiter):
         "_reports",
         "_state",
         "_stopwatch",
+        "_streams",
         "excused",
         "keeps_place",
         "running",
@@ -62,6 +63,7 @@ class Account(Waiter):
         self._answered_at = 0.0
         self._is_counted = False  # the response is a long one, which is already in the metrics
         self._stopwatch: Stopwatch | None = None  # set while the strategy waits for the response time
+        self._streams: LoadTable | None = None  # set while it counts this attempt
 
     # In flight.
 
@@ -86,6 +88,9 @@ class Account(Waiter):
         if self._answering:
             self._answering = False
             backend.answering -= 1
+            if self._streams is not None:
+                self._streams.own[backend.slot] -= 1
+                self._streams = None
         if not self.keeps_place:
             state.loads.own[backend.slot] -= 1
         if state.counts_attempts:
@@ -125,9 +130,9 @@ class Account(Waiter):
         """The limit of the overloaded pool applies to this request."""
         self._state.limiter.started(self, self._backend, now)
 
-    def measure(self, times: ResponseTimes, route: str, now: float, *, is_sent: bool) -> None:
+    def measure(self, times: ResponseTimes, route: str, now: float, *, is_sent: bool, is_stream: bool = False) -> None:
         """The strategy wants the response time. Unless the whole request `is_sent`, it begins with `upload_arrived`."""
-        self._stopwatch = Stopwatch(times, self._backend, route)
+        self._stopwatch = Stopwatch(times, self._backend, route, is_stream)
         if is_sent:
             self._stopwatch.start(now)
 
@@ -181,6 +186,13 @@ class Account(Waiter):
         """Count the attempt in the metrics of its backend. The backend is still judged at the end."""
         self._is_counted = True
         self._backend.counters.count_stream(status, seconds, answered_at)
+        self.count_as_stream()
+
+    def count_as_stream(self) -> None:
+        """The attempt is no load for ordinary requests any more. Call this once, after `stop_waiting`."""
+        self._streams = self._state.loads.streams
+        if self._streams is not None:
+            self._streams.own[self._backend.slot] += 1
 
     def time_late_answer(self, seconds: float) -> None:
         """A response has arrived after `settle` had counted the attempt as UNTIMED."""
