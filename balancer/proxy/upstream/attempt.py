@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer import errors
+from balancer.balancing.adaptive import OPENS_STREAM
 from balancer.balancing.backend import BackendState
 from balancer.balancing.failover import NONE, Failover, GiveUp, Next, Request, Retry, WaitFor, takes_any_backend
 from balancer.balancing.overload.limiter import WASTED
@@ -266,7 +267,8 @@ class Attempt(ResponseReceiver):
             state.limiter.arrived()
         is_usual = not again and pool.affinity is None and self.requester.logins() is None
         if is_usual and takes_any_backend(state) and (queue is None or not queue.is_busy(now)):
-            backend = state.pick(now, None, NONE, self._context.rng)
+            key = None if pool.times is None else self._stream_key(pool, now)
+            backend = state.pick(now, key, NONE, self._context.rng)
             if backend is None:
                 return self._wait_or_refuse(state.explain(now), now)
             self._start(backend, now, False, False)
@@ -305,17 +307,30 @@ class Attempt(ResponseReceiver):
         homes: list[BackendState] = []
         if affinity is not None and affinity.cookies is not None:
             homes = [home for _, home in affinity.cookies.find(head)]
+        key = None if affinity is None else affinity.key(requester.values)
+        if pool.times is not None:
+            key = self._stream_key(pool, monotonic())
         return Request(
             head.method,
             head.target,
             repeatable=requester.is_repeatable(),
             may_overlap=head.method in SAFE or (destination is not None and destination.repeatable),
             uploading=requester.uploading,
-            key=None if affinity is None else affinity.key(requester.values),
+            key=key,
             homes=homes,
             client=partial(client_key, requester.values) if homes else None,
             login=self._login_backend(pool),
         )
+
+    def _stream_key(self, pool: PoolPlan, now: float) -> bytes | None:
+        """Return the key for the strategy `adaptive`."""
+        head = self.requester.head
+        is_stream = self._asks_for_stream() or pool.state.limiter.knows_stream(head.method, head.target, now)
+        return OPENS_STREAM if is_stream else None
+
+    def _asks_for_stream(self) -> bool:
+        request = self.request
+        return request is not None and (request.is_tcp or request.upgrade or asks_for_events(request.fields))
 
     def _login_backend(self, pool: PoolPlan) -> BackendState | None:
         """An unfinished login continues at its backend, even if that backend gets no new requests."""
@@ -401,7 +416,7 @@ class Attempt(ResponseReceiver):
         """Whether the limit of the overloaded pool applies to this request."""
         pool, request, head = self._pool, self.request, self.requester.head
         limiter = pool.state.limiter
-        if request is None or request.is_tcp or request.upgrade or asks_for_events(request.fields):
+        if request is None or self._asks_for_stream():
             return False
         if limiter.only_client and limiter.only_client != client_number(pool.fair_by, self.requester.values()):
             return False
@@ -517,7 +532,8 @@ class Attempt(ResponseReceiver):
         destination = requester.destination
         assert destination is not None
         if times is not None:
-            self._account.measure(times, destination.route, now, is_sent=not requester.uploading)
+            is_stream = self._stream_key(self._pool, now) is not None
+            self._account.measure(times, destination.route, now, is_sent=not requester.uploading, is_stream=is_stream)
         # A trial request to an ejected backend is not hedged: if the hedge won, the trial would have no result.
         if destination.hedge is not None and self.number == 1 and backend.eligible:
             self.hedge = destination.hedge.watch(requester, now)
