@@ -24,6 +24,24 @@ ONCE_HARMED = {
 }
 
 
+# Release ff1f140 served 5 to 34 points fewer requests of these sites than the better model.
+ONCE_BEHIND = {
+    "slow error of a page": 36,
+    "long exports": 93,
+    "rolling restart": 459,
+    "leaving by the check": 30,
+    "bad POSTs beside a canary": 78,
+    "restart of the only backend": 33,
+}
+
+
+@pytest.mark.parametrize(("trouble", "seed"), ONCE_BEHIND.items())
+def test_retries_and_checks_do_as_well_as_the_better_peer(trouble: str, seed: int) -> None:
+    result = compare(seed)
+    assert result.trouble == trouble
+    assert not result.is_behind_better, f"see python -m loadtest harm --seed {seed}"
+
+
 def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:
     """The points that `pool` wins over a pool without outlier detection and adaptive concurrency."""
     plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)
