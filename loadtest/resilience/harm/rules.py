@@ -30,6 +30,10 @@ def _detection(**keys: object) -> Switch:
     return Switch(settings=lambda pool: replace(pool, outlier_detection=replace(pool.outlier_detection, **keys)))
 
 
+def _retry(**keys: object) -> Switch:
+    return Switch(settings=lambda pool: replace(pool, retry=replace(pool.retry, **keys)))
+
+
 def _returns(owner: object, name: str, value: object) -> Switch:
     return _patched(owner, name, lambda *_, **__: value)
 
@@ -47,6 +51,9 @@ RULES: dict[str, Switch] = {
     "failure rate": _detection(failure_rate=False),
     "latency": _detection(latency=False),
     "silence": _detection(silent_after=None),
+    "retry budget": _retry(budget=None),
+    "wait for a restart": _retry(wait=None),
+    "panic": Switch(settings=lambda pool: replace(pool, panic_threshold=0.0, panic_is_auto=False)),
     "slow start": Switch(settings=lambda pool: replace(pool, slow_start=None)),
     "adaptive concurrency": Switch(settings=lambda pool: replace(pool, adaptive_concurrency=False)),
     "latency in a pair": _returns(latency_outliers, "_judge_of_two", None),
