@@ -88,7 +88,8 @@ class Registration:
         keeping.cancel()
         await asyncio.wait([keeping])
         try:
-            await self._delete_if_last()
+            # The caller may have been cancelled. In such a task, a timeout of Python 3.11.2 raises CancelledError.
+            await asyncio.create_task(self._delete_if_last())
         except CoordinationError as error:
             log.warning("%s may stay until its TTL ends: %s", self._subject, error)
 
