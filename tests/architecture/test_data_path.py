@@ -10,7 +10,6 @@ import pytest
 COUNTED = "counted for each request or response: a call would cost more than the count"
 RECORD = "a record that only this module makes and uses"
 FREED = "two objects refer to each other: without this they would stay until the garbage collector runs"
-SUPERVISED = "the supervisor's decisions and this worker's findings about a backend, each changed by one class only"
 ALLOWED_CHANGES = {
     ("attempt", "budget.requests"): COUNTED,
     ("accounting", "counters.succeeded_at"): COUNTED,
@@ -33,8 +32,6 @@ ALLOWED_CHANGES = {
     ("downstream", "exchange.downstream"): "set for each request: a call would cost more than the change",
     ("downstream", "self.forwarder.view_of"): "forgotten after each request: a call would cost more than the change",
     ("retired_generations", "state.connections"): FREED,
-    ("live_states", "plan.state.down"): SUPERVISED,
-    ("live_states", "self._plans[name].state.down"): SUPERVISED,
     ("snapshot_builder", "backend.connections"): "`BackendState` carries them for this package and never uses them",
     ("file_cache", "entry.fresh_until"): RECORD,
     ("file_cache", "entry.idle"): RECORD,
