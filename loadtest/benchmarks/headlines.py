@@ -86,7 +86,10 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
     costs = of("cpu", rows.CPU)
     for label, others in (("UDP", of("udp", rows.UDP)), ("HTTP/3", of("http3", rows.HTTP3))):
         costs |= {f"{label}: {one.measure.title}": one for one in others.values()}
-    titles = {"get64": "CPU time of a small request", "get1m": "CPU time of a response of 1 MiB, peers not tuned"}
+    titles = {
+        "get64": "CPU time of a small request at one bare route",
+        "get1m": "CPU time of a response of 1 MiB, peers not tuned",
+    }
     if costs:
         key = max(costs, key=lambda key: costs[key].ratio().value)
         titles[key] = f"CPU time, **worst row** ({costs[key].measure.title if key in rows.CPU else key})"
