@@ -507,22 +507,23 @@ class Failover:
         """Return the backend for a copy of a request whose own backend answers no health checks. That backend may only
         be busy with this request, so the running attempt goes on. A request that is a retry already gets no copy.
 
-        `is_victim`: the backend was stuck before it got the request. Any other request may block a second backend too.
+        `is_victim`: another page was first to get stuck there. Any other request may block a second backend too.
         """
         rule = self._pool.retry
         if rule is None or not rule.after_failure(BACKEND_UNHEALTHY, repeatable=self._request.may_overlap):
             return None
         if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
             return None
-        if not is_victim and not self._page_is_served():
+        if not is_victim and not self._page_is_served(within=(now - asked) / 2):
             return None
         self._wasted = now - asked
         return self._pick_for_copy(now) if self._can_afford(BACKEND_UNHEALTHY.reason, now) else None
 
-    def _page_is_served(self) -> bool:
-        """Whether the last response of any backend was for this page."""
+    def _page_is_served(self, within: float) -> bool:
+        """Whether the last response of any backend was for this page, and took less than `within` seconds."""
+        quick = [each for each in self._state.backends if each.counters.last_first_byte < within]
         method = self._request.method
-        return self._page() in {page_of(method, backend.answered_target) for backend in self._state.backends}
+        return self._page() in {page_of(method, backend.answered_target) for backend in quick}
 
     def for_copy(self, now: float) -> BackendState | GiveUp:
         """Return the backend for the copy of a late request."""
@@ -682,7 +683,8 @@ class Failover:
         if not self._pool.restart_wait or not was_only_refused:
             return False
         began = self._state.outage.note(now, was_down=self._state.down)
-        self._waits_until = self._waits_until or began + self._pool.restart_wait
+        if not self._waits_until and self._state.outage.admit():
+            self._waits_until = began + self._pool.restart_wait
         return now < self._waits_until
 
     def may_start_over(self, now: float) -> bool:

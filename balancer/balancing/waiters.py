@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from balancer.balancing.backend import BackendState
 from balancer.balancing.overload.limiter import Limiter
 from balancer.balancing.overload.long_pages import asks_for_events
+from balancer.health.page_faults import page_of
 from balancer.health.silence import Evidence
 
 LOST_MAX: Final = 256  # far more than a verdict needs; each takes about 150 bytes
@@ -72,14 +73,15 @@ class _Unanswered(NamedTuple):
 
 
 class Waiters:
-    """`limiter` knows the pages that are long polls or streams. All methods but `examine` cost O(1)."""
+    """`limiter` knows the pages that are long polls or streams. Methods cost O(1), unless they say more."""
 
-    __slots__ = ("_begun", "_cancelled_polls", "_horizon", "_limiter", "_lost", "_newest")
+    __slots__ = ("_begun", "_blocking", "_cancelled_polls", "_horizon", "_limiter", "_lost", "_newest")
 
     def __init__(self, limiter: Limiter) -> None:
         self._limiter = limiter
         self._newest: Waiter | None = None
         self._begun = self._horizon = 0
+        self._blocking: dict[int, tuple[tuple[int, int], set[bytes]]] = {}  # by slot: the last silence and its pages
         self._cancelled_polls = 0
         self._lost: deque[_Unanswered] = deque()  # attempts that have ended without a response
 
@@ -121,6 +123,24 @@ class Waiters:
         count = self._cancelled_polls
         self._cancelled_polls = 0
         return count
+
+    def blocking_pages(self, backend: BackendState) -> set[bytes]:
+        """Return the pages that may block a backend: those that it had when it was last heard, and the next one.
+        O(waiters), once for each silence.
+        """
+        silence = backend.heard, backend.first_unanswered
+        known = self._blocking.get(backend.slot)
+        if known is not None and known[0] == silence:
+            return known[1]
+        pages = set()
+        waiter = self._newest
+        while waiter is not None:
+            is_early = waiter.heard != backend.heard or waiter.number == backend.first_unanswered
+            if waiter.slot == backend.slot and is_early:
+                pages.add(page_of(waiter.method, waiter.target))
+            waiter = waiter.older
+        self._blocking[backend.slot] = silence, pages
+        return pages
 
     def examine(self, suspects: Collection[BackendState], now: float) -> tuple[dict[BackendState, Evidence], int]:
         """Return the evidence against each suspect, and the number n of examined attempts. O(n log n)."""

@@ -8,22 +8,30 @@ import math
 
 POLL = 0.125  # seconds between two looks of a waiting request
 PROBE = 0.5  # seconds between two tries of all waiting requests together
+WAITERS_MAX = 1000  # as in the queue of a pool; the backend that returns gets all of them at once
 FORGOTTEN = 60.0  # seconds without a request, in which the backends may have returned and left again unseen
 
 
 class Outage:
-    __slots__ = ("_began", "_seen_at")
+    __slots__ = ("_began", "_seen_at", "_waiters")
 
     def __init__(self) -> None:
         self._began = 0.0
+        self._waiters = 0  # of this outage, including those that have left
         self._seen_at = -math.inf
 
     def note(self, now: float, *, was_down: bool = False) -> float:
         """No backend is available. Return since when. `was_down`: health checks know that none has returned."""
         if self._seen_at == -math.inf or (now >= self._seen_at + FORGOTTEN and not was_down):
             self._began = now
+            self._waiters = 0
         self._seen_at = now
         return self._began
+
+    def admit(self) -> bool:
+        """Whether one more request may wait."""
+        self._waiters += 1
+        return self._waiters <= WAITERS_MAX
 
     def end(self) -> None:
         self._seen_at = -math.inf

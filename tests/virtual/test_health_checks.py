@@ -146,7 +146,7 @@ def test_a_backend_that_begins_to_fail_its_checks_finishes_its_request(
 
 def test_a_waiting_get_is_copied_when_the_checks_get_no_answer_but_not_at_a_drain(virtual: VirtualDaemon) -> None:
     site = checked(virtual, 2, backup=True)
-    assert site.ask("/") == "a"
+    assert site.answers(2, "/") == {"a": 2}  # both workers know that the page is quick
     site.backends[0].reply = SILENT
     call = virtual.begin()
     site.change("a", state="drain")

@@ -70,6 +70,12 @@ def test_nobody_waits_beyond_the_first_seconds_of_an_outage(virtual: VirtualDaem
     assert [(call.status, round(call.seconds)) for call in calls] == [(502, each) for each in (3, 2, 1, 0, 0, 0)]
 
 
+def test_the_number_of_waiting_requests_is_bounded(virtual: VirtualDaemon, monkeypatch) -> None:
+    monkeypatch.setattr("balancer.health.outage.WAITERS_MAX", 2)
+    crashed(virtual)
+    assert [call.status for call in virtual.traffic(4, 1)] == [0, 0, 502, 502]
+
+
 def test_waiting_requests_take_turns_to_try_the_backend(virtual: VirtualDaemon) -> None:
     crashed(virtual)
     calls = [virtual.begin() for _ in range(30)]

@@ -60,10 +60,13 @@ def test_requests_that_wait_behind_an_export_get_a_copy(virtual: VirtualDaemon) 
     [busy] = [backend for backend in site.backends if backend.requests]
     busy.capacity, busy.check_reply = 1, SILENT
     calls = [virtual.begin(site.new_page()) for _ in range(4)]
+    virtual.begin()
+    virtual.begin("/export")
+    assert busy.targets.count("/export") == 2
     virtual.advance(25)
     assert [call.status for call in (export, *calls)] == [0, 200, 200, 200, 200]
     assert virtual.metric("balancer_retries_total", reason="backend_unhealthy") == 2
-    assert export.wait().status == 200
+    assert (export.wait().status, runs(site, "/export")) == (200, 2)
 
 
 @pytest.mark.parametrize("pages", ["a", "abcdefgh"])

@@ -369,6 +369,6 @@ class Retry(Base):
     wait: Annotated[float | None, duration_or_off("100ms", "1m")] = key(
         "3s",
         description="If all backends refuse connections or fail their checks, requests that were never sent wait for "
-        "one to return, until the outage has lasted this long. With off they get their error at once. 3s: enough for "
-        "most restarts, and as long as HAProxy tries.",
+        "one to return, until the outage has lasted this long. At most 1,000 wait in a worker. With off they get "
+        "their error at once. 3s: enough for most restarts, and as long as HAProxy tries.",
     )

@@ -19,6 +19,7 @@ from balancer.balancing.pool import PoolState
 from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.waiters import Waiter
 from balancer.errors import OVERTAKEN, STALE_CONNECTION, STREAM_REFUSED, Outcome
+from balancer.health.page_faults import page_of
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.judging import Reports, judge, note_listed_status
 from balancer.proxy.upstream.stopwatch import Stopwatch
@@ -117,8 +118,8 @@ class Account(Waiter):
         self.since = since if since == math.inf else min(self.since, since)
 
     def is_behind_another(self) -> bool:
-        """Whether the backend has been silent since an earlier request than this one."""
-        return self.heard == self._backend.heard and self.number > self._backend.first_unanswered
+        """Whether the backend fell silent while it had only requests for other pages."""
+        return page_of(self.method, self.target) not in self._state.waiters.blocking_pages(self._backend)
 
     def set_trial(self, trial: bool) -> None:
         self.trial = trial

@@ -14,13 +14,16 @@ from tests.support.running.tiers import scaled
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 FULL = Size(gets=scaled(8_000), posts=scaled(2_000), seconds=scaled(10))
+OUTAGE = Size(gets=800, posts=200, seconds=10.0)  # longer than `retry.wait`; each waiting request needs a connection
 SMALL = {"killed"}
 IN_CI = {"worker_killed", "three_killed", "silence", "half_500", "reset", "all_down"}
 """Together with SMALL one row of each kind. The others cause the same fault in another way."""
 CASES = [
     *(pytest.param(each, DEFAULT, id=f"{each.name}-small") for each in SCENARIOS if each.name in SMALL),
     *(
-        pytest.param(each, DEFAULT, id=f"{each.name}-small", marks=pytest.mark.ci)
+        pytest.param(
+            each, OUTAGE if each.name == "all_down" else DEFAULT, id=f"{each.name}-small", marks=pytest.mark.ci
+        )
         for each in SCENARIOS
         if each.name in IN_CI
     ),
