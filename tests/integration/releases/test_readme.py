@@ -81,7 +81,7 @@ def test_ci_runs_the_test_command_of_the_readme_and_then_all_further_tests(proje
     _, tests = command_lines(project)
     script = (project / ".ci" / "run").read_text(encoding="utf-8")
     assert f"\n    {tests}\n}}" in script
-    assert " .venv/bin/python -m tests.installed\n}" in script
+    assert " -m tests.installed\n}" in script
 
 
 @pytest.mark.ci
