@@ -83,12 +83,14 @@ class SharedMemory:
         self._strides: dict[Area, int] = {}
         at = 0
         for area in Area:
+            if area is Area.STREAMS and at == len(self._cells):
+                break
             self._starts[area] = at
             self._strides[area] = _stride(area, rows, backend_columns)
             at += self._strides[area] * rows
         if at > len(self._cells):
             raise ValueError(f"the shared memory has {len(self._cells)} cells, but {at} are needed")
-        self._all_rows = {area: [self.row(area, row) for row in range(rows)] for area in Area}
+        self._all_rows = {area: [self.row(area, row) for row in range(rows)] for area in self._starts}
 
     @classmethod
     def create(cls, *, rows: int, backends: int, clients: int = 1) -> "SharedMemory":
@@ -103,6 +105,10 @@ class SharedMemory:
         memory.limits = limit_memory.create(rows, clients)
         memory.queues = queue_memory.create(rows, columns)
         return memory
+
+    def has(self, area: Area) -> bool:
+        """After the package was replaced, the supervisor may be older than STREAMS."""
+        return area in self._starts
 
     def row(self, area: Area, row: int) -> memoryview:
         if not 0 <= row < self.rows:

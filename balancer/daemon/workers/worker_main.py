@@ -105,7 +105,7 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._memory = SharedMemory(start.memory, rows=start.rows, backend_columns=start.backend_columns)
         self._tokens = self._memory.table(Area.RETRY_TOKENS, start.worker, ())
-        self._streams = self._memory.table(Area.STREAMS, start.worker, ())
+        self._streams = self._memory.table(Area.STREAMS, start.worker, ()) if self._memory.has(Area.STREAMS) else None
         self._queues = queue_memory.attach(start) if start.queues >= 0 else None
         self._registry = Registry(start.bounds, start.families or earlier_families(with_rate_limits=start.limits >= 0))
         self._logs = AccessLogs(self._lines_dropped)
@@ -364,7 +364,8 @@ class Worker:
         own = self._start.worker
         server.loads.others = self._memory.others(Area.IN_FLIGHT, own, rows)
         server.connections.others = self._memory.others(Area.CONNECTIONS, own, rows)
-        self._streams.others = self._memory.others(Area.STREAMS, own, rows)
+        if self._streams is not None:
+            self._streams.others = self._memory.others(Area.STREAMS, own, rows)
         self._tokens.others = self._memory.others(Area.RETRY_TOKENS, own, rows)
         server.rate_limits.use_tables(rows)
         if self._queues is not None:
