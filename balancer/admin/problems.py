@@ -40,6 +40,7 @@ from balancer.admin.problem_kinds import (
 )
 from balancer.admin.status import MIXED, OUTAGES_WITHIN, PARTLY, UNRESOLVED, UP, BackendStatus, PoolStatus
 from balancer.errors import COMPLETED
+from balancer.health.retry import UNREACHABLE
 from balancer.telemetry.metrics import ERROR_RESPONSE
 from balancer.telemetry.request_record import AttemptRecord
 
@@ -244,7 +245,9 @@ def _fails(backend: BackendStatus) -> bool:
     """Whether the latest attempts at a backend have failed. Only a success ends this, not a time without traffic."""
     faults = backend.faults
     least = ERRORS_MIN if faults.last_failure.startswith(STATUS) else UNANSWERED_MIN
-    is_kept = backend.kept_in_use and (backend.last_minute.errors or faults.failures_in_a_row)
+    # A backend that fails often also has successes. But one success shows that it accepts connections again.
+    fails_often = backend.last_minute.errors and reason_in(backend.kept_in_use) not in UNREACHABLE
+    is_kept = backend.kept_in_use and (fails_often or faults.failures_in_a_row)
     works = backend.health == UP or backend.state == PARTLY  # `faults` are those of its worst address
     return bool(is_kept) or (faults.failures_in_a_row >= least and not works)
 

@@ -9,14 +9,17 @@ import math
 POLL = 0.125  # seconds between two looks of a waiting request
 PROBE = 0.5  # seconds between two tries of all waiting requests together
 WAITERS_MAX = 1000  # as in the queue of a pool; the backend that returns gets all of them at once
-FORGOTTEN = 60.0  # seconds without a request, in which the backends may have returned and left again unseen
+# Seconds without a refusal, in which the backends may have returned and left again unseen. If they have not, an error
+# only comes later.
+FORGOTTEN = 5.0
 
 
 class Outage:
-    __slots__ = ("_began", "_seen_at", "_waiters")
+    __slots__ = ("_began", "_probe_at", "_seen_at", "_waiters")
 
     def __init__(self) -> None:
         self._began = 0.0
+        self._probe_at = 0.0
         self._waiters = 0  # of this outage, including those that have left
         self._seen_at = -math.inf
 
@@ -26,7 +29,13 @@ class Outage:
             self._began = now
             self._waiters = 0
         self._seen_at = now
+        self._probe_at = now + PROBE
         return self._began
+
+    def confirm(self, now: float) -> None:
+        """Another worker could not connect, so a known outage may still last."""
+        if now < self._seen_at + FORGOTTEN:
+            self._seen_at = now
 
     def admit(self) -> bool:
         """Whether one more request may wait."""
@@ -40,7 +49,7 @@ class Outage:
         """Whether a waiting request should try the backends now."""
         if self._seen_at == -math.inf:
             return True
-        if now < self._seen_at + PROBE:
+        if now < self._probe_at:
             return False
-        self._seen_at = now
+        self._probe_at = now + PROBE
         return True

@@ -6,7 +6,8 @@ from tests.simulation.standings import BrokenLawError, run
 
 SHOWING = (6, 4, 1, 2)  # the seeds that find the most bugs
 RARE = 69  # this seed finds bugs that need many ejections
-SCHEDULES = (*SHOWING, *(seed for seed in range(20) if seed not in SHOWING), RARE)
+SLOW_START = 22  # in this seed, requests wait during a slow start
+SCHEDULES = (*SHOWING, SLOW_START, *(seed for seed in range(20) if seed not in SHOWING), RARE)
 
 
 def found(*words: str) -> None:

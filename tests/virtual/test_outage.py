@@ -70,6 +70,27 @@ def test_nobody_waits_beyond_the_first_seconds_of_an_outage(virtual: VirtualDaem
     assert [(call.status, round(call.seconds)) for call in calls] == [(502, each) for each in (3, 2, 1, 0, 0, 0)]
 
 
+@pytest.mark.parametrize(("other_worker_fails", "status"), [(False, 0), (True, 502)])
+def test_after_a_quiet_time_a_refusal_may_be_a_new_restart(virtual: VirtualDaemon, other_worker_fails, status) -> None:
+    site = crashed(virtual, workers=2)
+    assert virtual.ask(worker=0).status == 502
+    virtual.traffic(int(other_worker_fails), 7, worker=1)
+    call = virtual.begin(worker=0)
+    virtual.advance(1)
+    assert call.status == status
+    site.repair(*site.backends)
+    assert call.wait().status == (status or 200)
+
+
+def test_the_status_reports_no_failing_pool_after_a_restart(virtual: VirtualDaemon) -> None:
+    site = crashed(virtual)
+    calls = virtual.traffic(3, 2)
+    site.repair(*site.backends)
+    virtual.advance(2.5)
+    assert {call.status for call in calls} == {200}
+    assert "all of its backends fail" not in str(virtual.admin("/api/v1/status")["problems"])
+
+
 def test_the_number_of_waiting_requests_is_bounded(virtual: VirtualDaemon, monkeypatch) -> None:
     monkeypatch.setattr("balancer.health.outage.WAITERS_MAX", 2)
     crashed(virtual)

@@ -16,6 +16,7 @@ from balancer.balancing.queue_board import QueueBoard
 from balancer.balancing.queue_tables import QueueTables, size_of
 from balancer.clock import monotonic
 from balancer.config import model
+from balancer.health.recent_failures import ANY_URL
 from balancer.health.retry_budget import RetryBudget
 from balancer.health.standing import Standing
 from balancer.proxy.plans.snapshot import Snapshot
@@ -178,7 +179,10 @@ class LiveStates:
         for slot, url in failures:
             backend = self._backends.get(slot)
             if backend is not None:
-                self._plans[backend.pool].state.recent_failures.add_foreign(backend, now, url)
+                state = self._plans[backend.pool].state
+                state.recent_failures.add_foreign(backend, now, url)
+                if url == ANY_URL:
+                    state.outage.confirm(now)
 
     def _apply(self, changes: Iterable[Standing], *, again: bool = False) -> None:
         """Apply standings to the backends. `again` means that earlier decisions are applied to a new generation."""
