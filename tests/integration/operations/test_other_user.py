@@ -63,6 +63,18 @@ def ids(pid: int) -> dict[str, list[str]]:
     return {key: value.split() for key, _, value in (line.partition(":") for line in lines)}
 
 
+def resting_ids(daemon: Daemon) -> dict[str, list[str]]:
+    """The supervisor acts as root for moments, for example to look for changes of its files."""
+    found = {}
+
+    def is_resting() -> bool:
+        found.update(ids(daemon.pid))
+        return found["Uid"][1] != "0" and int(found["CapEff"][0], 16) == 0
+
+    assert wait_until(is_resting, PATIENCE), found
+    return found
+
+
 def shown_certificate(address: tuple[str, int], name: str) -> str:
     context = ssl.create_default_context(cafile=str(authority().cert_path))
     with socket.create_connection(address, timeout=PATIENCE) as plain:
@@ -102,7 +114,7 @@ def test_the_supervisor_can_become_root_again_but_workers_and_the_member_cannot(
             assert found["Gid"] == [gid] * 4
             assert set(found["Groups"]) <= {gid}
             assert {int(found[key][0], 16) for key in ("CapPrm", "CapEff", "CapAmb")} == {0}
-        found = ids(daemon.pid)
+        found = resting_ids(daemon)
         assert found["Uid"] == [uid, uid, "0", uid], "real, effective, saved, for files"
         assert found["Gid"] == [gid] * 4
         assert set(found["Groups"]) <= {gid}
@@ -120,12 +132,13 @@ def test_after_an_upgrade_the_new_daemon_runs_as_the_same_user(folder: Path) -> 
     low = next(port for port in range(1023, 600, -1) if is_free(port))
     listeners = {"web": {"bind": f"127.0.0.1:{low}"}, "secure": {"bind": "127.0.0.1:0", "tls": tls}}
     with Daemon(of_user(folder, listeners=listeners), etc) as daemon:
-        before = ids(daemon.pid)
+        before = resting_ids(daemon)
         old = daemon.pid
         assert upgrade(daemon)[0] == 200, daemon.stderr
         assert daemon.pid != old
-        after = ids(daemon.pid)
-        assert all(after[key] == before[key] for key in ("Uid", "Gid", "Groups", "CapEff"))
+        after = resting_ids(daemon)
+        for key in ("Uid", "Gid", "Groups", "CapEff"):
+            assert after[key] == before[key], key
         assert {ids(pid)["Uid"][2] for pid in daemon.workers().values()} == {str(getpwnam(USER).pw_uid)}
         put_pair(etc, "second")
         assert wait_until(lambda: by_request(daemon).ok, PATIENCE), "it can be root again to read the key"
@@ -160,7 +173,7 @@ def test_a_reload_can_read_a_configuration_and_a_key_that_only_root_can_read(fol
         ), "without a reload, too"
         (etc / "key.pem").unlink()
         assert "key.pem does not exist" in by_request(daemon).text
-        assert ids(daemon.pid)["Uid"][1] == str(getpwnam(USER).pw_uid)
+        assert resting_ids(daemon)["Uid"][1] == str(getpwnam(USER).pw_uid)
 
 
 def test_a_reload_binds_low_ports_and_unix_sockets_as_the_start_does(folder: Path) -> None:

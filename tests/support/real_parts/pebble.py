@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import ssl
 import subprocess
 import urllib.request
@@ -67,8 +68,17 @@ class Pebble:
                 )
             opened.callback(self._process.wait)
             opened.callback(self._process.kill)
-            assert wait_until(lambda: "ACME directory available" in self.said, PATIENCE), self.said
+            assert wait_until(self._listens, PATIENCE), self.said
             self._opened = opened.pop_all()
+
+    def _listens(self) -> bool:
+        """Pebble logs its addresses before it listens."""
+        try:
+            for port in (self.port, self._management):
+                socket.create_connection(("127.0.0.1", port), PATIENCE).close()
+        except ConnectionRefusedError:
+            return False
+        return True
 
     @property
     def said(self) -> str:
