@@ -26,6 +26,7 @@ TESTS = (
     *(f"tests/unit/migration/traefik/test_{name}.py" for name in ("options", "protection", "reader", "sources")),
     *(f"tests/virtual/test_{name}.py" for name in ("busy_backend", "hedge", "outage", "preflights", "silence")),
     *(f"tests/virtual/test_{name}.py" for name in ("backend_timeouts", "http2_clients", "queue", "rewrite")),
+    "tests/virtual/test_request_troubles.py",
     "tests/unit/cluster/api/zookeeper",
 )
 # These take long with coverage, and the other tests reach their branches.
