@@ -514,6 +514,8 @@ class Failover:
             return None
         if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
             return None
+        if self._pool.lacks_room:  # checks also time out in an overload, which copies would spread
+            return None
         if not is_victim and not self._page_is_served(within=(now - asked) / 2):
             return None
         self._wasted = now - asked

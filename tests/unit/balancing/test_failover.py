@@ -288,6 +288,14 @@ def test_a_request_that_timed_out_is_not_repeated_at_overloaded_backends() -> No
     assert failover.after_failure(FIRST_BYTE_TIMEOUT, NOW, kept=True, asked=NOW) is GiveUp.OVERLOADED
 
 
+def test_overloaded_backends_get_no_copies() -> None:
+    site = Site()
+    failover = site.request()
+    failover.began(site.take_out(0, unhealthy=True))
+    site.state.hold_back(set(), overloaded=True)
+    assert failover.for_rescue(NOW, NOW, is_victim=True) is None
+
+
 def test_a_500_is_not_repeated_at_overloaded_backends() -> None:
     site = Site()
     site.state.hold_back(set(), overloaded=True)
