@@ -672,7 +672,7 @@ class Failover:
         return self._permit is not None
 
     def _backend_hangs(self, asked: float) -> bool:
-        """Whether a timeout says nothing about the request's own time. At a second backend, it always does."""
+        """A first timeout at a backend that answers nothing is a hang. Any other may be a slow request."""
         if self._last is None or self._permit is not None:
             return False
         return bool(self._last.counters.answered_at <= asked + _ANSWERS_LAG)
