@@ -34,6 +34,7 @@ transport/tls: handshake_queue
 protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
        plain_heads proxy_fields request request_fields response trusted_proxies
 protocols: grpc
+protocols/compression: accepted codings media_types response_fields
 telemetry: cells
 health: retry_budget
 routing: condition table
@@ -51,7 +52,8 @@ proxy/files/disk: disks file_cache file_lookup known_tags media_types private_fi
 proxy/files: file_responses file_stream folder
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
 proxy/logins: bearer_tokens identities identity_gate own_path_table sessions token_gate
-proxy/exchange: base_exchange client_side encoded_body exchange listener_plan recorder report route_plan tracer tunnel
+proxy/exchange: base_exchange client_side encoded_body encoded_response exchange listener_plan recorder report
+       route_plan tracer tunnel
 proxy/upstream: accounting attempt backend_counters context hedge journal judging local_stream long_responses
        mirror own_request pool_plan request requester stopwatch stream wait_queue
 proxy/upstream/connections: fastcgi http1 http2 http2_backend_stream http2_liveness http2_pool http2_window pool tcp

@@ -51,10 +51,12 @@ FOR_SOME_USERS = (
     "brotli",
     "crossplane",
     "google.protobuf",
+    "isal",
     "josepy",
     "lexicon",
     "passlib",
     "requests",
+    "zlib_ng",
     "zstandard",
 )
 

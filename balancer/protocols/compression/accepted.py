@@ -1,12 +1,38 @@
 """The choice of a content coding by the client's Accept-Encoding (RFC 9110 section 12.5.3)."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from balancer.protocols.compression.response_fields import field
 from balancer.protocols.http1.accept_encoding import weights_of
 from balancer.protocols.http1.message import RequestHead
 
-_START = b"\r\naccept-encoding:"
+_START: Final = b"\r\naccept-encoding:"
+# All browsers together send only a few different values. The bounds keep other clients from filling the memory.
+REMEMBERED: Final = 128
+REMEMBERED_BYTES: Final = 200
+
+
+class Offer:
+    """The names of the codings that clients may get, the best first."""
+
+    __slots__ = ("_choices", "_names")
+
+    def __init__(self, names: list[bytes]) -> None:
+        self._names = names
+        self._choices: dict[bytes, bytes] = {}
+
+    def choice_of(self, request: RequestHead) -> bytes:
+        """Return the name of the coding for this client, or b"" for a body without coding."""
+        accepted = accepted_by(request)
+        name = self._choices.get(accepted)
+        if name is None:
+            name = choose(accepted, self._names) or b""
+            if len(self._choices) >= REMEMBERED:
+                self._choices.clear()
+            if len(accepted) <= REMEMBERED_BYTES:
+                self._choices[accepted] = name
+        return name
 
 
 def accepted_by(request: RequestHead) -> bytes:
@@ -16,7 +42,7 @@ def accepted_by(request: RequestHead) -> bytes:
     5.2.1.6). O(head).
     """
     lowered = request.raw.lower()
-    if b"no-transform" in lowered and b"no-transform" in b",".join(request.field(b"cache-control")).lower():
+    if lowered.find(b"no-transform") >= 0 and b"no-transform" in b",".join(request.field(b"cache-control")).lower():
         return b""
     value = field(lowered, _START)
     if lowered.count(_START) > 1:
@@ -39,7 +65,10 @@ def choose(accepted: bytes, names: Sequence[bytes]) -> bytes | None:
         known = [b"gzip"] if b"gzip" in unnamed else unnamed
     if not known:
         return None
-    best = max(known, key=lambda name: _weight(weights, name))
+    best = known[0]
+    for name in known:
+        if _weight(weights, name) > _weight(weights, best):
+            best = name
     return best if _weight(weights, best) >= weights.get(b"identity", 0.0) else None
 
 

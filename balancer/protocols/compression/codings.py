@@ -1,32 +1,40 @@
 """The content codings that we can make: gzip, br (Brotli) and zstd (Zstandard).
 
-Most workers compress nothing, so this module loads brotli and zstandard only when they are needed. Any thread may use
-an encoder, but only one thread at a time.
+Most workers compress nothing, so this module loads the libraries only when they are needed. Any thread may use an
+encoder, but only one thread at a time.
 """
 
+import threading
 import zlib
 from collections.abc import Callable
 from functools import cache, partial
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
-# The time and the size in percent of the original, for 10 KiB and for 64 KiB of JSON. HTML gives similar figures.
-#   gzip 1: 0.23 ms, 35.3 %; 1.2 ms, 31.1 %     br 1: 0.09 ms, 36.3 %; 0.7 ms, 30.1 %     zstd 1: 0.05 ms, 33.5 %
-#   gzip 4: 0.24 ms, 33.5 %; 1.4 ms, 28.2 %     br 4: 0.31 ms, 32.2 %; 1.6 ms, 26.9 %     zstd 3: 0.06 ms, 32.9 %
-#   gzip 6: 0.30 ms, 32.5 %; 3.4 ms, 26.6 %     br 5: 0.45 ms, 30.2 %; 3.5 ms, 25.4 %     zstd 5: 0.20 ms, 32.1 %
-# Above these levels, the time grows much faster than the size shrinks.
-GZIP_LEVEL = 4
-BROTLI_QUALITY = 4
-ZSTD_LEVEL = 3
+# Above these levels, the time grows much faster than the size shrinks. Decision 0021 has figures.
+ZLIB_LEVEL: Final = 4
+ZLIB_NG_LEVEL: Final = 3
+BROTLI_QUALITY: Final = 4
+ZSTD_LEVEL: Final = 3
 
-_GZIP_WINDOW = 16 + zlib.MAX_WBITS  # adding 16 makes zlib write the gzip format
+# ISA-L is the fastest for gzip, but misses more repetitions the longer a body is. Up to these lengths, its levels make
+# usual text at most a tenth larger than zlib does.
+ISAL_LEVEL_2_BYTES: Final = 8 * 1024
+ISAL_LEVEL_3_BYTES: Final = 32 * 1024
+
+# Values of `Coding.small_bytes`. Each takes about half a millisecond.
+_SMALL_BYTES: Final = 8 * 1024  # zlib and Brotli
+_SMALL_BYTES_FAST: Final = 32 * 1024  # ISA-L and Zstandard
+
+_GZIP_WINDOW: Final = 16 + 15  # adding 16 selects the gzip format
 # An event stream may stay open for days, and there may be thousands of them. These settings reduce the memory of an
 # encoder from 140 KB to 60 KB for gzip, and from 840 KB to 130 KB for zstd. Events become only a little larger.
-_GZIP_WINDOW_EVENTS, _GZIP_MEMORY_EVENTS = 16 + 13, 6
-_ZSTD_EVENTS = {"window_log": 15, "hash_log": 13, "chain_log": 13}
+_GZIP_WINDOW_EVENTS: Final = 16 + 13
+_GZIP_MEMORY_EVENTS: Final = 6
+_ZSTD_EVENTS: Final = {"window_log": 15, "hash_log": 13, "chain_log": 13}
 
-UNKNOWN = -1
-EVENTS = -2  # an event stream, which may stay open for long
+UNKNOWN: Final = -1
+EVENTS: Final = -2  # an event stream, which may stay open for long
 
 
 class Encoder:
@@ -54,14 +62,19 @@ class Coding:
 
     `encode` compresses a whole body. `encoder` returns an `Encoder` for a body that arrives in parts. The argument of
     `encoder` is the length of this body, or UNKNOWN or EVENTS.
+
+    A whole body of up to `small_bytes` is so cheap to compress that it need not wait for a turn or a thread.
     """
 
-    __slots__ = ("encode", "encoder", "name")
+    __slots__ = ("encode", "encoder", "name", "small_bytes")
 
-    def __init__(self, name: str, encode: Callable[[bytes], bytes], encoder: Callable[[int], Encoder]) -> None:
+    def __init__(
+        self, name: str, encode: Callable[[bytes], bytes], encoder: Callable[[int], Encoder], small_bytes: int
+    ) -> None:
         self.name = name.encode("ascii")
         self.encode = encode
         self.encoder = encoder
+        self.small_bytes = small_bytes
 
 
 @cache
@@ -73,44 +86,90 @@ def coding(name: str) -> Coding | None:
         return None
 
 
-def _gzip() -> Coding:
-    def encoder(length: int) -> Encoder:
-        if length == EVENTS:
-            made = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, _GZIP_WINDOW_EVENTS, _GZIP_MEMORY_EVENTS)
+class _Gzip:
+    """Chooses the library for each body. zlib stands in for ISA-L and zlib-ng, which some platforms lack."""
+
+    __slots__ = ("_isal", "_level", "_zlib", "small_bytes")
+
+    def __init__(self) -> None:
+        zlib_ng = _optional_module("zlib_ng.zlib_ng")
+        self._zlib: Any = zlib if zlib_ng is None else zlib_ng
+        self._level = ZLIB_LEVEL if zlib_ng is None else ZLIB_NG_LEVEL
+        self._isal = _optional_module("isal.isal_zlib")
+        self.small_bytes = _SMALL_BYTES if self._isal is None else _SMALL_BYTES_FAST
+
+    def encode(self, data: bytes) -> bytes:
+        if self._isal is None or len(data) > ISAL_LEVEL_3_BYTES:
+            library = self._zlib
+            level = self._level
         else:
-            made = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, _GZIP_WINDOW)
+            library = self._isal
+            level = 2 if len(data) <= ISAL_LEVEL_2_BYTES else 3
+        encoded: bytes = library.compress(data, level, _GZIP_WINDOW)
+        return encoded
+
+    def encoder(self, length: int) -> Encoder:
+        made: Any
+        if length == EVENTS:  # zlib needs the least memory, and is hardly slower for short parts
+            made = zlib.compressobj(ZLIB_LEVEL, zlib.DEFLATED, _GZIP_WINDOW_EVENTS, _GZIP_MEMORY_EVENTS)
+        else:
+            made = self._zlib.compressobj(self._level, zlib.DEFLATED, _GZIP_WINDOW)
         return Encoder(made.compress, partial(made.flush, zlib.Z_SYNC_FLUSH), made.flush)
 
-    return Coding("gzip", lambda data: zlib.compress(data, GZIP_LEVEL, _GZIP_WINDOW), encoder)
+
+def _optional_module(name: str) -> Any:
+    try:
+        return import_module(name)
+    except ImportError:
+        return None
+
+
+def _gzip() -> Coding:
+    gzip = _Gzip()
+    return Coding("gzip", gzip.encode, gzip.encoder, gzip.small_bytes)
 
 
 def _brotli() -> Coding:
     brotli: Any = import_module("brotli")
-
-    def encoder(_length: int) -> Encoder:
-        made = brotli.Compressor(quality=BROTLI_QUALITY)
-        return Encoder(made.process, made.flush, made.finish)
-
-    return Coding("br", partial(brotli.compress, quality=BROTLI_QUALITY), encoder)
+    encode = partial(brotli.compress, quality=BROTLI_QUALITY)
+    return Coding("br", encode, partial(_brotli_encoder, brotli), _SMALL_BYTES)
 
 
-def _zstd() -> Coding:
-    zstandard: Any = import_module("zstandard")
-    small = zstandard.ZstdCompressionParameters.from_level(ZSTD_LEVEL, **_ZSTD_EVENTS)
+def _brotli_encoder(brotli: Any, _length: int) -> Encoder:
+    made = brotli.Compressor(quality=BROTLI_QUALITY)
+    return Encoder(made.process, made.flush, made.finish)
 
-    # A compressor works on one body at a time, so each body gets its own compressor.
-    def encode(data: bytes) -> bytes:
-        encoded: bytes = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress(data)
+
+class _Zstd:
+    """A compressor works on one body at a time. So each stream has its own, and each thread one for whole bodies."""
+
+    __slots__ = ("_for_events", "_library", "_thread")
+
+    def __init__(self) -> None:
+        self._library: Any = import_module("zstandard")
+        self._for_events = self._library.ZstdCompressionParameters.from_level(ZSTD_LEVEL, **_ZSTD_EVENTS)
+        self._thread = threading.local()
+
+    def encode(self, data: bytes) -> bytes:
+        compressor: Any = getattr(self._thread, "compressor", None)
+        if compressor is None:
+            compressor = self._library.ZstdCompressor(level=ZSTD_LEVEL)
+            self._thread.compressor = compressor
+        encoded: bytes = compressor.compress(data)
         return encoded
 
-    def encoder(length: int) -> Encoder:
+    def encoder(self, length: int) -> Encoder:
+        zstandard = self._library
         if length == EVENTS:
-            made = zstandard.ZstdCompressor(compression_params=small).compressobj()
+            made = zstandard.ZstdCompressor(compression_params=self._for_events).compressobj()
         else:
             made = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compressobj(size=length)  # a short body needs less memory
         return Encoder(made.compress, partial(made.flush, zstandard.COMPRESSOBJ_FLUSH_BLOCK), made.flush)
 
-    return Coding("zstd", encode, encoder)
+
+def _zstd() -> Coding:
+    zstd = _Zstd()
+    return Coding("zstd", zstd.encode, zstd.encoder, _SMALL_BYTES_FAST)
 
 
-_MAKERS = {"gzip": _gzip, "br": _brotli, "zstd": _zstd}
+_MAKERS: Final = {"gzip": _gzip, "br": _brotli, "zstd": _zstd}

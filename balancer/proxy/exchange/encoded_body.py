@@ -26,7 +26,7 @@ PIECE_BYTES: Final = 64 * 1024
 def send_whole(exchange: "Exchange", response: "EncodedResponse", content: bytes, trailers: bytes) -> None:
     """Send a response that has arrived at once."""
     coding = response.coding
-    if coding is None or exchange.server.encoding_turns.take(len(content)):
+    if coding is None or len(content) <= coding.small_bytes or exchange.server.encoding_turns.take(len(content)):
         out = content if coding is None else coding.encode(content)
         trailers = response.trailers(trailers)
         exchange.downstream.send_head(response.head(CHUNKED if trailers else len(out)), None, out, True, trailers)
@@ -122,7 +122,9 @@ class EncodedBody(ResponseReceiver):
         self._size = 0
         self._last = self._ended
         turns = self._exchange.server.encoding_turns
-        if self._response.coding is None or turns.take(len(piece)):
+        coding = self._response.coding
+        is_whole = self._last and self._encoder is None
+        if coding is None or (is_whole and len(piece) <= coding.small_bytes) or turns.take(len(piece)):
             self.encoded(self.encode())
             return
         if not self._ended:

@@ -4,14 +4,13 @@
 response in the form that `EncodedResponse` describes.
 """
 
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from balancer.clock import monotonic
 from balancer.config.model import Compression
-from balancer.protocols.compression.accepted import accepted_by, choose
+from balancer.protocols.compression.accepted import Offer
 from balancer.protocols.compression.codings import EVENTS, UNKNOWN, Coding, coding
-from balancer.protocols.compression.media_types import matcher
+from balancer.protocols.compression.media_types import MediaTypes
 from balancer.protocols.compression.response_fields import ResponseFields, remaining_trailers
 from balancer.protocols.http1.forwarding import Edit, remaining_lines
 from balancer.protocols.http1.message import CHUNKED, RequestHead, ResponseHead
@@ -20,12 +19,8 @@ from balancer.proxy.upstream.local_stream import LocalStream
 from balancer.proxy.upstream.long_responses import is_open_ended
 
 if TYPE_CHECKING:
+    from balancer.proxy.exchange.encoded_turns import EncodingTurns, Reservation
     from balancer.proxy.exchange.exchange import Exchange
-
-# The size of the caches for Accept-Encoding values and content types. Browsers send only a few different values, and
-# backends use only a few types.
-REMEMBERED = 128
-REMEMBERED_BYTES = 200  # longer values are not remembered, so that clients cannot fill the memory
 
 
 class EncodedResponse:
@@ -35,7 +30,7 @@ class EncodedResponse:
     - `length` is the length of the body as the backend sends it, or UNKNOWN or EVENTS.
     """
 
-    __slots__ = ("__weakref__", "_head", "_lines", "_trailers_wanted", "coding", "length")
+    __slots__ = ("_head", "_lines", "_reservation", "_trailers_wanted", "coding", "length")
 
     def __init__(self, head: ResponseHead, lines: bytes, request: RequestHead, coding: Coding | None) -> None:
         """`head` is the backend's head, and `lines` are the field lines for the client."""
@@ -44,6 +39,12 @@ class EncodedResponse:
         self._trailers_wanted = request.rare.te_trailers and request.minor > 0
         self.coding = coding
         self.length = max(head.length, UNKNOWN)
+        self._reservation: Reservation | None = None
+
+    def reserve_encoder(self, turns: "EncodingTurns") -> bool:
+        """Whether there is room for an encoder. The reservation lasts as long as this object exists."""
+        self._reservation = turns.reserve_encoder()
+        return self._reservation is not None
 
     def trailers(self, of_backend: bytes) -> bytes:
         """Return the trailer fields for the client, each ended by CRLF."""
@@ -58,7 +59,7 @@ class EncodedResponse:
         head = self._head
         encoded = self.coding is not None
         return ResponseHead(
-            raw=head.status_line + self._lines + b"\r\n\r\n",  # an HTTP/2 client may get the head without changes
+            raw=b"%b%b\r\n\r\n" % (head.status_line, self._lines),  # an HTTP/2 client may get it without changes
             status=head.status,
             line_end=len(head.status_line),
             status_line=head.status_line,
@@ -72,18 +73,16 @@ class EncodedResponse:
 class ResponseEncoding:
     """The compression of one route's responses. Algorithms whose packages are not installed are left out."""
 
-    __slots__ = ("_choose", "_codings", "_is_listed", "_min_size")
+    __slots__ = ("_codings", "_min_size", "_offer", "_offer_for_events", "_types")
 
     def __init__(self, settings: Compression) -> None:
         found = [coding(name) for name in dict.fromkeys(settings.algorithms)]
         self._codings = {each.name: each for each in found if each is not None}
         names = list(self._codings)
+        self._offer = Offer(names)
         # An encoder for Brotli needs 0.6 MB of memory, which is too much for thousands of event streams.
-        names_for_events = sorted(names, key=lambda name: name == b"br")
-        self._choose = lru_cache(REMEMBERED)(
-            lambda accepted, events: choose(accepted, names_for_events if events else names)
-        )
-        self._is_listed = lru_cache(REMEMBERED)(matcher(settings.types))
+        self._offer_for_events = Offer(sorted(names, key=_is_brotli))
+        self._types = MediaTypes(settings.types)
         self._min_size = settings.min_size
 
     def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
@@ -113,9 +112,7 @@ class ResponseEncoding:
         """Return the name of the coding for the client of `request`, or b"". Event streams may use a
         different coding.
         """
-        accepted = accepted_by(request)
-        choice = self._choose if len(accepted) <= REMEMBERED_BYTES else self._choose.__wrapped__
-        return choice(accepted, False) or b""
+        return self._offer.choice_of(request)
 
     def response_for(self, request: RequestHead, head: ResponseHead, edit: Edit | None) -> EncodedResponse | None:
         """Return the response in the form for the client, or None if the response needs no change for any client."""
@@ -128,17 +125,16 @@ class ResponseEncoding:
             known = fields.not_modified(b",".join(request.field(b"if-none-match")))
             return None if known is None else EncodedResponse(head, known, request, None)
         content_type = fields.content_type
-        if not self._is_listed(content_type) or not fields.may_change:
+        if not self._types.matches(content_type) or not fields.may_change:
             return None
         # A response to HEAD gets the same fields as one to GET, but there is nothing to compress.
         asks_for_head = request.method == b"HEAD"
         if asks_for_head and fields.length is not None and fields.length < self._min_size:
             return None
-        accepted = accepted_by(request)
         events = content_type.startswith(b"text/event-stream")
-        choice = self._choose if len(accepted) <= REMEMBERED_BYTES else self._choose.__wrapped__
-        name = choice(accepted, events)
-        if name is None:
+        offer = self._offer_for_events if events else self._offer
+        name = offer.choice_of(request)
+        if not name:
             return EncodedResponse(head, fields.plain(), request, None)
         response = EncodedResponse(head, fields.encoded(name), request, None if asks_for_head else self._codings[name])
         if events:
@@ -146,11 +142,15 @@ class ResponseEncoding:
         return response
 
 
+def _is_brotli(name: bytes) -> bool:
+    return name == b"br"
+
+
 def _has_room(exchange: "Exchange", head: ResponseHead, response: EncodedResponse) -> bool:
     """A short body needs no encoder. Streams of messages do not count, because they would keep the room for days."""
     if exchange.head.minor < 2 or response.coding is None or 0 <= head.length <= PIECE_BYTES or is_open_ended(head):
         return True
-    return exchange.server.encoding_turns.reserve_encoder(response)
+    return response.reserve_encoder(exchange.server.encoding_turns)
 
 
 def _send_kept(exchange: "Exchange", response: EncodedResponse) -> bool:

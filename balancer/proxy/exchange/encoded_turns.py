@@ -3,6 +3,8 @@
 In one turn of the event loop, at most TURN_BYTES are compressed. Once this budget is used up, small pieces wait for a
 later turn, because waiting costs less than using a thread. Large pieces are compressed in a thread. Each response has
 at most one waiting piece, so the number of connections limits the number of waiting pieces.
+
+Small whole bodies do not come here: see `Coding.small_bytes`.
 """
 
 import asyncio
@@ -13,7 +15,7 @@ from functools import partial
 from typing import Protocol
 from weakref import WeakSet
 
-TURN_BYTES = 16 * 1024  # gzip needs 0.4 ms for this number of bytes, and Brotli 0.5 ms
+TURN_BYTES = 16 * 1024  # zlib needs 0.4 ms for this number of bytes, and Brotli 0.5 ms
 # Each thread sometimes makes the event loop wait for Python's global lock. One thread is enough, because there is
 # usually one worker for each core.
 THREADS = 1
@@ -39,6 +41,12 @@ class Piece(Protocol):
         """Called when `encode` has raised an exception."""
 
 
+class Reservation:
+    """Room for one encoder, as long as this object exists. Compiled classes allow no weak references."""
+
+    __slots__ = ("__weakref__",)
+
+
 class EncodingTurns:
     __slots__ = ("_busy", "_encoding", "_large", "_left", "_loop", "_planned", "_small", "_threads")
 
@@ -50,14 +58,15 @@ class EncodingTurns:
         self._large: deque[Piece] = deque()
         self._threads: ThreadPoolExecutor | None = None
         self._busy = 0
-        self._encoding: WeakSet[object] = WeakSet()
+        self._encoding: WeakSet[Reservation] = WeakSet()
 
-    def reserve_encoder(self, owner: object) -> bool:
-        """Whether there is room for another encoder. The reservation lasts as long as `owner` exists."""
+    def reserve_encoder(self) -> Reservation | None:
+        """Return None if there is no room for another encoder."""
         if len(self._encoding) >= ENCODERS:
-            return False
-        self._encoding.add(owner)
-        return True
+            return None
+        reservation = Reservation()
+        self._encoding.add(reservation)
+        return reservation
 
     def take(self, size: int) -> bool:
         """Whether the caller may compress `size` bytes now. If not, the caller must call `later`."""

@@ -17,6 +17,7 @@ from tests.fuzz.versions.transcript import plain, summary
 PATIENCE = 20.0  # seconds for which a daemon may do nothing although a request is open
 
 _RESET = struct.pack("ii", 1, 0)
+_LENGTH = re.compile(rb"(\ncontent-length:[ \t]*)[0-9]+", re.IGNORECASE)
 _framing = re.compile(rb"\r\n(?:content-length:[ \t]*([0-9]+)|transfer-encoding:)", re.IGNORECASE).search
 _chunk_size = re.compile(rb"[0-9a-fA-F]{1,8}").fullmatch
 _coding = re.compile(rb"\r\ncontent-encoding: (gzip|br|zstd)\r\n", re.IGNORECASE).search
@@ -179,6 +180,7 @@ class Message:
         if body and (coding := _coding(head)):
             with suppress(zlib.error, brotli.error, zstandard.ZstdError):  # then the bytes are compared as they are
                 body = b"(decoded) " + _DECODERS[coding[1].lower()](body)
+                head = _LENGTH.sub(rb"\1-", head)  # it depends on the library that compresses
         if boundary := _boundary(head):
             head, body = head.replace(boundary[1], b"-"), body.replace(boundary[1], b"-")
         return b"%b[body] %b [trailers] %b [end] %b" % (plain(head), summary(body), self.trailers, self.ending)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from balancer.protocols.compression.accepted import choose
+from balancer.protocols.compression.accepted import REMEMBERED, REMEMBERED_BYTES, Offer, choose
+from balancer.protocols.http1.message import RequestHead
 
 ALL = (b"zstd", b"br", b"gzip")
 
@@ -49,3 +50,13 @@ def test_only_configured_codings_are_chosen() -> None:
 
 def test_the_order_of_the_configuration_decides_between_equal_weights() -> None:
     assert choose(b"br, gzip", (b"gzip", b"br")) == b"gzip"
+
+
+def test_many_or_long_values_take_bounded_memory() -> None:
+    offer = Offer([b"gzip"])
+    for length in range(2 * REMEMBERED_BYTES):
+        for name, choice in ((b"GZIP", b"gzip"), (b"br", b"")) * 2:
+            raw = b"GET / HTTP/1.1\r\nAccept-Encoding: %b, %b\r\n\r\n" % (name, b"a" * length)
+            assert offer.choice_of(RequestHead(raw, 14, b"GET", b"/", 1)) == choice
+        assert len(offer._choices) <= REMEMBERED
+    assert all(len(value) <= REMEMBERED_BYTES for value in offer._choices)

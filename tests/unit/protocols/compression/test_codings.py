@@ -1,15 +1,24 @@
 """Encoders, read back by the decoders of their libraries."""
 
+import random
 import sys
 import zlib
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import brotli
 import pytest
 import zstandard
 
-from balancer.protocols.compression.codings import EVENTS, UNKNOWN, Coding, coding
+from balancer.protocols.compression.codings import (
+    EVENTS,
+    ISAL_LEVEL_2_BYTES,
+    ISAL_LEVEL_3_BYTES,
+    UNKNOWN,
+    Coding,
+    coding,
+)
 
 TEXT = b"".join(b'{"id": %d, "name": "user %d"}\n' % (number, number * 7919) for number in range(3000))
 
@@ -58,6 +67,25 @@ def test_several_bodies_can_be_encoded_at_the_same_time(name: str) -> None:
         made(name).encode(TEXT)
     assert decoder(name)(outs[0] + one.end(b"")) == TEXT * 3
     assert decoder(name)(outs[1] + two.end(b"")) == TEXT[::-1] * 3
+
+
+@pytest.mark.parametrize("missing", ["", "isal.isal_zlib", "zlib_ng.zlib_ng", "isal.isal_zlib zlib_ng.zlib_ng"])
+def test_gzip_works_with_and_without_its_fast_libraries(monkeypatch: pytest.MonkeyPatch, missing: str) -> None:
+    for module in missing.split():
+        monkeypatch.setitem(sys.modules, module, None)
+    gzip = coding.__wrapped__("gzip")
+    assert gzip is not None
+    for length in (0, ISAL_LEVEL_2_BYTES, ISAL_LEVEL_3_BYTES, ISAL_LEVEL_3_BYTES + 1):
+        for body in (TEXT[:length], random.Random(1).randbytes(length)):
+            assert zlib.decompress(gzip.encode(body), 31) == body
+            encoder = gzip.encoder(UNKNOWN)
+            assert zlib.decompress(encoder.add(body) + encoder.end(b""), 31) == body
+
+
+@pytest.mark.parametrize("length", [1024, ISAL_LEVEL_2_BYTES, ISAL_LEVEL_3_BYTES, 200_000])
+def test_gzip_of_real_json_is_at_most_a_tenth_larger_than_that_of_zlib(length: int) -> None:
+    body = (Path(__file__).parents[3] / "released/ff1f140/schema.json").read_bytes()[:length]
+    assert len(made("gzip").encode(body)) <= 1.1 * len(zlib.compress(body, 4, 31))
 
 
 def test_an_algorithm_without_its_package_is_not_available(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, ENCODING_FAILED,
 from balancer.protocols.compression import codings
 from balancer.protocols.http1.request import parse_request_head
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
+from balancer.proxy.exchange.encoded_turns import TURN_BYTES
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
@@ -57,8 +58,8 @@ class Gate:
             wait()
             return original[1](length)
 
-        made = codings.Coding("gzip", encode, encoder)
-        monkeypatch.setattr("balancer.proxy.exchange.encoded_response.coding", lambda _: made)
+        monkeypatch.setattr(gzip, "encode", encode)
+        monkeypatch.setattr(gzip, "encoder", encoder)
 
 
 class Scene:
@@ -98,10 +99,14 @@ async def settle(proxy: Proxy) -> None:
     await until(lambda: not proxy.server.encoding_turns._busy)
 
 
-def test_a_short_response_is_compressed_without_a_thread(gate: Gate) -> None:
+@pytest.mark.parametrize("first", [5000, 100], ids=["one read", "two reads"])
+def test_a_short_response_is_compressed_at_once_even_in_a_busy_turn(gate: Gate, first: int) -> None:
     async def story(proxy: Proxy) -> None:
         scene = Scene(proxy)
-        scene.upstream.data_received(with_length(TEXT[:5000]) + TEXT[:5000])
+        assert proxy.server.encoding_turns.take(TURN_BYTES)
+        scene.upstream.data_received(with_length(TEXT[:5000]) + TEXT[:first])
+        if first < 5000:
+            scene.upstream.data_received(TEXT[first:5000])
         assert (scene.content, scene.client.ended) == (TEXT[:5000], True)
         assert scene.exchange.outcome is COMPLETED
 
