@@ -33,7 +33,7 @@ from loadtest.harness.sites import build_at, running_site
 _INSTALL_SECONDS = 150
 _LOOK_SECONDS = 2.0  # at the load of the machine
 _FIRST_LEAST_TIME = (1, 31)  # the free nginx has this strategy since then
-_WITH_NEWER_PEERS = ("cpu", "udp", "uneven", "retries", "overload")
+_WITH_NEWER_PEERS = ("usual", "cpu", "udp", "uneven", "retries", "overload")
 _VERSION_OPTIONS = {"nginx": "-v", "haproxy": "-v", "zookeeper": "version"}
 _TOOLS = ("wrk", "h2load", "gcc", "openssl", "nginx")
 
@@ -57,6 +57,8 @@ def _programs(names: Sequence[str], newer: Mapping[str, str]) -> dict[str, dict[
     """Part -> peer -> its path. Finds what is missing before the first part has spent its minutes."""
     for tool in _TOOLS:
         _path_of(tool)
+    if "features" in names:
+        _path_of("valgrind")
     named = dict.fromkeys(_WITH_NEWER_PEERS, newer)
     named["http3"] = {"caddy": newer["caddy"], "nginx": newer["nginx_http3"] or newer["nginx"]}
     programs = {
@@ -176,14 +178,14 @@ def _measure_parts(
     default="nginx",
     envvar="LOADTEST_NGINX",
     show_envvar=True,
-    help="For cpu, udp, uneven, retries, overload.",
+    help="For usual, cpu, udp, uneven, retries, overload.",
 )
 @click.option(
     "--haproxy",
     default="haproxy",
     envvar="LOADTEST_HAPROXY",
     show_envvar=True,
-    help="For cpu, uneven, retries, overload.",
+    help="For usual, cpu, uneven, retries, overload.",
 )
 @click.option(
     "--envoy", default="envoy", envvar="LOADTEST_ENVOY", show_envvar=True, help="For uneven, retries, overload."

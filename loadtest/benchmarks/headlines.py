@@ -45,6 +45,15 @@ def _burst(record: Record) -> str:
     return f" At a busy worker, {NEW_CLIENTS} new clients are served in {ours} ms, and by the better peer in {best} ms."
 
 
+def _usual(records: Mapping[str, Record]) -> dict[str, str]:
+    if "usual" not in records:
+        return {}
+    cases = {key: f"with {measure.title}" for key, measure in rows.USUAL.items()}
+    cases["http1"] = f"the CPU time {cases['http1']}"
+    costs = _ratios(records["usual"], rows.USUAL, cases)
+    return {"usual": f"**A usual site.** Compared with the better of nginx and HAProxy, a request costs {costs}."}
+
+
 def statements(records: Mapping[str, Record]) -> dict[str, str]:
     """One line for each subject."""
     cpu, cluster = records["cpu"], records["cluster"]
@@ -54,12 +63,12 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
     fail_over = compared(cluster, rows.CLUSTER)["fail-over"]
     hangs = _example(records["capacity"], rows.CAPACITY, "one_hangs", "one of three backends hangs")
     slow = _example(records["uneven"], rows.UNEVEN, "w1 failed", "a backend turns slow")
-    return {
+    return _usual(records) | {
         "faults": f"**Failing backends.** Of {len(faults)} faults, compared with the better of nginx and HAProxy, the "
         f"balancer is {tally(faults)}.{hangs}",
         "uneven": f"**Slow backends.** Of {len(uneven)} workloads, compared with the best of nginx, HAProxy and Envoy, "
         f"the balancer is {tally(uneven)}.{slow}",
-        "small": f"**CPU time.** Compared with the better of nginx {cpu.peers['nginx']} and HAProxy "
+        "small": f"**One bare route.** Compared with the better of nginx {cpu.peers['nginx']} and HAProxy "
         f"{cpu.peers['haproxy']}, a small request costs {_ratios(cpu, rows.CPU, _SMALL)}.{_burst(cpu)}",
         "large": f"**Large bodies.** A response of 1 MiB costs {_ratios(cpu, rows.CPU, _LARGE)}.",
         "cluster": f"**The cluster.** Compared with etcd, it writes {_ratios(cluster, rows.CLUSTER, _CLUSTER)}"
@@ -69,10 +78,15 @@ def statements(records: Mapping[str, Record]) -> dict[str, str]:
 
 
 def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
-    """At most eight titles, each with a ratio to the best peer. `records` has only the reliable parts."""
+    """At most ten titles, each with its ratios to the best peer. `records` has only the reliable parts."""
 
     def of(part: str, measures: Mapping[str, Measure]) -> dict[str, Comparison]:
         return compared(records[part], measures) if part in records else {}
+
+    if usual := of("usual", rows.USUAL):
+        for case, keys in (("", ("http1", "http2")), (" with gzip", ("http1 gzip", "http2 gzip"))):
+            ratios = " / ".join(f"{usual[key].ratio().value:.2f}" for key in keys)
+            yield f"CPU time of a request at **a usual site**{case}, HTTP/1.1 / HTTP/2", ratios
 
     faults = of("faults", rows.FAULTS) | of("capacity", rows.CAPACITY) | of("uneven", rows.UNEVEN)
     faults = {key: one for key, one in faults.items() if one.measure.unit in ("%", "% failed")}
@@ -84,11 +98,11 @@ def front_rows(records: Mapping[str, Record]) -> Iterator[tuple[str, str]]:
         yield f"Failed requests, **worst row** ({worst.measure.title})", _of_medians(worst)
 
     costs = of("cpu", rows.CPU)
-    for label, others in (("UDP", of("udp", rows.UDP)), ("HTTP/3", of("http3", rows.HTTP3))):
+    for label, others in (("UDP", of("udp", rows.UDP)), ("HTTP/3", of("http3", rows.HTTP3)), ("usual site", usual)):
         costs |= {f"{label}: {one.measure.title}": one for one in others.values()}
     titles = {
         "get64": "CPU time of a small request at one bare route",
-        "get1m": "CPU time of a response of 1 MiB, peers not tuned",
+        "get1m": "CPU time of a response of 1 MiB, all with default buffers",
     }
     if costs:
         key = max(costs, key=lambda key: costs[key].ratio().value)

@@ -14,6 +14,7 @@ from loadtest.proxy import files
 from loadtest.proxy.cpu.gates import TO_BETTER_PEER
 
 _LIMITS = {
+    "usual": (rows.USUAL, {"http1": 1.3, "http2": 1.3, "http1 gzip": 1.0, "http2 gzip": 1.0}),
     "cpu": (rows.CPU, {row: limit for row, (limit, _) in TO_BETTER_PEER.items()} | files.GATES),
     "udp": (rows.UDP, {SESSION: 1.2, QUERY: 1.3, DATAGRAM: 1.0}),
     "cluster": (rows.CLUSTER, {"grpc puts 1": 0.9, "grpc puts 64": 0.9}),
@@ -30,7 +31,7 @@ def rulings(records: Mapping[str, Record]) -> Iterator[tuple[bool, str]]:
         return met, f"{measure.title}: {shown(found, 2)}, limit {limit:g}: {'met' if met else 'UNMET'}"
 
     for part, (measures, limits) in _LIMITS.items():
-        rated = rows.compared(records[part], measures)
+        rated = rows.compared(records[part], measures) if part in records else {}
         for key in (key for key in measures if key in limits):
             yield ruling(part, measures[key], rated[key].ratio() if key in rated else None, limits[key])
     to_caddy = rows.beside_caddy(records["http3"])

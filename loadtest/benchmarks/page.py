@@ -22,6 +22,7 @@ from loadtest.harness.proxies import NAMES, OURS
 from loadtest.harness.report import shown
 from loadtest.harness.statistics import Estimate, ratio
 from loadtest.harness.templates import LOADTEST
+from loadtest.proxy.instructions.features import BARE, FEATURES
 from loadtest.proxy.workers import APART, TOGETHER
 
 PROJECT = LOADTEST.parent
@@ -31,13 +32,15 @@ OTHER_LOAD_MAX = 0.25  # cores; an idle machine needs a few hundredths
 DISTURBED_MAX = 0.1  # of the runs
 _MARKS = re.compile(r"(?<=<!-- benchmarks -->\n).*?(?=<!-- /benchmarks -->)", re.DOTALL)
 _PLOTTED = ("get64", "tls", "connect", "http2_tls", "get1m", "get1m buffers")
+_OPTIONAL = ("usual", "features")  # the page can be written without their records
 
 Records = Mapping[str, Record]
 
 
 def read_records(results: Path) -> Records:
     """Raises OSError and msgspec.DecodeError."""
-    return {name: read_record(results / f"{name}.json") for name in PARTS}
+    paths = {name: results / f"{name}.json" for name in PARTS}
+    return {name: read_record(path) for name, path in paths.items() if name not in _OPTIONAL or path.exists()}
 
 
 def published_files(results: Path) -> dict[str, str]:
@@ -68,6 +71,8 @@ def page(records: Records) -> str:
     values = {
         "in_short": _bullets(statements(records).values()) + _warning(records),
         "machines": _machines(records),
+        "usual": _usual(records["usual"]) if "usual" in records else "Not measured.",
+        "features": _features(records["features"]) if "features" in records else "Not measured.",
         "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
         "idle": _idle(cpu),
         "burst": _burst(cpu),
@@ -89,6 +94,7 @@ def page(records: Records) -> str:
         "scrape_total": number(median(scrape["total"][OURS])),
         "scrape_longest": number(max(scrape["longest turn"][OURS])),
     }
+    values |= {f"{name}_run": f"`python -m loadtest benchmarks --part {name}`" for name in _OPTIONAL}
     for name, record in records.items():
         values[f"{name}_run"] = _run(name, record)
         values |= {f"{name}_{fact}": number(value) for fact, value in record.samples.facts.items()}
@@ -100,7 +106,7 @@ def doubts(name: str, record: Record) -> list[str]:
     facts = record.samples.facts
     reasons = {
         "too few rounds": record.rounds < PARTS[name].rounds,
-        "other load on the machine": record.other_load > OTHER_LOAD_MAX,
+        "other load on the machine": record.other_load > OTHER_LOAD_MAX and name != "features",  # it has no times
         "many disturbed runs": facts.get("disturbed", 0) > DISTURBED_MAX * facts.get("runs", 0),
     }
     return [reason for reason, applies in reasons.items() if applies]
@@ -162,6 +168,17 @@ def _table(
         title = f"{one.measure.title} ({one.measure.unit})" if units else one.measure.title
         lines.append([title, *_medians(one, products), *([shown(one.ratio(), 2)] if ratios else []), _verdict(one)])
     return _markdown([head, *(PRODUCTS[one] for one in products), *(["Ratio"] if ratios else []), "Result"], lines)
+
+
+def _usual(record: Record) -> str:
+    table = _table("µs per request", compared(record, rows.USUAL), NAMES, ratios=True)
+    return f"{table}\n\nBytes of a page with gzip: {_by_product(record.samples.facts)}."
+
+
+def _features(record: Record) -> str:
+    counts = {name: median(row[OURS]) / 1000 for name, row in record.samples.rows.items()}
+    lines = [[FEATURES[name].what, number(count), f"{count / counts[BARE]:.2f}"] for name, count in counts.items()]
+    return _markdown(["Per request", "1,000 instructions", "÷ bare route"], lines)
 
 
 def _idle(record: Record) -> str:

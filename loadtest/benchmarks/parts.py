@@ -38,6 +38,9 @@ from loadtest.micro import scrape
 from loadtest.proxy import cache, files, http3, latency, udp, workers
 from loadtest.proxy.cpu.rounds import Plan, Row, measure_waits, valid_rows
 from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS, Workload
+from loadtest.proxy.instructions import command as instructions
+from loadtest.proxy.instructions.features import FEATURES
+from loadtest.proxy.usual import rounds as usual_site
 from loadtest.resilience.capacity import side_by_side
 from loadtest.resilience.capacity.conditions import CONDITIONS, Figure
 from loadtest.resilience.capacity.proxies import Proxy
@@ -62,6 +65,25 @@ class Order:
     def some(self, rows: Sequence[T]) -> Sequence[T]:
         """All rows, or only the first one in a quick run."""
         return rows[:1] if self.quick else rows
+
+
+def _usual(order: Order) -> Samples:
+    requests = usual_site.Load(passes=1) if order.quick else usual_site.Load()
+    with running_site(order.balancer) as started:
+        site = replace(started, others={peer: (path,) for peer, path in order.programs.items()})
+        plain = usual_site.measure(requests, order.rounds, site, click.echo, compresses=False)
+        with_gzip = usual_site.measure(requests, order.rounds, site, click.echo, compresses=True)
+    return Samples(plain.rows | with_gzip.rows, with_gzip.facts)
+
+
+def _features(order: Order) -> Samples:
+    samples = Samples()
+    for _ in range(order.rounds):
+        with tempfile.TemporaryDirectory(prefix="features-") as folder:
+            counts = instructions.count(order.balancer[0], order.some(list(FEATURES)), Path(folder, "count"))
+        for name, count in counts.items():
+            samples.add(name, OURS, count)
+    return samples
 
 
 _CPU_SECONDS = 1  # many short rounds: what disturbs the machine for seconds is in few of them
@@ -366,6 +388,8 @@ class Part:
 
 
 PARTS = {
+    "usual": Part(_usual, PEERS, 6, 40, 20),
+    "features": Part(_features, (), 1, 5, 110),
     "cpu": Part(_cpu, PEERS, 6, 165, 68),
     "http3": Part(_http3, ("caddy", "nginx"), 6, 30, 15),
     "udp": Part(_udp, ("nginx",), 10, 10, 9),

@@ -23,6 +23,12 @@ PRODUCTS = {
 }
 _ENGINES = ("raft", "paxos")
 
+USUAL = {
+    "http1": Measure("HTTP/1.1", "µs"),
+    "http2": Measure("HTTP/2", "µs"),
+    "http1 gzip": Measure("HTTP/1.1 and gzip", "µs"),
+    "http2 gzip": Measure("HTTP/2 and gzip", "µs"),
+}
 CPU = {
     key: Measure(title, "µs")
     for key, title in {
@@ -33,24 +39,24 @@ CPU = {
         "get64_log": "GET, 64 B, access log",
         "http2_tls": "GET, 64 B, HTTP/2 and TLS",
         "http2_single": "GET, 64 B, HTTP/2, one stream",
-        "grpc": "Unary call of gRPC, 64 B",
+        "grpc": "Unary call of gRPC, 64 B, only peers tuned",
         "grpc shared": "Unary call of gRPC, 64 B, `share: true`",
         "get10k": "GET, 10 KiB",
         "get1m": "GET, 1 MiB",
-        "get1m buffers": "GET, 1 MiB, peers tuned",
+        "get1m buffers": "GET, 1 MiB, all tuned",
         "put1m": "PUT, 1 MiB",
-        "put1m buffers": "PUT, 1 MiB, peers tuned",
+        "put1m buffers": "PUT, 1 MiB, all tuned",
         "hit": "Cache hit, 10 KiB",
         "cached, 10 KB": "File, 10 KiB",
         "not cached, 10 KB": "One of 20,000 files, 10 KiB",
-        "large, 2 MB": "File, 2 MiB",
+        "large, 2 MB": "File, 2 MiB, both with `sendfile`",
     }.items()
 }
 IDLE = {
     "idle": Measure("Connection of HTTP/1.1", "B"),
     "tls_idle": Measure("Connection of HTTP/1.1 with TLS", "B"),
     "http2_idle": Measure("Connection of HTTP/2", "B"),
-    "grpc_idle": Measure("Stream of gRPC", "B"),
+    "grpc_idle": Measure("Stream of gRPC, only peers tuned", "B"),
     "grpc_idle shared": Measure("Stream of gRPC, `share: true`", "B"),
 }
 BURST = {"burst": Measure(f"The last of {NEW_CLIENTS} new clients, beside {BUSY_CLIENTS} busy ones", "ms")}

@@ -27,7 +27,7 @@ def trusting(*protocols: str) -> ssl.SSLContext:
     """What a client needs to connect. It accepts any certificate, because that of a run is its own. `protocols` are
     offered by ALPN.
     """
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a default context would load all authorities, which is slow
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if protocols:
         context.set_alpn_protocols(protocols)

@@ -29,9 +29,12 @@ class Http2Client:
 
     def send(self, target: str, requests: int = 1) -> None:
         """Send so many requests in one write."""
-        for _ in range(requests):
-            stream = self._state.get_next_available_stream_id()
-            self._state.send_headers(stream, [(":method", "GET"), (":path", target), *self._fields], end_stream=True)
+        self.send_heads([[(":method", "GET"), (":path", target), *self._fields]] * requests)
+
+    def send_heads(self, heads: Sequence[Fields]) -> None:
+        """Send requests with exactly these fields in one write."""
+        for head in heads:
+            self._state.send_headers(self._state.get_next_available_stream_id(), head, end_stream=True)
         self.socket.sendall(self._state.data_to_send())
 
     def call(self, target: str, message: bytes, *, end: bool = True) -> None:

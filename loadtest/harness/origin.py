@@ -1,6 +1,7 @@
 """The origin: nginx on three ports, with files of known sizes and a count of what it served."""
 
 import http.client
+import json
 import os
 import re
 import time
@@ -8,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 
 from loadtest.harness.processes import RunError, free_port, running, wait_listening
 from loadtest.harness.templates import fill
@@ -15,6 +17,12 @@ from loadtest.harness.templates import fill
 FILES = {"/64": 64, "/10k": 10 * 1024, "/1m": 1024 * 1024}  # target -> bytes
 CALL = "/bench.Echo/Say"
 MESSAGE = b"\0\0\0\0\x40" + b"d" * 64  # of gRPC, in both directions
+PAGE = json.dumps(  # 8 KB that compress like a real response
+    [
+        {"id": key, "name": f"item {number}", "price": key % 9973, "stock": True}
+        for number, key in enumerate(Random(1).sample(range(10**6), 125))
+    ]
+).encode()
 _SETTLE_SECONDS = 10.0
 
 
@@ -71,6 +79,7 @@ def running_origin(folder: Path, core: int | None) -> Iterator[Origin]:
     www.mkdir()
     for target, size in FILES.items():
         (www / target[1:]).write_bytes(b"d" * size)
+    (www / "page").write_bytes(PAGE)
     (www / "message").write_bytes(MESSAGE)
     origin = Origin((free_port(), free_port(), free_port()), free_port(), (free_port(), free_port(), free_port()))
     values = origin.values() | {"STATUS": origin.status_port, "USER": nginx_user()}

@@ -20,8 +20,13 @@ _LEFT_OUT = shutil.ignore_patterns(".*", "__pycache__", "*.so", "*.egg-info", "b
 def copy_source(version: str, target: Path, *, interpreted: bool = False) -> None:
     """Copy `version`, a checkout's path or a commit of this one, to `target`. Compile it as an installation does.
 
-    With `interpreted`, only the C extensions are compiled, as in a clone. Raises RunError.
+    With `interpreted`, only the C extensions are compiled, as in a clone. An installed program, VENV/bin/balancer, is
+    copied as it is. Raises RunError.
     """
+    if Path(version).is_file():
+        package = _run([python_of(version), "-I", "-c", "import balancer; print(*balancer.__path__)"], CHECKOUT)
+        shutil.copytree(package.decode().strip(), target / "balancer")
+        return
     if Path(version, "balancer").is_dir():
         shutil.copytree(version, target, ignore=_LEFT_OUT)
     else:
@@ -38,6 +43,16 @@ def copy_source(version: str, target: Path, *, interpreted: bool = False) -> Non
         if not list(source.parent.glob(f"{source.stem}.*.so")):
             raise RunError(f"{source.name} was not compiled: apt-get install gcc python3-dev")
     _run([sys.executable, "-m", "compileall", "-q", "balancer"], target)  # valgrind would make this slow
+
+
+def python_of(version: str) -> str:
+    """The Python that has the libraries of `version`. Raises RunError."""
+    if not Path(version).is_file():
+        return sys.executable
+    python = Path(version).resolve().with_name("python")
+    if not python.exists():
+        raise RunError(f"{version} is not in a virtual environment: {python} is missing")
+    return str(python)
 
 
 def _run(argv: list[str], folder: Path) -> bytes:

@@ -10,9 +10,8 @@ import select
 import shutil
 import signal
 import subprocess
-import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,29 +44,34 @@ _KEPT = ("HOME", "LANG", "PATH")  # the size of the environment moves the stack,
 
 @dataclass(frozen=True, slots=True)
 class CountedWorker:
-    """The worker of a running daemon. `pid` is of the worker, `folder` holds callgrind's files, and `ports` are those
-    of its listeners.
-    """
+    """The worker of a running daemon. `pid` is of the worker, and `folder` holds callgrind's files."""
 
     pid: int
+    supervisor: int
     folder: Path
-    ports: Mapping[str, int]
+
+    def isolate(self) -> None:
+        """Stop the supervisor, so that it sends no messages to the worker."""
+        os.kill(self.supervisor, signal.SIGSTOP)
 
     def begin(self) -> None:
         """Count from now on."""
         self._control("instrumentation", "on")
         self.take()
 
-    def take(self) -> int:
-        """Instructions of the event loop's thread since `begin` or the last `take`."""
+    def take(self, keep_as: str = "") -> int:
+        """Instructions of the event loop's thread since `begin` or the last `take`. `keep_as` renames the profile."""
         before = set(self.folder.glob("counts.*-01"))
         self._control("dump")
         written = set(self.folder.glob("counts.*-01")) - before
         if len(written) != 1:
             raise RunError(f"callgrind wrote no counts: {(self.folder / 'valgrind.log').read_text()[-500:]}")
-        total = re.search(r"^totals: (\d+)$", written.pop().read_text(encoding="utf-8"), re.MULTILINE)
+        profile = written.pop()
+        total = re.search(r"^totals: (\d+)$", profile.read_text(encoding="utf-8"), re.MULTILINE)
         if total is None:
             raise RunError("callgrind wrote counts without their total")
+        if keep_as:
+            profile.rename(self.folder / keep_as)
         return int(total[1])
 
     def _control(self, *command: str) -> None:
@@ -90,11 +94,10 @@ def has_key(source: Path, key: str) -> bool:
     return any(field.search(path.read_text(encoding="utf-8")) for path in source.glob("balancer/config/**/*.py"))
 
 
-@contextmanager
-def counted_worker(
+def write_configuration(
     source: Path, folder: Path, ports: Sequence[int], certificate: tuple[Path, Path], *, traced: bool = False
-) -> Iterator[CountedWorker]:
-    """Start the balancer of `source` in `folder`, in front of backends at `ports`; all of it is killed on leaving.
+) -> dict[str, int]:
+    """Write balancer.yaml into `folder`, for backends at `ports`. Returns the ports of its listeners.
 
     A version without HTTP/2 has no listener `http2`. With `traced`, one request in a hundred is traced. No trace is
     sent, because the supervisor is stopped.
@@ -109,18 +112,23 @@ def counted_worker(
     values["USELIMITS"] = "rate_limits: many" if has_limits else ""
     values["TRACING"] = f'tracing: {{collector: "http://127.0.0.1:{ports[0]}", sample: 1%}}' if traced else ""
     values["HTTP2LISTENER"] = _HTTP2.format(listeners["http2"]) if "http2" in listeners else ""
-    config = fill("proxy/instructions/balancer.yaml", folder / "balancer.yaml", values)
-    argv = [sys.executable, "-m", "balancer", "run", str(config)]
+    fill("proxy/instructions/balancer.yaml", folder / "balancer.yaml", values)
+    return listeners
+
+
+@contextmanager
+def counted_worker(python: str, source: Path, folder: Path, listeners: int) -> Iterator[CountedWorker]:
+    """Start the balancer of `source` with balancer.yaml of `folder`; all of it is killed on leaving."""
+    argv = [python, "-m", "balancer", "run", str(folder / "balancer.yaml")]
     reader, writer = os.pipe()
     with open(reader, "rb", buffering=0) as output, open(writer, "wb", buffering=0) as stdout:
-        env = _environment(source, folder)
+        env = _environment(python, source, folder)
         with running(argv, core=PROXY_CORE, folder=folder, stdout=stdout, env=env) as process:
             try:
-                _wait_ready(process, output.fileno(), len(listeners), folder)
+                _wait_ready(process, output.fileno(), listeners, folder)
                 worker, supervisor = _pids(folder)
-                os.kill(supervisor, signal.SIGSTOP)
                 _fill_pipe(stdout.fileno())
-                yield CountedWorker(worker, folder, listeners)
+                yield CountedWorker(worker, supervisor, folder)
                 if _pids(folder) != (worker, supervisor):
                     raise RunError(f"the worker ended during the measurement: {said(folder)}")
             finally:
@@ -129,10 +137,10 @@ def counted_worker(
                         os.kill(pid, signal.SIGKILL)
 
 
-def _environment(source: Path, folder: Path) -> dict[str, str]:
+def _environment(interpreter: str, source: Path, folder: Path) -> dict[str, str]:
     """The whole environment of the daemon. Makes the script that starts its processes."""
     python = folder / "python"
-    python.write_text(_PYTHON.format(folder=folder, python=sys.executable), encoding="utf-8")
+    python.write_text(_PYTHON.format(folder=folder, python=interpreter), encoding="utf-8")
     python.chmod(0o755)
     return {name: value for name, value in environment().items() if name in _KEPT} | {
         "PYTHONPATH": f"{Path(__file__).with_name('startup')}{os.pathsep}{source}",

@@ -34,7 +34,7 @@ class Http2Load:
             client = self._clients[number % CLIENTS]
             client.send("/64", self._streams)
             asking = self._backends.receive(self._streams, ENDING)
-            with _stopped(self._worker):
+            with stopped(self._worker):
                 for backend in asking:
                     backend.sendall(ANSWER)
             if client.receive(self._streams) != CONTENT * self._streams:
@@ -47,7 +47,7 @@ class Http2Load:
 
 
 @contextmanager
-def _stopped(process: int) -> Iterator[None]:
+def stopped(process: int) -> Iterator[None]:
     os.kill(process, signal.SIGSTOP)
     try:
         yield

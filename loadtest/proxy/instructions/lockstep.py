@@ -13,6 +13,7 @@ from loadtest.harness.processes import RunError
 
 CLIENTS = 8  # connections, used in turn
 BACKENDS = 3
+GATE = 1.01  # what is off may cost 1 %
 _PATIENCE = 60.0  # seconds: valgrind makes a worker some 50 times slower, and the machine may be busy
 READ = 65536
 FIELDS = (
@@ -46,7 +47,7 @@ class Scenario:
     request: bytes
     ending: bytes
     listener: str = "plain"
-    gate: float = 1.01  # what is off may cost 1 %
+    gate: float = GATE
     streams: int = 0
     connects: bool = False
     traced: bool = False
@@ -180,13 +181,15 @@ class ConnectingLoad:
         """No connection is open between two requests."""
 
 
-def connect(port: int, *, tls: bool, protocol: str = "http/1.1") -> socket.socket:
-    """Connect to the balancer. With TLS, offer `protocol`."""
-    sock = socket.create_connection(("127.0.0.1", port), timeout=_PATIENCE)
+def connect(
+    port: int, *, tls: bool, protocol: str = "http/1.1", source: str = "127.0.0.1", host: str | None = None
+) -> socket.socket:
+    """Connect to a proxy from the address `source`. With TLS, offer `protocol`, and name `host`."""
+    sock = socket.create_connection(("127.0.0.1", port), timeout=_PATIENCE, source_address=(source, 0))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if not tls:
         return sock
-    return trusting(protocol).wrap_socket(sock)
+    return trusting(protocol).wrap_socket(sock, server_hostname=host)
 
 
 def _receive_answer(client: socket.socket) -> None:

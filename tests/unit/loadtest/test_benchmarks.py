@@ -20,10 +20,16 @@ from loadtest.micro.scrape import busy_balancer
 from tests.integration.faults.scenarios import SCENARIOS
 
 TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
+INVENTED = {
+    "usual": Samples({key: {"balancer": [90], "nginx": [100], "haproxy": [120]} for key in rows.USUAL}),
+    "features": Samples({"bare": {"balancer": [40_000]}, "cors": {"balancer": [50_000]}}),
+}
 
 
 def reliable(name: str) -> Record:
-    """The stored record, as if it had its usual rounds on a quiet machine."""
+    """The stored or invented record, as if it had its usual rounds on a quiet machine."""
+    if name in INVENTED:
+        return replace(reliable("cpu"), rounds=PARTS[name].rounds, samples=INVENTED[name])
     record, samples = read_record(RESULTS / f"{name}.json"), Samples()
     for key, row in record.samples.rows.items():
         for contestant, values in row.items():
@@ -36,7 +42,7 @@ def test_the_page_the_plots_and_the_readme_show_the_stored_results() -> None:
     files = published_files(RESULTS)
     stale = [name for name, text in files.items() if (PROJECT / name).read_text(encoding="utf-8") != text]
     assert stale == [], "run python -m loadtest benchmarks --stored"
-    assert len(files[PAGE].encode()) <= 17_000
+    assert len(files[PAGE].encode()) <= 20_000
     assert all(len(ElementTree.fromstring(text)) for name, text in files.items() if name.endswith(".svg"))
 
 
@@ -104,15 +110,24 @@ def test_each_row_of_the_part_cpu_is_shown_as_it_was_measured(ours: int, factor:
     assert f"| {factor} |" in readme
 
 
-def test_the_readme_has_eight_values_with_the_worst_rows_and_no_unreliable_part() -> None:
+def test_the_readme_has_ten_values_with_the_worst_rows_and_no_unreliable_part() -> None:
     records, marks = {name: reliable(name) for name in PARTS}, "<!-- benchmarks -->\n<!-- /benchmarks -->"
     records["udp"].samples.rows["query"] = {"balancer": [5000] * 3, "nginx": [100] * 3}
     records["faults"].samples.rows["killed"] = {"balancer": [90] * 3, "nginx": [0] * 3}
     readme = with_headlines(marks, records)
-    assert readme.count("\n| ") == 1 + 8
+    assert readme.count("\n| ") == 1 + 10
     assert "**worst row** (UDP: Queries, each from a new port) | 50.00 |" in readme
     assert "**worst row** (One backend is killed) | 90 % to none |" in readme
     assert "UDP" not in with_headlines(marks, records | {"udp": replace(records["udp"], rounds=1)})
+
+
+def test_the_usual_site_comes_first_and_features_stand_beside_the_bare_route() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    text, readme = page(records), with_headlines("<!-- benchmarks -->\n<!-- /benchmarks -->", records)
+    assert "## In short\n\n- **A usual site.**" in text
+    assert "| HTTP/2 and gzip | 90 | 100 | 120 | 0.90" in text
+    assert "| CORS | 50 | 1.25 |" in text
+    assert "--:|\n| CPU time of a request at **a usual site**, HTTP/1.1 / HTTP/2 | 0.90 / 0.90 |" in readme
 
 
 def test_the_locks_beside_zookeeper_have_a_table_of_their_own() -> None:
