@@ -29,6 +29,7 @@ def trusting(*protocols: str) -> ssl.SSLContext:
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a default context would load all authorities, which is slow
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_ecdh_curve("prime256v1")  # some machines prefer a key exchange that is far slower
     if protocols:
         context.set_alpn_protocols(protocols)
     return context
