@@ -16,6 +16,7 @@ import enum
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from operator import attrgetter
 from types import UnionType
 from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -46,6 +47,12 @@ class JsonError(CoordinationError):
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.INVALID_ARGUMENT, message)
+
+
+@cache
+def _hints(kind: type[msgspec.Struct]) -> dict[str, Any]:
+    """Return the type of each field. This is slow, and many messages contain the same structs."""
+    return get_type_hints(kind)
 
 
 class Decoder(Generic[S]):
@@ -126,7 +133,7 @@ class _Readers:
             return kind(**fields)
 
         self._structs[kind] = read
-        for name, hint in get_type_hints(kind).items():
+        for name, hint in _hints(kind).items():
             reader, camel = self._reader(hint), _camel(name)
             readers[name] = (name, reader, camel if camel != name else "")
             readers[camel] = (name, reader, "")
@@ -233,7 +240,7 @@ class _Writers:
     def struct(self, kind: type[msgspec.Struct]) -> Writer:
         if kind in self._structs:
             return self._structs[kind]
-        hints = get_type_hints(kind)
+        hints = _hints(kind)
         names = list(hints)
         writers: list[tuple[str, Writer | None]] = []
         single = len(names) == 1
