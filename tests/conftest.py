@@ -25,13 +25,14 @@ import uvloop
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 from xdist.remote import Producer
-from xdist.scheduler import LoadFileScheduling, Scheduling
+from xdist.scheduler import Scheduling
 from xdist.workermanage import WorkerController
 
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
 from tests.support.running import tiers
 from tests.support.running.full_tier import LoadsLast, MachineLock
+from tests.support.running.lean_xdist import LinearScheduling, ResultsOnly, shows_only_results
 from tests.support.running.record import Record
 
 # Hundreds of daemons start. Without stored byte code, each of their processes would compile all that it imports.
@@ -74,7 +75,7 @@ _CI = "ci and not full"
 _FILE_FILTERS = {_DEFAULT: tiers.may_have_default_tests, _CI: tiers.may_have_ci_tests}
 
 
-class Spread(LoadFileScheduling):
+class Spread(LinearScheduling):
     """Every second process takes files that wait, and the others files that compute, while there are both.
 
     Both cores are busy from the first second then, and at first only half of the processes start daemons. Within a
@@ -167,6 +168,8 @@ def pytest_configure(config: pytest.Config) -> None:
     is_worker = hasattr(config, "workerinput")
     if is_worker and config.option.markexpr == "full":
         config.pluginmanager.register(MachineLock(Path(config.option.basetemp).parent))
+    if is_worker and shows_only_results(config):
+        config.pluginmanager.register(ResultsOnly(config))
     if config.option.record:  # a worker's reports also reach the main process
         config.pluginmanager.register(Record(config.option.record.absolute(), writes=not is_worker))
 
@@ -279,7 +282,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_report_to_serializable() -> Generator[None, dict[str, Any], dict[str, Any]]:
-    """Each test sends three reports to the main process. xdist's own encoding takes longer than most tests."""
+    """xdist's own encoding of reports takes longer than most tests."""
     report = yield
     return {"pickled": pickle.dumps(report)}
 
