@@ -57,15 +57,16 @@ def foreign_changes(source: str) -> Iterator[str]:
     for function in ast.walk(ast.parse(source)):
         if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
             continue
+        nodes = list(ast.walk(function))
         made = {
             name.id
-            for node in ast.walk(function)
+            for node in nodes
             if isinstance(node, ast.Assign) and isinstance(node.value, ast.Call)
             if isinstance(node.value.func, ast.Name) and node.value.func.id[0].isupper()
             for name in node.targets
             if isinstance(name, ast.Name)
         }
-        for node in ast.walk(function):
+        for node in nodes:
             if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store | ast.Del):
                 owner = ast.unparse(node.value)
                 if owner != "self" and owner not in made:

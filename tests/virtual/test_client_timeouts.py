@@ -117,10 +117,12 @@ def test_only_a_steady_upload_of_known_length_outlasts_its_answer_for_long(
     backend.take().answer(Reply(403))
     assert client.response().status == 403
     began = virtual.now
-    while virtual.metric("balancer_downstream_connections", listener="web") and virtual.now < began + 200:
+    [worker] = virtual.processes.workers.values()
+    while worker.server.downstreams and virtual.now < began + 200:
         client.send(bytes(per_second))
         virtual.advance(1)
     assert virtual.now - began == pytest.approx(seconds, abs=2)
+    assert virtual.metric("balancer_downstream_connections", listener="web") == 0
 
 
 def test_an_answered_upload_keeps_its_http2_connection_until_it_stalls(

@@ -7,6 +7,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import import_module
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 import dns.name
+import lexicon.client
 import pytest
 import requests
 
@@ -29,6 +31,7 @@ SETTINGS = {
     "cloudflare": {"auth_token": SECRET},
     "route53": {"auth_access_key": "AKIAMADEUP", "auth_access_secret": SECRET},
 }
+_find_providers = cache(lexicon.client._find_providers)  # each client would search the installed packages again
 _ZONE = "<HostedZone><Id>/hostedzone/{}</Id><Name>site.test.</Name><Config><PrivateZone>{}</PrivateZone></Config>"
 
 
@@ -118,6 +121,7 @@ def api(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Api]:
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         monkeypatch.delenv("AWS_PROFILE", raising=False)
+        monkeypatch.setattr(lexicon.client, "_find_providers", _find_providers)
         send = requests.Session.send
 
         def to_mock(session: requests.Session, request: requests.PreparedRequest, **more: Any) -> requests.Response:
