@@ -8,7 +8,7 @@ import pytest
 from balancer.config.load import load
 from tests.fuzz.cache_histories import CONFIG, History
 from tests.fuzz.cache_world import MovedLoop, World
-from tests.support.running.tiers import scaled
+from tests.support.running.tiers import others_in_ci, scaled
 
 KINDS = {"own", "validated", "fresh", "stale", "stale on error", "collapsed", "promised", "status 206", "status 304"}
 FULL = [pytest.param(first, 2500, marks=pytest.mark.full) for first in range(0, scaled(2500), 2500)]
@@ -28,7 +28,7 @@ async def compare(loop: MovedLoop, seeds: range) -> Counter[str]:
     return seen
 
 
-@pytest.mark.parametrize(("first", "count"), [(0, 400), *FULL])
+@pytest.mark.parametrize(("first", "count"), [*others_in_ci([(0, 100), (100, 300)], unpack=True), *FULL])
 def test_the_cache_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch, first: int, count: int) -> None:
     loop = MovedLoop()
     loop.replace_clocks(monkeypatch)

@@ -5,7 +5,7 @@ Some tests plant faults, to show that the fuzzer finds them.
 
 import asyncio
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -24,14 +24,17 @@ from tests.fuzz.requests import RequestInput
 from tests.fuzz.response_model import Asked, read_responses
 from tests.fuzz.responses import REQUESTS, ResponseInput
 from tests.support.running.rows import failing
-from tests.support.running.tiers import scaled
+from tests.support.running.tiers import others_in_ci, scaled
 
 SEED = 20261121
 
 
-def _extremes(data: bytes) -> list[list[bytes]]:
-    """The data in one piece, and byte by byte."""
-    return [[data], [data[at : at + 1] for at in range(len(data))]]
+def _whole(data: bytes) -> list[bytes]:
+    return [data]
+
+
+def _byte_by_byte(data: bytes) -> list[bytes]:
+    return [data[at : at + 1] for at in range(len(data))]
 
 
 def _halves(data: bytes) -> list[list[bytes]]:
@@ -55,7 +58,8 @@ def _judge_all(inputs: Iterator[RequestInput | ResponseInput]) -> int:
         return runner.run(each())
 
 
-def test_a_request_of_the_corpus_is_handled_as_its_file_name_states() -> None:
+@pytest.mark.parametrize("cut", others_in_ci([_whole, _byte_by_byte]))
+def test_a_request_of_the_corpus_is_handled_as_its_file_name_states(cut: Callable[[bytes], list[bytes]]) -> None:
     def check(name: str) -> None:
         data = corpus("requests")[name]
         kind, _, status = name.partition("-")
@@ -69,17 +73,18 @@ def test_a_request_of_the_corpus_is_handled_as_its_file_name_states() -> None:
             else:
                 assert isinstance(first, Rejected if kind == "refused" else Answered)
                 assert int(status[:3]) in first.statuses
-        ways = itertools.product(_extremes(data), LISTENERS, (False, True))
+        ways = itertools.product([cut(data)], LISTENERS, (False, True))
         assert _judge_all(RequestInput(data, pieces, listener, eager) for pieces, listener, eager in ways)
 
     assert failing(check, corpus("requests")) == []
 
 
-def test_a_response_of_the_corpus_is_handled_as_its_file_name_states() -> None:
+@pytest.mark.parametrize("cut", others_in_ci([_whole, _byte_by_byte]))
+def test_a_response_of_the_corpus_is_handled_as_its_file_name_states(cut: Callable[[bytes], list[bytes]]) -> None:
     def check(name: str) -> None:
         data = corpus("responses")[name]
         assert read_responses(data, Asked(), ended=False).ending == name.partition("-")[0]
-        ways = itertools.product(_extremes(data), range(len(REQUESTS)), (False, True))
+        ways = itertools.product([cut(data)], range(len(REQUESTS)), (False, True))
         assert _judge_all(ResponseInput(data, pieces, request, ended) for pieces, request, ended in ways)
 
     assert failing(check, corpus("responses")) == []

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from balancer.balancing.backend import BackendState, LoadTable
 from balancer.balancing.least_connections import LeastConnections
 from balancer.errors import COMPLETED
+from tests.support.running.tiers import others_in_ci
 from tests.support.samples.backends import make_backends
 
 
@@ -48,7 +49,7 @@ class PlainLeastConnections:
         return max(self.turns[weight], self.now - min(load_of_others, 1 / min(each.weight for each in self.order)))
 
 
-@pytest.mark.parametrize("count", [5, 9, 40, 64])
+@pytest.mark.parametrize("count", others_in_ci([5, 40, 9, 64], 2))
 @given(seed=st.integers(0, 10**6), weights_max=st.integers(1, 5), others=st.integers(0, 2))
 @settings(max_examples=15, deadline=None)
 def test_the_picks_equal_those_of_a_simple_search(count: int, seed: int, weights_max: int, others: int) -> None:

@@ -25,7 +25,7 @@ from balancer.cluster.store.responses import KeyValue
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.cluster.store.watches import WatchHub
 from tests.support.running.rows import failing
-from tests.support.running.tiers import scaled
+from tests.support.running.tiers import scaled, seeds_in_ci
 from tests.unit.cluster.store.machine import copy_of
 
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c1"]
@@ -170,8 +170,9 @@ def check(seed: int) -> None:
             assert not member.state.space._unfinished
 
 
-def test_members_with_different_speeds_reach_the_same_state() -> None:
-    assert failing(check, range(SEEDS)) == []
+@seeds_in_ci(SEEDS, default=SEEDS // 4)
+def test_members_with_different_speeds_reach_the_same_state(seeds: range) -> None:
+    assert failing(check, seeds) == []
 
 
 @pytest.mark.full(small="test_members_with_different_speeds_reach_the_same_state")

@@ -35,7 +35,7 @@ ONCE_BEHIND = {
 }
 
 
-@pytest.mark.parametrize(("trouble", "seed"), ONCE_BEHIND.items())
+@pytest.mark.parametrize(("trouble", "seed"), others_in_ci(ONCE_BEHIND.items(), unpack=True))
 def test_retries_and_checks_do_as_well_as_the_better_peer(trouble: str, seed: int) -> None:
     result = compare(seed)
     assert result.trouble == trouble
@@ -66,7 +66,7 @@ def test_the_defaults_do_no_harm_in_small_random_sites() -> None:
     assert [each for each in results if each.is_behind_both] == []
 
 
-@pytest.mark.parametrize(("trouble", "seed"), [("outage, one", 30), ("hang, one", 37)])
+@pytest.mark.parametrize(("trouble", "seed"), others_in_ci([("outage, one", 30), ("hang, one", 37)], unpack=True))
 def test_the_defaults_help_if_one_backend_is_in_trouble(trouble: str, seed: int) -> None:
     result = compare(seed, ordinary_site(seed))
     assert (result.trouble, result.gain > HARM) == (trouble, True), result

@@ -23,7 +23,7 @@ from tests.support.running.tiers import others_in_ci, scaled
 SCHEDULES, FULL_SCHEDULES = 20, scaled(80)
 MANY_EJECTIONS = 69  # a seed
 SLOW_BACKEND_RECOVERS = 34  # a seed
-CHUNK = 5  # schedules per test; the message of a broken law has the seed
+CHUNK = 2  # schedules per test; the message of a broken law has the seed
 
 # Besides the events of the supervisor: how requests ended, and rare situations.
 REQUESTS = {

@@ -6,6 +6,7 @@ import socket
 import pytest
 
 from tests.support.daemons.scripted import CutError, Message, ok, request
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, SILENT, Backend, Reply
 from tests.support.virtual.clock import on_time
 from tests.support.virtual.daemon import VirtualDaemon
@@ -178,8 +179,10 @@ def test_the_attempt_timeout_ends_a_request_whose_body_the_backend_does_not_read
     virtual.logged(reason="attempt_timeout", status=504)
 
 
-@pytest.mark.parametrize("framing", ["Content-Length: 100", "Transfer-Encoding: chunked", "X-Until: close"])
-@pytest.mark.parametrize("version", ["1.0", "1.1"])
+@pytest.mark.parametrize(
+    "framing", others_in_ci(["Content-Length: 100", "Transfer-Encoding: chunked", "X-Until: close"])
+)
+@pytest.mark.parametrize("version", others_in_ci(["1.1", "1.0"]))
 def test_a_long_pause_in_a_response_ends_it_with_a_reset(
     virtual: VirtualDaemon, backend: Backend, framing: str, version: str
 ) -> None:

@@ -2,11 +2,12 @@
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import SILENT
 from tests.support.virtual.daemon import VirtualDaemon
 
 
-@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize("workers", others_in_ci([1, 2]))
 def test_the_only_backend_stays_in_use_if_it_answers_but_its_checks_time_out(
     virtual: VirtualDaemon, workers: int
 ) -> None:

@@ -6,6 +6,7 @@ from itertools import count, islice
 import pytest
 
 from tests.support.clients.frame_client import FrameClient, reset
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import SILENT
 from tests.support.virtual.daemon import VirtualDaemon
 
@@ -36,7 +37,7 @@ def assert_connected(virtual: VirtualDaemon, client: FrameClient, stream: int) -
 
 @pytest.mark.parametrize(
     ("fields", "is_cancelled"),
-    [([], True), ([("x-name", "a\x01b")], False), ([("x-name", "a")] * 120, False)],
+    others_in_ci([([], True), ([("x-name", "a\x01b")], False), ([("x-name", "a")] * 120, False)], unpack=True),
     ids=["cancelled", "malformed", "too many fields"],
 )
 def test_a_tenth_of_the_requests_of_a_cdn_may_fail(

@@ -6,6 +6,7 @@ from h2.settings import SettingCodes
 
 from tests.support.daemons.scripted import request
 from tests.support.multiplexed.http2_origin import Http2Call
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.http2_peers import GRPC, Channel, Http2Backend, Link, subscribe, succeed
@@ -207,7 +208,7 @@ def test_without_an_announced_size_a_large_head_is_alone(virtual, backend) -> No
     assert streams(backend) == [2, 1]
 
 
-@pytest.mark.parametrize("processed", [False, True], ids=["as Netty", "as nginx"])
+@pytest.mark.parametrize("processed", others_in_ci([False, True]), ids=["as Netty", "as nginx"])
 def test_a_request_that_causes_a_goaway_stays_at_one_backend_and_ejects_none(virtual, pair, processed: bool) -> None:
     def serve(call: Http2Call) -> None:
         if b"cookie" in call.fields:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
@@ -34,7 +35,9 @@ def crashed(virtual: VirtualDaemon, size: int = 1, pool: str = "", **options) ->
     return site
 
 
-@pytest.mark.parametrize(("size", "pool"), [(1, ""), (9, ""), (2, "health_check: /healthz"), (2, "hedge: 50ms")])
+@pytest.mark.parametrize(
+    ("size", "pool"), others_in_ci([(1, ""), (9, ""), (2, "health_check: /healthz"), (2, "hedge: 50ms")], unpack=True)
+)
 @pytest.mark.parametrize("method", ["GET", "POST"])
 def test_requests_wait_out_each_restart(virtual: VirtualDaemon, size: int, pool: str, method: str) -> None:
     site = crashed(virtual, size, pool, workers=2)

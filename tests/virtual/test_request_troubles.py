@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import SILENT, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
@@ -13,7 +14,7 @@ def runs(site: Site, prefix: str) -> int:
     return sum(target.startswith(prefix) for backend in site.backends for target in backend.targets)
 
 
-@pytest.mark.parametrize("many_pages", [False, True])
+@pytest.mark.parametrize("many_pages", others_in_ci([False, True]))
 def test_a_slow_504_is_seldom_repeated_but_the_victims_of_a_crash_are(virtual: VirtualDaemon, many_pages: bool) -> None:
     site = Site(virtual, 4)
     for backend in site.backends:
@@ -69,7 +70,7 @@ def test_requests_that_wait_behind_an_export_get_a_copy(virtual: VirtualDaemon) 
     assert (export.wait().status, runs(site, "/export")) == (200, 2)
 
 
-@pytest.mark.parametrize("pages", ["a", "abcdefgh"])
+@pytest.mark.parametrize("pages", others_in_ci(["a", "abcdefgh"]))
 def test_posts_with_bad_data_move_no_traffic_to_a_canary(virtual: VirtualDaemon, pages: str) -> None:
     virtual.start("pools: {app: {strategy: weighted, backends: [{address: 10.0.0.1:80, weight: 19}, 10.0.0.2:80]}}")
     rng = Random(1)

@@ -8,6 +8,7 @@ import pytest
 from balancer.health.headroom import Headroom
 from balancer.proxy.upstream import silence_watch
 from tests.support.daemons.scripted import request
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET, SILENT, Backend, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 
@@ -81,7 +82,7 @@ def test_the_backend_stays_silent_when_its_clients_have_left(virtual: VirtualDae
     assert hangs(virtual) == []
 
 
-@pytest.mark.parametrize("patience", [0.2, 6.0])
+@pytest.mark.parametrize("patience", others_in_ci([0.2, 6.0]))
 def test_clients_that_leave_do_not_hide_a_hang(virtual: VirtualDaemon, patience: float) -> None:
     bad = start(virtual, 1, 1, 1)[0]
     bad.reply = SILENT
@@ -94,15 +95,19 @@ def test_clients_that_leave_do_not_hide_a_hang(virtual: VirtualDaemon, patience:
 
 @pytest.mark.parametrize(
     ("weights", "hanging", "is_held"),
-    [
-        ((99, 1), [0], False),
-        ((99, 1), [1], True),
-        ((50, 49, 1), [0], True),
-        ((51, 48, 1), [0], False),
-        ((1, 1), [0, 1], False),
-        ((1, 1, 1), [0, 1], False),
-        ((1, 1, 1, 1), [0, 1], True),
-    ],
+    others_in_ci(
+        [
+            ((50, 49, 1), [0], True),
+            ((51, 48, 1), [0], False),
+            ((99, 1), [0], False),
+            ((99, 1), [1], True),
+            ((1, 1), [0, 1], False),
+            ((1, 1, 1), [0, 1], False),
+            ((1, 1, 1, 1), [0, 1], True),
+        ],
+        2,
+        unpack=True,
+    ),
 )
 def test_no_backend_gets_more_than_twice_its_share(
     virtual: VirtualDaemon, weights: tuple[int, ...], hanging: list[int], is_held: bool
@@ -145,7 +150,7 @@ def test_refusals_of_the_others_are_no_answers(virtual: VirtualDaemon) -> None:
     assert silent(virtual) == []
 
 
-@pytest.mark.parametrize("slow", [Reply(after=10), Reply(after=2)], ids=["long polls", "slow pages"])
+@pytest.mark.parametrize("slow", others_in_ci([Reply(after=10), Reply(after=2)]), ids=["long polls", "slow pages"])
 def test_requests_that_wait_at_all_backends_are_no_silence(virtual: VirtualDaemon, slow: Reply) -> None:
     rng = Random(1)
     for backend in start(virtual, 1, 1):
@@ -279,7 +284,7 @@ def problems(virtual: VirtualDaemon) -> dict[str, str]:
     return {each["kind"]: each["text"] for each in virtual.admin("/api/v1/status")["problems"]}
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", others_in_ci([1, 3]))
 def test_a_hang_is_a_problem_with_its_whole_duration_until_an_answer(virtual: VirtualDaemon, count: int) -> None:
     bad = start(virtual, *[1] * count)[0]
     virtual.traffic(6, 1)

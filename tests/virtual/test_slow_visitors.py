@@ -13,6 +13,7 @@ from balancer.proxy.files.disk import evicted_contents, file_cache
 from tests.support.clients.frame_client import FrameClient, credit, reset
 from tests.support.clients.frames import DATA, END_STREAM, GOAWAY, HEADERS, RST_STREAM
 from tests.support.daemons.scripted import CutError, request
+from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, SILENT, Reply
 from tests.support.virtual.http2_peers import Http2Backend
 
@@ -130,7 +131,7 @@ def reasons(virtual, target):
 # ---- back-pressure
 
 
-@pytest.mark.parametrize("path", ["/file", "/cache", "/pool"])
+@pytest.mark.parametrize("path", others_in_ci(["/pool", "/file", "/cache"]))
 def test_a_visitor_on_a_poor_link_loses_nothing(virtual, hog, path):
     visitor = Visitor(virtual)
     assert visitor.wait_for(visitor.ask(path, 3), POOR_LINK) == {"whole"}
@@ -139,8 +140,8 @@ def test_a_visitor_on_a_poor_link_loses_nothing(virtual, hog, path):
     assert virtual.events("listener.flood_stopped") == []
 
 
-@pytest.mark.parametrize("window", [0, 64 * KIB, 6 * MIB])
-@pytest.mark.parametrize("path", ["/file", "/large", "/cache", "/pool"])
+@pytest.mark.parametrize("window", others_in_ci([6 * MIB, 64 * KIB, 0]))
+@pytest.mark.parametrize("path", others_in_ci(["/file", "/pool", "/large", "/cache"], 2))
 def test_a_client_that_reads_nothing_gets_little_and_ends(virtual, hog, path, window):
     most = INITIAL_REQUESTS * len(PHOTO) if path == "/file" else 256 * KIB  # all clients share a file in memory
     before = reasons(virtual, path)

@@ -45,6 +45,13 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
         yield made
 
 
+def test_a_single_member_returns_what_was_written(tmp_path: Path) -> None:
+    peer, client = free_ports(2)
+    with Daemon(configuration("n1", {"n1": peer}, client, tmp_path / "data"), tmp_path) as daemon:
+        assert wait_until(lambda: put(client, "Zm9v"), PATIENCE), daemon.stderr
+        assert value_at(client) == "Zm9v"
+
+
 def test_a_value_written_at_one_member_can_be_read_at_all(three: Three) -> None:
     assert put(three.clients["n2"], "Zm9v")
     assert {value_at(port) for port in three.clients.values()} == {"Zm9v"}

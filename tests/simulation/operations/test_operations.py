@@ -13,7 +13,7 @@ import pytest
 from balancer.cluster.engine.interface import EngineName
 from tests.simulation.operations.world import play
 from tests.support.cluster.engines import ENGINES
-from tests.support.running.tiers import scaled
+from tests.support.running.tiers import scaled, seeds_in_ci
 
 FEW, MORE = 4, 24
 FULL_SEEDS, FULL_CHUNK = scaled(250), 250
@@ -42,8 +42,9 @@ def missing(events: tuple[str, ...], engine: EngineName, seeds: range) -> list[s
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_the_steps_of_the_manual_work_in_a_few_histories(engine: EngineName) -> None:
-    assert not missing(USUAL[:3], engine, range(FEW))
+@seeds_in_ci(FEW, default=1)
+def test_the_steps_of_the_manual_work_in_a_few_histories(engine: EngineName, seeds: range) -> None:
+    assert not missing(USUAL[:3], engine, seeds)
 
 
 @pytest.mark.full(small="test_the_steps_of_the_manual_work_in_a_few_histories")

@@ -36,14 +36,14 @@ SMOKE = {
     "FastCGI": "sites/test_php.py::test_a_script_gets_the_parameters",
     "TCP": "tcp/test_streams.py::test_a_tcp_server_can_send_first_and_the_connection_has_one_log_line",
     "UDP": "udp/test_sessions.py::test_clients_are_balanced_and_keep_their_way",
-    "etcd's JSON": "coordination/test_member_process.py::test_a_value_written_at_one_member_can_be_read_at_all",
+    "etcd's JSON": "coordination/test_member_process.py::test_a_single_member_returns_what_was_written",
     "etcd's gRPC": "coordination/test_grpc_clients.py::test_grpc_and_json_share_the_keys_and_the_port",
     "ZooKeeper": "zookeeper/test_port.py::test_requests_in_a_row_keep_their_order",
 }
 """The default tests with a real daemon, below tests/integration: one for each protocol and each API of the cluster."""
 
 _SMOKE_FILES = {f"tests/integration/{test.partition('::')[0]}" for test in SMOKE.values()}
-_MARKS_CI = re.compile(rb"mark\.ci\b|others_in_ci|examples_in_ci")
+_MARKS_CI = re.compile(rb"mark\.ci\b|others_in_ci|examples_in_ci|seeds_in_ci")
 _TOOLS = ("openssl", "git")  # they only prepare a test's input, and end at once
 _PROJECT = Path(__file__).resolve().parents[3]
 _OWN_CODE = tuple(f"{_PROJECT / folder}/" for folder in ("balancer", "loadtest", "tests"))
@@ -94,6 +94,11 @@ def others_in_ci(cases: Iterable[Any], default: int = 1, *, unpack: bool = False
     rest = iter(cases)
     first = list(islice(rest, default))
     return first + [pytest.param(*(case if unpack else [case]), marks=pytest.mark.ci) for case in rest]
+
+
+def seeds_in_ci(count: int, *, default: int) -> pytest.MarkDecorator:
+    """The parameter `seeds` has the first `default` of `count` seeds, and in `ci` the others."""
+    return pytest.mark.parametrize("seeds", others_in_ci([range(default), range(default, count)]), ids=str)
 
 
 def may_have_default_tests(file: str) -> bool:

@@ -3,11 +3,12 @@
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from balancer.config.load import load
 from balancer.errors import ConfigError
+from tests.support.running.tiers import examples_in_ci
 
 EXAMPLES = sorted((Path(__file__).parents[3] / "config").glob("*.yaml"))
 JUNK = (
@@ -53,7 +54,7 @@ def checked(text: bytes) -> None:
         assert len(problem.message) > 10
 
 
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@examples_in_ci(150)
 @given(st.data())
 def test_an_example_with_replaced_parts_is_accepted_or_refused(data: st.DataObject) -> None:
     text = data.draw(st.sampled_from(EXAMPLES)).read_text()
@@ -64,7 +65,7 @@ def test_an_example_with_replaced_parts_is_accepted_or_refused(data: st.DataObje
     checked(text.encode())
 
 
-@settings(max_examples=150, deadline=None)
+@examples_in_ci(150)
 @given(st.data())
 def test_an_example_with_one_replaced_value_is_accepted_or_refused(data: st.DataObject) -> None:
     lines = data.draw(st.sampled_from(EXAMPLES)).read_text().splitlines()
@@ -95,7 +96,7 @@ _VALUES = st.recursive(
         'listeners: {{web: {{bind: "127.0.0.1:1", tls: {0}}}}}\nroutes: [{{name: a, headers: {0}, redirect: {0}}}]\n',
     ],
 )
-@settings(max_examples=60, deadline=None)
+@examples_in_ci(60)
 @given(value=_VALUES)
 def test_any_value_in_any_section_is_accepted_or_refused(frame: str, value: object) -> None:
     checked(frame.format(str(value).replace("'null'", "null")).encode())

@@ -166,9 +166,10 @@ def test_ejected_backends_serve_if_there_are_no_other_backends() -> None:
 
 
 @pytest.mark.parametrize("threshold", others_in_ci([0.5, 0.0, 0.3, 1.0]))
-def test_the_rules_of_eligibility_hold_for_every_small_pool(threshold: float) -> None:
+@pytest.mark.parametrize("sizes", others_in_ci([(0, 1, 2), (3, 4)]), ids=str)
+def test_the_rules_of_eligibility_hold_for_every_small_pool(threshold: float, sizes: tuple[int, ...]) -> None:
     pools = [list(pool) for size in range(5) for pool in combinations_with_replacement(Use, size)]
-    for primaries in pools:
+    for primaries in (pool for pool in pools if len(pool) in sizes):
         for backups in pools[:60]:
             made, who = ruling(primaries, backups, threshold), used(primaries, backups, threshold)
             both = primaries + backups

@@ -7,6 +7,7 @@ import pytest
 
 from balancer.health.ejection import Decision, Verdict
 from balancer.health.latency_outliers import FLOOR, LOT, NO_TIMES, AnswerTimes, LatencyOutliers
+from tests.support.running.tiers import others_in_ci
 
 WINDOW = 10.0
 
@@ -336,7 +337,7 @@ def test_a_removed_backend_loses_its_lowered_share() -> None:
     assert pool.outliers.share(0) == 1.0
 
 
-@pytest.mark.parametrize("backends", [2, 3, 4, 5])
+@pytest.mark.parametrize("backends", others_in_ci([2, 3, 4, 5]))
 def test_equal_backends_with_widely_varying_times_rarely_get_a_lower_share(backends: int) -> None:
     rng = Random(backends)
     pool = Pool()

@@ -20,7 +20,7 @@ from tests.support.cluster.storage_workload import (
     check_crashed,
     reopen,
 )
-from tests.support.running.tiers import others_in_ci, scaled
+from tests.support.running.tiers import others_in_ci, scaled, seeds_in_ci
 
 
 def begin(seed: int, kind: type[Workload] = Workload) -> tuple[SimulatedDisk, Workload, Random]:
@@ -57,8 +57,9 @@ def crash_before_operations(seed: int, share: float, kind: type[Workload] = Work
     return checked
 
 
-def test_a_crash_before_any_operation_loses_no_synced_data() -> None:
-    assert sum(crash_before_operations(seed, 1.0) for seed in range(8)) > 8 * 50
+@seeds_in_ci(8, default=2)
+def test_a_crash_before_any_operation_loses_no_synced_data(seeds: range) -> None:
+    assert sum(crash_before_operations(seed, 1.0) for seed in seeds) > len(seeds) * 50
 
 
 @pytest.mark.ci
@@ -121,13 +122,13 @@ def fail_at(seed: int, number: int, code: int, kind: type[Workload] = Workload) 
     return True
 
 
-@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
-def test_a_member_restarts_with_all_synced_data_after_any_failed_operation(code: int) -> None:
-    for seed in range(3):
-        number = 0
-        while fail_at(seed, number, code):
-            number += 1
-        assert number > 20
+@pytest.mark.parametrize("code", others_in_ci([errno.EIO, errno.ENOSPC]))
+@pytest.mark.parametrize("seed", others_in_ci(range(3)))
+def test_a_member_restarts_with_all_synced_data_after_any_failed_operation(code: int, seed: int) -> None:
+    number = 0
+    while fail_at(seed, number, code):
+        number += 1
+    assert number > 20
 
 
 def test_a_member_restarts_with_all_synced_slots_after_any_failed_operation() -> None:
@@ -137,8 +138,9 @@ def test_a_member_restarts_with_all_synced_slots_after_any_failed_operation() ->
     assert number > 20
 
 
-def test_a_start_that_fails_at_any_operation_can_be_repeated() -> None:
-    for seed in range(15):
+@seeds_in_ci(15, default=3)
+def test_a_start_that_fails_at_any_operation_can_be_repeated(seeds: range) -> None:
+    for seed in seeds:
         disk, workload, rng = begin(seed)
         for _ in range(30):
             workload.step()
@@ -160,10 +162,11 @@ def test_a_start_that_fails_at_any_operation_can_be_repeated() -> None:
         assert failed > 4
 
 
-def test_the_removal_of_a_torn_write_can_be_interrupted_at_any_operation() -> None:
+@seeds_in_ci(12, default=3)
+def test_the_removal_of_a_torn_write_can_be_interrupted_at_any_operation(seeds: range) -> None:
     """A start must not regard the rest of the torn write as damage. It removes the rest durably before it writes."""
     interrupted = 0
-    for seed in range(12):
+    for seed in seeds:
         disk, workload, rng = begin(seed)
         workload.step()
         for _ in range(6):
@@ -180,13 +183,14 @@ def test_the_removal_of_a_torn_write_can_be_interrupted_at_any_operation() -> No
                     interrupted += 1
                 twin.crash(rng, tearing="some")
                 workload.expected.check(reopen(twin)[1])
-    assert interrupted > 12 * 12
+    assert interrupted > len(seeds) * 12
 
 
 @pytest.mark.parametrize("kind", others_in_ci([Workload, SlotWorkload]))
-def test_a_power_failure_during_an_operation_loses_no_synced_data(kind: type[Workload]) -> None:
+@seeds_in_ci(300, default=50)
+def test_a_power_failure_during_an_operation_loses_no_synced_data(kind: type[Workload], seeds: range) -> None:
     """Here, the operation itself is incomplete. `crash_before_operations` checks only complete operations."""
-    for seed in range(300):
+    for seed in seeds:
         disk, workload, rng = begin(seed, kind)
         disk.crash_at(disk.operations + rng.randrange(60))
         with pytest.raises(PowerLoss):

@@ -80,17 +80,17 @@ def used(data: bytes) -> int:
 
 @pytest.mark.parametrize("sealed", others_in_ci([True, False]), ids=["sealed", "synced"])
 @pytest.mark.parametrize("change", others_in_ci([lambda at: 1 << at % 8, lambda _: 0xFF, lambda at: at * 7 % 255 + 1]))
-def test_a_changed_byte_never_leads_to_lost_entries(change: Callable[[int], int], sealed: bool) -> None:
-    for seed in range(2):
-        files, expected = sample(seed, 12, sealed=sealed)
-        outcomes: Counter[str] = Counter()
-        for at, (name, data) in enumerate(files):
-            for offset in [*range(used(data)), *range(used(data), len(data), 37)]:
-                flipped = bytearray(data)
-                flipped[offset] ^= change(offset)
-                outcomes[outcome([*files[:at], (name, bytes(flipped)), *files[at + 1 :]], expected)] += 1
-        assert outcomes["refused"] > sum(used(data) for _, data in files) * 0.9
-        assert outcomes["read"] > 0, "behind the records there is nothing to be lost"
+@pytest.mark.parametrize("seed", others_in_ci(range(2)))
+def test_a_changed_byte_never_leads_to_lost_entries(change: Callable[[int], int], sealed: bool, seed: int) -> None:
+    files, expected = sample(seed, 12, sealed=sealed)
+    outcomes: Counter[str] = Counter()
+    for at, (name, data) in enumerate(files):
+        for offset in [*range(used(data)), *range(used(data), len(data), 37)]:
+            flipped = bytearray(data)
+            flipped[offset] ^= change(offset)
+            outcomes[outcome([*files[:at], (name, bytes(flipped)), *files[at + 1 :]], expected)] += 1
+    assert outcomes["refused"] > sum(used(data) for _, data in files) * 0.9
+    assert outcomes["read"] > 0, "behind the records there is nothing to be lost"
 
 
 @pytest.mark.parametrize("sealed", [True, False], ids=["sealed", "synced"])

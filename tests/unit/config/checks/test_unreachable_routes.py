@@ -4,12 +4,13 @@ from dataclasses import dataclass
 from itertools import product
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.config.checks import unreachable_routes
 from balancer.config.checks.unreachable_routes import below_prefix, covers, first_covers
 from balancer.config.model import Match
+from tests.support.running.tiers import examples_in_ci
 
 PREFIXES = (Match(path_prefix="/a"), Match(path_prefix="/b"))
 
@@ -146,7 +147,7 @@ MATCHES = st.builds(
 )
 
 
-@settings(max_examples=300)
+@examples_in_ci(300)
 @given(st.lists(MATCHES, min_size=2, max_size=6))
 def test_a_route_that_is_reported_as_unreachable_gets_no_request(matches: list[Match]) -> None:
     routes = [(f"r{index}", match) for index, match in enumerate(matches)]

@@ -16,6 +16,7 @@ from balancer.daemon.cluster.compaction import KEY, Bounds, Compaction, Progress
 from balancer.daemon.cluster.duties import Duties
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
+from tests.support.running.tiers import others_in_ci
 from tests.unit.daemon.cluster.virtual_store import Store, Wire, run, until
 
 ALWAYS = missing("never")
@@ -319,7 +320,9 @@ def test_one_deletion_makes_room_after_the_progress_found_none(size: int, monkey
     run(scenario)
 
 
-@pytest.mark.parametrize("lost_at", [Bounds().interval - 10, Bounds().interval + 10, 2 * Bounds().interval - 10])
+@pytest.mark.parametrize(
+    "lost_at", others_in_ci([Bounds().interval - 10, Bounds().interval + 10, 2 * Bounds().interval - 10])
+)
 def test_a_quiet_watch_survives_five_minutes_without_a_connection(lost_at: float) -> None:
     async def scenario(store: Store) -> None:
         (client, _), (watching, wire) = store.client(), store.client()

@@ -30,6 +30,7 @@ from balancer.health.trials import EARLY_EVERY, OFFERED_FOR
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.running.rows import failing
+from tests.support.running.tiers import seeds_in_ci
 
 CHECK = HealthCheck(healthy_after=2, unhealthy_after=3)
 EJECT = OutlierDetection(consecutive_failures=3, failure_rate=False, latency=False, base_ejection=10.0)
@@ -451,7 +452,10 @@ def test_health_checks_follow_the_configuration_and_keep_their_state() -> None:
     assert fleet.states.checks()[98] is before[98]
 
 
-def test_workers_get_the_standings_of_the_supervisor_during_and_after_a_reload(monkeypatch: pytest.MonkeyPatch) -> None:
+@seeds_in_ci(20, default=5)
+def test_workers_get_the_standings_of_the_supervisor_during_and_after_a_reload(
+    monkeypatch: pytest.MonkeyPatch, seeds: range
+) -> None:
     monkeypatch.setattr(standings, "BACKENDS_PER_SLICE", 1)
 
     def check(seed: int) -> None:
@@ -515,7 +519,7 @@ def test_workers_get_the_standings_of_the_supervisor_during_and_after_a_reload(m
                     )
                 assert fleet.states.checks().keys() <= slots
 
-    assert failing(check, range(20)) == []
+    assert failing(check, seeds) == []
 
 
 # ---- metrics and logs
@@ -642,7 +646,8 @@ def operations(fleet: Fleet, rng: Random, names: str) -> Iterator[None]:
         yield
 
 
-def test_workers_get_the_standings_of_the_supervisor_and_one_worker_makes_each_trial() -> None:
+@seeds_in_ci(20, default=5)
+def test_workers_get_the_standings_of_the_supervisor_and_one_worker_makes_each_trial(seeds: range) -> None:
     def check(seed: int) -> None:
         names = "abcdef"
         settings = {"backends": names, "health_check": CHECK, "outlier_detection": EJECT, "slow_start": 5.0}
@@ -662,7 +667,7 @@ def test_workers_get_the_standings_of_the_supervisor_and_one_worker_makes_each_t
                     wanted = {State.HALF_OPEN: {1}, State.EJECTED: {0, 1}}.get(state, {0})
                     assert len(fleet.trials(name)) in (wanted if fleet.ready else {0})
 
-    assert failing(check, range(20)) == []
+    assert failing(check, seeds) == []
 
 
 def test_many_pools_are_checked_in_batches_and_no_pool_is_omitted() -> None:

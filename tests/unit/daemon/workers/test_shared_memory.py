@@ -17,6 +17,7 @@ from balancer.daemon.workers.shared_memory import (
     SlotsExhaustedError,
 )
 from tests.support.running.rows import failing
+from tests.support.running.tiers import seeds_in_ci
 
 
 def identity(number: int) -> Identity:
@@ -139,7 +140,8 @@ def test_a_generation_cannot_take_slots_twice() -> None:
         slots.take(1, [identity(2)])
 
 
-def test_living_backends_never_share_a_slot() -> None:
+@seeds_in_ci(20, default=4)
+def test_living_backends_never_share_a_slot(seeds: range) -> None:
     def check(seed: int) -> None:
         rng = random.Random(seed)
         slots = SlotAllocator(40)
@@ -161,7 +163,7 @@ def test_living_backends_never_share_a_slot() -> None:
                     assert 0 <= slot < 40
                     assert owners.setdefault(slot, name) == name
 
-    assert failing(check, range(20)) == []
+    assert failing(check, seeds) == []
 
 
 def test_a_busy_slot_stays_reserved_for_its_backend() -> None:

@@ -18,6 +18,7 @@ from balancer.protocols.http2.misuse import (
 )
 from balancer.protocols.http2.session import CANCEL, CONNECTION_CREDIT, STREAM_CREDIT
 from tests.support.clients.session_client import MORE_CREDIT, POST, Client
+from tests.support.running.tiers import others_in_ci
 
 NOTHING = Counts(idle=0, resets=0, provoked=0, requests=0, responses=0, parts=0)
 ONE = {
@@ -128,7 +129,9 @@ def test_a_program_may_cancel_120_calls_a_second_before_their_response(at_once: 
     assert cancel_calls(120, at_once, "none") is None
 
 
-@pytest.mark.parametrize(("answer", "exceeded"), [("none", RESETS), ("begun", None), ("whole", None)])
+@pytest.mark.parametrize(
+    ("answer", "exceeded"), others_in_ci([("none", RESETS), ("begun", None), ("whole", None)], 2, unpack=True)
+)
 def test_only_calls_without_a_response_count_as_rapid_resets(answer: str, exceeded: Allowance | None) -> None:
     assert cancel_calls(100_000, 10, answer, RESETS.burst + 200) is exceeded
 

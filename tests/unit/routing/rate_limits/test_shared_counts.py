@@ -19,6 +19,7 @@ from balancer.routing.rate_limits.shared_counts import (
 )
 from tests.support.real_parts.programs import in_ci
 from tests.support.running.rows import failing
+from tests.support.running.tiers import seeds_in_ci
 
 Take = Callable[[memoryview, bytes, bytes, float], int]
 T = SECOND // 10  # 10 requests per second
@@ -153,7 +154,8 @@ def test_table_entries_of_inactive_clients_are_reused(take: Take) -> None:
 
 
 @needs_compiled
-def test_the_compiled_and_the_python_form_do_the_same() -> None:
+@seeds_in_ci(5, default=1)
+def test_the_compiled_and_the_python_form_do_the_same(seeds: range) -> None:
     def check(seed: int) -> None:
         chance = random.Random(seed)
         pair = [Workers(take, clients=200) for take in (take_twin, take_compiled)]
@@ -166,7 +168,7 @@ def test_the_compiled_and_the_python_form_do_the_same() -> None:
             assert results[0] == results[1]
         assert pair[0].cells == pair[1].cells
 
-    assert failing(check, range(5)) == []
+    assert failing(check, seeds) == []
 
 
 @needs_compiled
