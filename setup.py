@@ -31,13 +31,15 @@ transport/scheduling: timers turns
 transport/sockets: acceptor datagrams sendfile splicing transports
 transport/sockets/layer: handshake
 transport/tls: handshake_queue
-protocols/http1: body client_fields client_view forwarding framing host_fields loop_mark message partial
-       plain_heads proxy_fields request request_fields response trusted_proxies
+protocols/http1: body client_fields client_view field_lines forwarding framing host_fields ip_numbers loop_mark
+       message partial plain_heads proxy_fields request request_fields response target trusted_proxies
 protocols: grpc
 protocols/compression: accepted codings media_types response_fields
-telemetry: cells
+config/schema: pattern_matcher
+telemetry: cells chosen_log line_formats logged_request
 health: retry_budget
-routing: condition table
+routing: backend_urls condition cors edits header_editor host_edits late_edits lookup_tables match named_parts
+       networks path_beginnings private_responses rewrite table values
 cache/rules: cache_status keys logins selection stored urls
 cache/store: entry store
 balancing: adaptive backend failover least_connections load_reader pool queue_board random_choice rejections
@@ -51,6 +53,10 @@ proxy/udp: choice plan port session session_report udp_attempt
 proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files stubs
 proxy/files: file_responses file_stream folder
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
+proxy/gates: network_gate rate_limit_gate
+proxy/plans: challenges preflights
+proxy/exchange: late_fields session_fields
+proxy/upstream: affinity session_cookies
 proxy/logins: bearer_tokens identities identity_gate own_path_table sessions token_gate
 proxy/exchange: base_exchange client_side encoded_body encoded_response exchange listener_plan recorder report
        route_plan tracer tunnel

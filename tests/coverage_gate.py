@@ -27,6 +27,7 @@ TESTS = (
     *(f"tests/virtual/test_{name}.py" for name in ("busy_backend", "hedge", "outage", "preflights", "silence")),
     *(f"tests/virtual/test_{name}.py" for name in ("backend_timeouts", "http2_clients", "queue", "rewrite")),
     "tests/virtual/test_request_troubles.py",
+    *(f"tests/property/test_{name}.py" for name in ("field_lines", "routing_shortcuts")),
     "tests/unit/cluster/api/zookeeper",
 )
 # These take long with coverage, and the other tests reach their branches.

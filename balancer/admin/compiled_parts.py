@@ -9,7 +9,7 @@ a listener with `http3` loads. If another module is missing, Python code does th
 from importlib.util import find_spec
 
 from balancer import clock
-from balancer.protocols.http1 import plain_heads
+from balancer.protocols.http1 import field_lines, plain_heads
 from balancer.protocols.http2 import session
 from balancer.routing.rate_limits import shared_counts
 from balancer.telemetry import access_line
@@ -19,6 +19,7 @@ COMPILED_PARTS = {
     # It is enough to check one module, because either all modules of the data path are compiled, or none.
     "data_path": not clock.__file__.endswith(".py"),
     "plain_heads": plain_heads.COMPILED,
+    "field_lines": field_lines.COMPILED,
     "access_line": access_line.COMPILED,
     "rate_limits": shared_counts.COMPILED,
     "socket_layer": not socket_layer.MISSING,

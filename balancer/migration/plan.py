@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from balancer.config.model import SET_ONLY_FIELDS, UNEDITABLE_FIELDS
 from balancer.migration.variables import readable
-from balancer.routing.edits import is_written
+from balancer.routing.header_editor import is_written
 
 ACCESS: Final = ("allow", "deny", "satisfy", "basic_auth", "forward_auth")
 """The keys of a route that refuse clients. If they were left out, all clients could use the route."""

@@ -9,18 +9,19 @@ Invariant: a URL that already works for clients stays as it is.
 
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, Literal, NamedTuple
 
 from balancer.config.model import Rewrite
 from balancer.protocols.http1.client_view import ClientView
+from balancer.protocols.http1.field_lines import field_names, has_field
 from balancer.routing.rewrite import normal_prefixes, rest_after
 from balancer.routing.values import RequestValues
 
 _FIELDS: Final = re.compile(
     rb"\r\n(?:(location|content-location)|(refresh)|(set-cookie)):[^\n]*(?=\r\n|\Z)", re.IGNORECASE
 )
-# This search takes half the time of a separate search for each name.
-_MENTIONED: Final = re.compile(rb"\n(?:set-cookie|refresh|location|content-location):").search
+_WITH_URLS: Final = field_names(("location", "content-location", "refresh", "set-cookie"))
 AUTHORITY: Final = re.compile(rb"(?:(https?):)?//([^/?#\\]*)", re.IGNORECASE).match
 _REFRESH_URL: Final = re.compile(rb"(url[ \t]*=[ \t]*['\"]?)([^'\"]*)", re.IGNORECASE)
 _COOKIE_PATH: Final = re.compile(rb"(;[ \t]*path[ \t]*=[ \t]*)(/[^; \t]*)", re.IGNORECASE)
@@ -77,19 +78,24 @@ class BackendUrls:
     @staticmethod
     def concerns(head: bytes) -> bool:
         """Whether the head of a response may have a field with a URL or a cookie."""
-        return _MENTIONED(head.lower()) is not None
+        return has_field(head, _WITH_URLS)
 
     def apply(self, lines: bytes, values: RequestValues) -> bytes:
-        def translated(found: re.Match[bytes]) -> bytes:
-            line = found[0]
-            if found[3] is not None:
-                return self.cookie(line, values)
-            if found[2] is not None:
-                return _REFRESH_URL.sub(lambda url: url[1] + self.url(url[2], values), line, count=1)
-            name, _, url = line.partition(b":")
-            return name + b": " + self.url(url.strip(b" \t"), values)
+        if not self.concerns(lines):
+            return lines
+        return _FIELDS.sub(partial(self._translate_line, values), lines)
 
-        return _FIELDS.sub(translated, lines)
+    def _translate_line(self, values: RequestValues, match: re.Match[bytes]) -> bytes:
+        line = match[0]
+        if match[3] is not None:
+            return self.cookie(line, values)
+        if match[2] is not None:
+            return _REFRESH_URL.sub(partial(self._translate_refresh, values), line, count=1)
+        name, _, url = line.partition(b":")
+        return name + b": " + self.url(url.strip(b" \t"), values)
+
+    def _translate_refresh(self, values: RequestValues, match: re.Match[bytes]) -> bytes:
+        return match[1] + self.url(match[2], values)
 
     def url(self, url: bytes, values: RequestValues) -> bytes:
         found = AUTHORITY(url)
@@ -137,13 +143,17 @@ class BackendUrls:
         the cookie.
         """
         if self._rewrites and not _HOST_COOKIE(line):
-            line = _COOKIE_PATH.sub(lambda found: found[1] + self._cookie_path(found[2], values), line)
-        return _COOKIE_DOMAIN.sub(lambda found: b"" if self._is_foreign(found[1], values.view) else found[0], line)
+            line = _COOKIE_PATH.sub(partial(self._cookie_path, values), line)
+        return _COOKIE_DOMAIN.sub(partial(self._cookie_domain, values.view), line)
 
-    def _cookie_path(self, path: bytes, values: RequestValues) -> bytes:
+    def _cookie_path(self, values: RequestValues, attribute: re.Match[bytes]) -> bytes:
+        path = attribute[2]
         if path == b"/" and not self._always:
-            return path  # this cookie already works below the prefix, and other applications may need it
-        return self._path(path, values)
+            return attribute[0]  # this cookie already works below the prefix, and other applications may need it
+        return attribute[1] + self._path(path, values)
+
+    def _cookie_domain(self, view: ClientView, attribute: re.Match[bytes]) -> bytes:
+        return b"" if self._is_foreign(attribute[1], view) else attribute[0]
 
     def _is_foreign(self, domain: bytes, view: ClientView) -> bool:
         domain = domain.strip(b' \t"').lower().removeprefix(b".")

@@ -9,17 +9,18 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from balancer.config.model import Cors
+from balancer.protocols.http1.field_lines import field_names, field_values, has_field, without_fields
 from balancer.protocols.http1.message import RequestHead
-from balancer.routing.edits import lines_of, without_lines
 from balancer.routing.values import for_header
 
 ORIGIN_BYTES_MAX: Final = 300
 """Origins with more bytes than this are not compared with wildcards. A host name has at most 253 bytes."""
 _PREFIX: Final = "access-control-"
-_CUT: Final = lines_of(
+_CUT: Final = field_names(
     [_PREFIX + name for name in ("allow-origin", "allow-credentials", "expose-headers")]
     + [_PREFIX + name for name in ("allow-methods", "allow-headers", "max-age")]
 )
+_RELEVANT: Final = _CUT + field_names(("grpc-status", "vary"))
 _VARY: Final = re.compile(rb"\r\nvary:([^\n]*)(?=\r\n|\Z)")
 _CREDENTIALS: Final = b"\r\nAccess-Control-Allow-Credentials: true"
 # A call of gRPC-Web without messages has its status in the head, where a page can read it only if it is exposed.
@@ -47,30 +48,26 @@ def _names(listed: bytes) -> frozenset[bytes]:
 class CorsLines:
     """Replaces the CORS fields of a response by `added`. With `by_origin`, it also adds `Origin` to Vary."""
 
-    __slots__ = ("_added", "_by_origin")
+    __slots__ = ("_added", "_by_origin", "_usual")
 
     def __init__(self, added: bytes, *, by_origin: bool) -> None:
         self._added = added
         self._by_origin = by_origin
+        self._usual = b"\r\nVary: Origin" + added if by_origin else added
 
     def apply(self, lines: bytes) -> bytes:
-        lowered = lines.lower()
-        if b"\r\naccess-control-" in lowered:
-            lines = without_lines(lines, _CUT)
-            lowered = lines.lower()
+        if not has_field(lines, _RELEVANT):
+            return lines + self._usual
+        lines = without_fields(lines, _CUT)
         added = self._added
-        if added and b"\r\ngrpc-status:" in lowered:
+        if added and field_values(lines, b"grpc-status"):
             added += EXPOSE_GRPC_STATUS
-        if not self._by_origin:
-            return lines + added
-        if b"\r\nvary:" not in lowered:
-            return lines + b"\r\nVary: Origin" + added
-        return _with_vary(lines, lowered) + added
+        return (_with_vary(lines) if self._by_origin else lines) + added
 
 
-def _with_vary(lines: bytes, lowered: bytes) -> bytes:
+def _with_vary(lines: bytes) -> bytes:
     last: re.Match[bytes] | None = None
-    for last in _VARY.finditer(lowered):
+    for last in _VARY.finditer(lines.lower()):
         names = {name.strip(b" \t") for name in last[1].split(b",")}
         if b"origin" in names or b"*" in names:
             return lines
@@ -110,17 +107,11 @@ class AllowedOrigins:
 
 
 def _origin(head: RequestHead) -> bytes | None:
-    """Return the Origin of a request, None if there is none, or b"" if there are several.
-
-    This function is ten times as fast as `head.field`, which reads all fields.
-    """
-    raw = head.raw
-    lowered = raw.lower()
-    at = lowered.find(b"\r\norigin:")
-    if at < 0:
+    """Return the Origin of a request, None if there is none, or b"" if there are several."""
+    origins = head.field(b"origin")
+    if not origins:
         return None
-    end = raw.find(b"\r\n", at + 9)
-    return raw[at + 9 : end].strip(b" \t") if lowered.find(b"\r\norigin:", end) < 0 else b""
+    return origins[0] if len(origins) == 1 else b""
 
 
 def _pattern(origin: str) -> str:

@@ -1,25 +1,25 @@
-"""Applies the changes that listeners and routes make to the header fields of a head.
+"""The changes that a route makes to the heads of requests, responses and errors.
 
-Values of a request, such as `{client}`, are filled in per request (`RouteEdits.for_request`). Changes without such
+Values of a request, such as `{client}`, are filled in per request (`VaryingEdits`). Changes without such
 values are compiled only once, and need no work for each request.
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Protocol
 
-from balancer.config.model import SET_ONLY_FIELDS, UNEDITABLE_FIELDS, HeaderEdits, RouteHeaders
-from balancer.config.model.value_names import is_known
+from balancer.config.model import HeaderEdits, RouteHeaders
+from balancer.protocols.http1.field_lines import field_names, without_fields
 from balancer.protocols.http1.forwarding import Edit, RequestEdit
-from balancer.protocols.http1.proxy_fields import is_proxy_field
-from balancer.routing.values import RequestValues, Text, for_header
+from balancer.routing.header_editor import HeaderEditor
+from balancer.routing.values import RequestValues
 
-_name = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch  # a token (RFC 9110 section 5.6.2)
-_value = re.compile(r"[^\x00\r\n]*").fullmatch
 _PRIVATE = re.compile(rb"\r\ncache-control:[^\r]*\b(?:private|no-store)\b", re.IGNORECASE)
 _NO_EDITS = HeaderEdits()
 _FOR_CACHES = ("age", "expires", "cache-control", "cdn-cache-control", "surrogate-control")
 _CACHE_LINES = re.compile(rb"\r\n(?:%s):[^\n]*(?=\r\n|\Z)" % "|".join(_FOR_CACHES).encode("ascii"))
+_CACHE_NAMES = field_names(_FOR_CACHES)
 _OF_CONTENT = frozenset(
     (
         *_FOR_CACHES,
@@ -27,14 +27,6 @@ _OF_CONTENT = frozenset(
         *("content-range", "content-digest", "accept-ranges", "etag", "last-modified"),
     )
 )
-
-
-def is_written(name: str) -> bool:
-    """Whether `name` is one of the balancer's own request fields that a route may replace or remove.
-
-    Via and CDN-Loop are not included, because the balancer needs one of these fields to detect loops.
-    """
-    return name in ("max-forwards", "x-request-id") or is_proxy_field(name.encode("ascii"))
 
 
 class VaryingEdits(Protocol):
@@ -47,86 +39,6 @@ class VaryingEdits(Protocol):
 
     def for_request(self, values: RequestValues) -> "RouteEdits":
         """Return the changes for one request. They do not vary any more."""
-
-
-class HeaderEditor:
-    """Applies `remove`, then `set` (which replaces all lines with the name), then `add`, then `default` (only if no
-    line has the name). Names are not case-sensitive.
-
-    `names` has the changed fields in lower case. If the value of a field depends on the request, call `for_request`
-    first. The field is skipped if that value is empty. If the new value for Host is empty, the Host of the request
-    stays. `captures` are the groups of the route's `path_regex`, which can be used in values.
-
-    Raises ValueError for fields that cannot be edited, and for names or values that would break the format of the head.
-    """
-
-    __slots__ = (
-        "_added",
-        "_always",
-        "_cut",
-        "_cut_without_host",
-        "_cut_written",
-        "_defaults",
-        "_lines",
-        "names",
-        "varies",
-    )
-
-    def __init__(self, edits: HeaderEdits, captures: Sequence[str] = ()) -> None:
-        for name in edits.remove:
-            _check(name, "", replaced=False)
-        for name, value in edits.set.items():
-            _check(name, value, replaced=True)
-        for name, value in (*edits.add.items(), *edits.default.items()):
-            _check(name, value, replaced=False)
-        cut = sorted({name.lower() for name in (*edits.remove, *edits.set)})
-        self.names = frozenset(name.lower().encode("ascii") for name in (*cut, *edits.add, *edits.default))
-        self._cut = lines_of(cut)
-        self._cut_without_host = lines_of([name for name in cut if name not in SET_ONLY_FIELDS])
-        self._cut_written = lines_of([name for name in cut if is_written(name)])
-        self._lines = [
-            (f"\r\n{name}: ".encode("ascii"), Text(value, for_header, known=lambda name: is_known(name, captures)))
-            for edit in (edits.set, edits.add, edits.default)
-            for name, value in edit.items()
-        ]
-        self.varies = not all(text.is_constant for _, text in self._lines)
-        self._always = len(edits.set) + len(edits.add)  # the lines after these are defaults
-        self._keep([start + text.constant if text.is_constant else b"" for start, text in self._lines])
-
-    def _keep(self, lines: Sequence[bytes]) -> None:
-        """Store the lines to add. `lines` has one item for each of `_lines`, which is empty if it is skipped."""
-        self._added = b"".join(lines[: self._always])
-        self._defaults = [(line[: line.index(b":") + 1].lower(), line) for line in lines[self._always :] if line]
-
-    def for_request(self, values: RequestValues) -> "HeaderEditor":
-        if not self.varies:
-            return self
-        filled = HeaderEditor.__new__(HeaderEditor)
-        filled.names, filled.varies, filled._always = self.names, False, self._always
-        filled._cut, filled._cut_written, filled._lines = self._cut, self._cut_written, self._lines
-        pairs = [(start, text, text.fill(values)) for start, text in self._lines]
-        if any(start.lower() == b"\r\nhost: " and not (value or text.is_constant) for start, text, value in pairs):
-            filled._cut = self._cut_without_host  # a request needs a host
-        filled._keep([start + value if value or text.is_constant else b"" for start, text, value in pairs])
-        return filled
-
-    def apply(self, lines: bytes) -> bytes:
-        """Return the changed lines. Each line begins with a CRLF, and there is no CRLF after the last line. O(head)."""
-        lines = without_lines(lines, self._cut) + self._added
-        return lines + self._absent(lines) if self._defaults else lines
-
-    def apply_to_request(self, lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-        """Change the lines of a request. Returns these lines, and the lines that the balancer itself adds (`ours`).
-
-        If a field is replaced or removed by the changes, its lines are also removed from `ours`.
-        """
-        lines, ours = without_lines(lines, self._cut) + self._added, without_lines(ours, self._cut_written)
-        return lines + self._absent(lines + ours) if self._defaults else lines, ours
-
-    def _absent(self, lines: bytes) -> bytes:
-        """Return the lines of the defaults whose names are not in `lines`."""
-        present = lines.lower()
-        return b"".join([line for start, line in self._defaults if start not in present])
 
 
 class RouteEdits:
@@ -153,40 +65,53 @@ class RouteEdits:
     @classmethod
     def of(cls, *headers: RouteHeaders, captures: Sequence[str] = ()) -> "RouteEdits":
         """Combine the `headers` of a listener, a host and a route, in this order."""
-        return _HeaderEdits(
-            [HeaderEditor(each.request, captures) for each in headers if each.request != _NO_EDITS],
-            [HeaderEditor(each.response, captures) for each in headers if each.response != _NO_EDITS],
-            [HeaderEditor(each, captures) for each in map(_for_errors, headers) if each != _NO_EDITS],
-        ).constant()
+        request = _editor([each.request for each in headers], captures)
+        response = _editor([each.response for each in headers], captures)
+        error = _editor([_for_errors(each) for each in headers], captures)
+        constant = RouteEdits(
+            None if request is None else request.constant.apply_to_request,
+            None if response is None else response.constant.apply,
+            None if error is None else error.constant.apply,
+        )
+        if not any(editor is not None and editor.varies for editor in [request, response, error]):
+            return constant
+        varying = _FilledEdits(constant, request, response, error)
+        return RouteEdits(constant.edit_request, constant.edit_response, constant.edit_error, varying)
 
 
-class _HeaderEdits:
-    """The configured changes of a route, one after the other."""
+def _editor(steps: list[HeaderEdits], captures: Sequence[str]) -> HeaderEditor | None:
+    steps = [step for step in steps if step != _NO_EDITS]
+    return HeaderEditor(*steps, captures=captures) if steps else None
 
-    __slots__ = ("_error", "_request", "_response")
 
-    late = False
+class _FilledEdits:
+    """The configured changes of a route, of which some contain values of the request."""
+
+    __slots__ = ("_constant", "_error", "_request", "_response", "late")
 
     def __init__(
-        self, request: Sequence[HeaderEditor], response: Sequence[HeaderEditor], error: Sequence[HeaderEditor]
+        self,
+        constant: RouteEdits,
+        request: HeaderEditor | None,
+        response: HeaderEditor | None,
+        error: HeaderEditor | None,
     ) -> None:
-        self._request, self._response, self._error = request, response, error
-
-    def constant(self) -> RouteEdits:
-        editors = (*self._request, *self._response, *self._error)
-        return RouteEdits(
-            _request_edit(self._request),
-            one_after_the_other(*(editor.apply for editor in self._response)),
-            one_after_the_other(*(editor.apply for editor in self._error)),
-            self if any(editor.varies for editor in editors) else None,
-        )
+        self.late = False
+        self._constant = constant
+        self._request = request
+        self._response = response
+        self._error = error
 
     def for_request(self, values: RequestValues) -> RouteEdits:
-        return RouteEdits(
-            _request_edit([editor.for_request(values) for editor in self._request]),
-            one_after_the_other(*[editor.for_request(values).apply for editor in self._response]),
-            one_after_the_other(*[editor.for_request(values).apply for editor in self._error]),
-        )
+        constant = self._constant
+        edits = RouteEdits(constant.edit_request, constant.edit_response, constant.edit_error)
+        if self._request is not None and self._request.varies:
+            edits.edit_request = self._request.for_request(values).apply_to_request
+        if self._response is not None and self._response.varies:
+            edits.edit_response = self._response.for_request(values).apply
+        if self._error is not None and self._error.varies:
+            edits.edit_error = self._error.for_request(values).apply
+        return edits
 
 
 def _for_errors(headers: RouteHeaders) -> HeaderEdits:
@@ -220,44 +145,35 @@ def with_own_cache_fields(edit: Edit) -> Edit:
 
     The exception is a change that forbids caching, which still applies.
     """
+    return partial(_keep_cache_fields, edit)
 
-    def apply(lines: bytes) -> bytes:
-        edited = edit(lines)
-        return edited if is_private(edited) else restore_cache_fields(edited, lines)
 
-    return apply
+def _keep_cache_fields(edit: Edit, lines: bytes) -> bytes:
+    edited = edit(lines)
+    return edited if is_private(edited) else restore_cache_fields(edited, lines)
 
 
 def restore_cache_fields(edited: bytes, original: bytes) -> bytes:
     own = [original[found.start() : found.end()] for found in _CACHE_LINES.finditer(original.lower())]
-    return b"".join((without_lines(edited, _CACHE_LINES), *own))
+    return b"".join((without_fields(edited, _CACHE_NAMES), *own))
 
 
-def _request_edit(editors: Sequence[HeaderEditor]) -> RequestEdit | None:
-    made = [editor.apply_to_request for editor in editors]
-    if len(made) < 2:
-        return made[0] if made else None
+class _Chain:
+    __slots__ = ("_first", "_second")
 
-    def apply(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-        for edit in made:
-            lines, ours = edit(lines, ours)
-        return lines, ours
+    def __init__(self, first: Edit, second: Edit) -> None:
+        self._first = first
+        self._second = second
 
-    return apply
+    def apply(self, lines: bytes) -> bytes:
+        return self._second(self._first(lines))
 
 
-def one_after_the_other(*edits: Edit | None) -> Edit | None:
-    """Combine several changes of responses into one function, or return None if there are none."""
-    made = [edit for edit in edits if edit is not None]
-    if len(made) < 2:
-        return made[0] if made else None
-
-    def apply(lines: bytes) -> bytes:
-        for edit in made:
-            lines = edit(lines)
-        return lines
-
-    return apply
+def one_after_the_other(first: Edit | None, second: Edit | None) -> Edit | None:
+    """Combine two changes of responses into one function."""
+    if first is None:
+        return second
+    return first if second is None else _Chain(first, second).apply
 
 
 def is_private(lines: bytes) -> bool:
@@ -271,35 +187,3 @@ def as_private(lines: bytes) -> bytes:
     A shared cache would give the cookies in the response to other clients (RFC 9111 section 7.3).
     """
     return lines if is_private(lines) else lines + b"\r\nCache-Control: private"
-
-
-def lines_of(names: Collection[str]) -> re.Pattern[bytes] | None:
-    """Return a pattern that finds the lines of these fields in lower-case text, or None if there are no names.
-
-    It also finds names with `_` in place of `-`, because many applications cannot distinguish them: PHP and WSGI read
-    both X-User and X_User as HTTP_X_USER. So a client cannot forge a field that the balancer sets.
-    """
-    alternatives = "|".join(re.escape(name).replace(r"\-", "[-_]") for name in names)
-    return re.compile(rf"\r\n(?:{alternatives}):[^\n]*(?=\r\n|\Z)".encode("ascii")) if names else None
-
-
-def without_lines(lines: bytes, cut: re.Pattern[bytes] | None) -> bytes:
-    if cut is None:
-        return lines
-    # Searching a lower-case copy takes half the time of a case-insensitive search.
-    pieces, kept = [], 0
-    for match in cut.finditer(lines.lower()):
-        pieces.append(lines[kept : match.start()])
-        kept = match.end()
-    return b"".join([*pieces, lines[kept:]]) if pieces else lines
-
-
-def _check(name: str, value: str, *, replaced: bool) -> None:
-    if _name(name) is None:
-        raise ValueError(f"{name!r} is no field name")
-    if _value(value) is None:
-        raise ValueError(f"the value of {name} has a line break or NUL")
-    if name.lower() in UNEDITABLE_FIELDS:
-        raise ValueError(f"{name} frames messages or belongs to one connection and cannot be edited")
-    if name.lower() in SET_ONLY_FIELDS and not replaced:
-        raise ValueError(f"{name} can be set, but neither added nor removed: a request has exactly one")

@@ -4,25 +4,14 @@ They are chosen when the response begins. This saves computing the request's val
 URL needs no translation, and the CORS fields depend only on the origin.
 """
 
-from collections.abc import Collection
-from typing import Protocol
-
+from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.routing.backend_urls import BackendUrls
-from balancer.routing.cors import CorsLines
+from balancer.routing.cors import CorsFields, CorsLines, PreflightFields
 from balancer.routing.edits import RouteEdits, one_after_the_other
 from balancer.routing.values import RequestValues
 
-
-class CorsChoice(Protocol):
-    """CORS fields that can depend on the request."""
-
-    varies: bool
-    unknown: CorsLines
-    fixed: Collection[CorsLines]
-
-    def for_head(self, head: RequestHead) -> CorsLines:
-        """Return the fields for a request."""
+CorsChoice = CorsFields | PreflightFields
 
 
 def with_late_edits(edits: RouteEdits, urls: BackendUrls | None, cors: CorsChoice | None) -> RouteEdits:
@@ -61,11 +50,27 @@ class LateEdits:
 
     def for_request(self, values: RequestValues) -> RouteEdits:
         edits = self._edits if self._edits.varying is None else self._edits.varying.for_request(values)
-        made = _followed_by(edits, None if self._cors is None else self._cors.for_head(values.head))
-        urls = self._urls
-        if urls is not None:
-            made.edit_response = one_after_the_other(lambda lines: urls.apply(lines, values), made.edit_response)
-        return made
+        if self._cors is not None:
+            edits = _followed_by(edits, self._cors.for_head(values.head))
+        if self._urls is None:
+            return edits
+        translation = _Translation(self._urls, values, edits.edit_response)
+        return RouteEdits(edits.edit_request, translation.apply, edits.edit_error)
+
+
+class _Translation:
+    """Translates the URLs in the response to one request, and then applies `edit`."""
+
+    __slots__ = ("_edit", "_urls", "_values")
+
+    def __init__(self, urls: BackendUrls, values: RequestValues, edit: Edit | None) -> None:
+        self._urls = urls
+        self._values = values
+        self._edit = edit
+
+    def apply(self, lines: bytes) -> bytes:
+        lines = self._urls.apply(lines, self._values)
+        return lines if self._edit is None else self._edit(lines)
 
 
 def _followed_by(edits: RouteEdits, cors: CorsLines | None) -> RouteEdits:

@@ -27,9 +27,8 @@ class LookupTables:
 
     def get(self, name: str, values: RequestValues) -> bytes:
         """Return the result of the table `name` for a request. The result is computed once for each request."""
-        try:
-            known = values.looked_up
-        except AttributeError:
+        known = values.looked_up
+        if known is None:
             known = values.looked_up = {}
         result = known.get(name)
         if result is None:

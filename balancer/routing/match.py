@@ -11,6 +11,7 @@ import msgspec
 
 from balancer.config.model import Match
 from balancer.config.schema.path_pattern import compile_path_pattern
+from balancer.protocols.http1.ip_numbers import Networks
 from balancer.protocols.http1.target import normalise_path
 from balancer.routing.condition import Condition, Request
 from balancer.routing.named_parts import (
@@ -22,7 +23,6 @@ from balancer.routing.named_parts import (
     query_has,
     query_matches,
 )
-from balancer.routing.networks import ip_number, network_number
 from balancer.routing.values import RequestValues, compared_text
 
 # This many compiled lists of networks are kept, because many routes can use the same `conditions` of the file.
@@ -221,21 +221,8 @@ def _with_parameters(matches: Callable[[bytes], bool]) -> Condition:
 
 @functools.lru_cache(maxsize=NETWORKS_REMEMBERED)
 def _client_in(cidrs: tuple[str, ...]) -> Condition:
-    """Test the address of the client. O(distinct prefix lengths), for any number of networks."""
-    networks: dict[tuple[int, int], set[int]] = {}
-    for cidr in cidrs:
-        version, shift, prefix = network_number(cidr)
-        networks.setdefault((version, shift), set()).add(prefix)
-    by_shift = [(version, shift, prefixes) for (version, shift), prefixes in networks.items()]
-
-    def holds(request: Request, client: str) -> bool:
-        number = ip_number(client)
-        if number is None:
-            return False
-        version, value = number
-        return any(version == of and value >> shift in prefixes for of, shift, prefixes in by_shift)
-
-    return holds
+    networks = Networks(cidrs)
+    return lambda request, client: networks.contains(client)
 
 
 def texts_are(wanted: Mapping[str, str]) -> Condition:

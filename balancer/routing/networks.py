@@ -1,4 +1,4 @@
-"""Addresses and networks as numbers, and the list that decides which clients are allowed.
+"""The identities of clients, and the list that decides which clients are allowed.
 
 An IPv4 address that is written as an IPv6 address (`::ffff:192.0.2.1`) counts as IPv4, also in networks.
 """
@@ -8,10 +8,8 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Final
 
-from balancer.protocols.http1.mapped_addresses import plain_address, plain_network
+from balancer.protocols.http1.ip_numbers import CLIENTS_REMEMBERED, ip_number, network_number
 
-# This many parsed addresses are kept, of about 200 bytes each, because many requests come from the same clients.
-CLIENTS_REMEMBERED: Final = 1024
 # This many lists are kept, because the routes of a listener usually use the same list. A list of 10,000 networks takes
 # 1 MB.
 LISTS_REMEMBERED: Final = 16
@@ -19,22 +17,6 @@ UNIX: Final = "unix"
 """In a list, this word stands for all clients that connect to a Unix socket."""
 ALL: Final = "all"
 """In a list, this word stands for every client, even if its address is unknown."""
-
-IpNumber = tuple[int, int]
-"""The version (4 or 6) and the address as a number."""
-
-
-@functools.lru_cache(maxsize=CLIENTS_REMEMBERED)
-def ip_number(client: str) -> IpNumber | None:
-    """Return the address of a client as a number. None means that `client` is no address: the client uses a Unix
-    socket, or a trusted proxy reported a name instead of an address (RFC 7239 section 6).
-    """
-    try:
-        address = ipaddress.ip_address(client)
-    except ValueError:
-        return None
-    address = plain_address(address)
-    return address.version, int(address)
 
 
 @functools.lru_cache(maxsize=CLIENTS_REMEMBERED)
@@ -54,13 +36,6 @@ def client_identity(client: str) -> str:
     if version == 4:
         return str(ipaddress.IPv4Address(value))
     return f"{ipaddress.IPv6Address(value >> 64 << 64)}/64"
-
-
-def network_number(cidr: str) -> tuple[int, int, int]:
-    """Return a network as three numbers: the version, the number of bits after the prefix, and the prefix itself."""
-    network = plain_network(cidr)
-    shift = network.max_prefixlen - network.prefixlen
-    return network.version, shift, int(network.network_address) >> shift
 
 
 class AccessList:

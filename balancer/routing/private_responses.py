@@ -5,25 +5,24 @@ Invariant: after all configured changes, the Cache-Control of a response has `pu
 """
 
 import re
+from functools import partial
 from typing import Final
 
+from balancer.protocols.http1.field_lines import field_names, field_values, has_field, without_fields
 from balancer.protocols.http1.forwarding import Edit
 from balancer.routing.edits import (
     RouteEdits,
     VaryingEdits,
     as_private,
     is_private,
-    lines_of,
     one_after_the_other,
     restore_cache_fields,
-    without_lines,
 )
 from balancer.routing.values import RequestValues
 
-_CONTROL: Final = re.compile(rb"\r\ncache-control:([^\r]*)")
 _DIRECTIVE: Final = re.compile(rb'(?:[^,"]|"[^"]*"?)+')
 # Caches prefer the fields that are meant for them to Cache-Control.
-_REPLACED: Final = lines_of(
+_REPLACED: Final = field_names(
     (
         *("cache-control", "cdn-cache-control", "cloudflare-cdn-cache-control"),
         *("edge-control", "surrogate-control", "x-accel-expires"),
@@ -32,17 +31,19 @@ _REPLACED: Final = lines_of(
 
 
 def private_unless_public(lines: bytes) -> bytes:
+    if not has_field(lines, _REPLACED):
+        return lines + b"\r\nCache-Control: private"
     directives = _directives(lines)
     is_unshared = b"private" in directives or b"no-store" in directives
     if b"public" in directives and not is_unshared:
         return lines
     kept = [each for each in directives if not each.startswith((b"public", b"s-maxage", b"private="))]
     value = b", ".join(kept if is_unshared else [*kept, b"private"])
-    return without_lines(lines, _REPLACED) + b"\r\nCache-Control: " + value
+    return without_fields(lines, _REPLACED) + b"\r\nCache-Control: " + value
 
 
 def _directives(lines: bytes) -> list[bytes]:
-    directives = _DIRECTIVE.findall(b",".join(_CONTROL.findall(lines.lower())))
+    directives = _DIRECTIVE.findall(b",".join(field_values(lines, b"cache-control")).lower())
     return [each.strip() for each in directives if not each.isspace()]
 
 
@@ -56,15 +57,15 @@ def with_private_responses(edits: RouteEdits, *, own_errors: bool = False) -> Ro
 
 def for_private_errors(edit: Edit) -> Edit:
     """Like `with_own_cache_fields`, which would take our own `private` for a wish of the route."""
+    return partial(_edit_private_error, edit)
 
-    def apply(lines: bytes) -> bytes:
-        edited = edit(lines)
-        if {b"no-store", b"no-cache"}.isdisjoint(_directives(edited)):
-            restored = restore_cache_fields(edited, lines)
-            return private_unless_public(as_private(restored) if is_private(edited) else restored)
-        return edited
 
-    return apply
+def _edit_private_error(edit: Edit, lines: bytes) -> bytes:
+    edited = edit(lines)
+    if {b"no-store", b"no-cache"}.isdisjoint(_directives(edited)):
+        restored = restore_cache_fields(edited, lines)
+        return private_unless_public(as_private(restored) if is_private(edited) else restored)
+    return edited
 
 
 class _Varying:

@@ -9,7 +9,14 @@ from balancer.config.model import Rewrite
 from balancer.config.model.value_names import PLACEHOLDER
 from balancer.config.schema.path_pattern import Groups
 from balancer.errors import BAD_REQUEST, ProtocolError
-from balancer.protocols.http1.target import normalise_path, other_readings, split_query, without_parameters
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.target import (
+    normalise_path,
+    other_readings,
+    readable_otherwise,
+    split_query,
+    without_parameters,
+)
 from balancer.routing.match import normal_pattern
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
@@ -23,18 +30,35 @@ _SLASHES: Final = re.compile(rb"//+")
 class Rewriter:
     """The `rewrite` of one route. With `strict`, it refuses ambiguous paths, as `rewrite_target` describes."""
 
-    __slots__ = ("_new_path", "_rewrite", "_strict")
+    __slots__ = ("_below", "_new_below", "_new_path", "_rewrite", "_strict")
 
     def __init__(self, rewrite: Rewrite, *, strict: bool) -> None:
         self._rewrite = rewrite
         self._strict = strict
         self._new_path = None if rewrite.to is None else _NewPath(rewrite.regex, rewrite.to, rewrite.must_match)
+        self._below = b""  # the prefix with a slash, if there is one
+        self._new_below = b""
+        if rewrite.strip_prefix:
+            prefix, replacement = normal_prefixes(rewrite.strip_prefix, rewrite.replace_prefix)
+            self._below = prefix + b"/"
+            self._new_below = replacement + b"/"
 
     def target(self, target: bytes) -> bytes:
         """Return the path and the query for the backend. Raises ProtocolError."""
-        if self._rewrite.strip_prefix:
+        if self._below:
             target = rewrite_target(self._rewrite, target, strict=self._strict)
         return target if self._new_path is None else self._new_path.target(target)
+
+    def target_of(self, head: RequestHead) -> bytes:
+        """Like `target`, and quick for a path that is already normalised."""
+        target = head.target
+        if not self._below or self._new_path is not None or not target.startswith(self._below):
+            return self.target(target)
+        path = head.path
+        is_normal = target.startswith(path) and (len(target) == len(path) or target[len(path)] == ord("?"))
+        if not is_normal or readable_otherwise(path):
+            return self.target(target)
+        return self._new_below + target[len(self._below) :]
 
 
 class _NewPath:
@@ -44,10 +68,10 @@ class _NewPath:
     a query, or a parameter of the query. Groups come from the normalised path, which has only visible ASCII characters.
     """
 
-    __slots__ = ("_groups", "_keeps_query", "_must_match", "_path", "_query", "_sees_parameters")
+    __slots__ = ("_keeps_query", "_match", "_must_match", "_path", "_query", "_sees_parameters")
 
     def __init__(self, regex: str | None, to: str, must_match: bool) -> None:
-        self._groups = Groups(".*" if regex is None else regex, always=True)
+        self._match = Groups(".*" if regex is None else regex, always=True).match
         self._must_match = must_match
         self._sees_parameters = ";" in (regex or "")
         self._keeps_query = not to.endswith("?")
@@ -55,11 +79,11 @@ class _NewPath:
         self._path, self._query = _pieces(path), _pieces(query)
 
     def target(self, target: bytes) -> bytes:
-        raw, own_query = target.partition(b"?")[::2]
+        raw, own_query = split_query(target)
         if not raw.startswith(b"/"):
             return target  # the target `*` of OPTIONS
         normal = normalise_path(raw)
-        groups = self._groups.match(normal if self._sees_parameters else without_parameters(normal))
+        groups = self._match(normal if self._sees_parameters else without_parameters(normal))
         if groups is None:
             if self._must_match:
                 raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
@@ -69,13 +93,14 @@ class _NewPath:
             path += text + self._checked(groups.get(name, b""))
         for text, name in self._query:
             query += text + quote(self._checked(groups.get(name, b"")), safe="%/:@,").encode("ascii")
-        if _DOT_SEGMENT(path) is not None:
+        if b"." in path and _DOT_SEGMENT(path) is not None:
             raise ProtocolError(BAD_REQUEST, "the rewritten path has a segment . or ..")
         query = b"&".join([part for part in (query, own_query if self._keeps_query else b"") if part])
         return _SLASHES.sub(b"/", path) + (b"?" + query if query else b"")
 
     def _checked(self, group: bytes) -> bytes:
-        if _CUT_ESCAPE(group) is not None or (b";" in group and not self._sees_parameters):
+        is_cut = b"%" in group and _CUT_ESCAPE(group) is not None
+        if is_cut or (b";" in group and not self._sees_parameters):
             raise ProtocolError(BAD_REQUEST, "a group for the rewritten path has a parameter or half an escape")
         return group
 

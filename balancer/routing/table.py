@@ -24,7 +24,7 @@ _USUAL: Final = frozenset(ALLOW.split(b", "))
 class _Entry(Generic[T]):
     """One route. `order` is its position in the list of all routes."""
 
-    __slots__ = ("beginnings", "conditions", "hosts", "inner_methods", "methods", "order", "target")
+    __slots__ = ("beginnings", "conditions", "hosts", "inner_methods", "methods", "order", "prefix", "target")
 
     def __init__(self, order: int, match: Match, target: T) -> None:
         self.order = order
@@ -34,6 +34,8 @@ class _Entry(Generic[T]):
         self.conditions: tuple[Condition, ...] = compile_conditions(match)
         self.inner_methods = _inner_methods(match)  # the methods in `any` and `not`
         self.beginnings = beginnings(match)  # the beginnings of its paths
+        tests_path = match.path or match.path_prefix or match.path_regex
+        self.prefix = min(self.beginnings) if tests_path else b""  # saves the call of a condition for most routes
 
     @property
     def takes_all(self) -> bool:
@@ -58,11 +60,11 @@ class _Candidates(Generic[T]):
 
     __slots__ = ("_by_beginning", "_first", "_others", "_parts", "entries")
 
-    def __init__(self, entries: Sequence[_Entry[T]], parts: "tuple[_Candidates[T], ...]" = ()) -> None:
+    def __init__(self, entries: list[_Entry[T]], parts: "tuple[_Candidates[T], ...]" = ()) -> None:
         self.entries = entries
         self._parts = parts
-        self._first: Sequence[_Entry[T]] = entries  # tried one after the other, before the path is read
-        self._others: Sequence[_Entry[T]] = ()  # later routes whose paths can begin with anything
+        self._first: list[_Entry[T]] = entries  # tried one after the other, before the path is read
+        self._others: list[_Entry[T]] = []  # later routes whose paths can begin with anything
         self._by_beginning: ByBeginning | None = None
         if len(entries) < INDEXED_FROM:
             return
@@ -230,20 +232,20 @@ class RoutingTable(Generic[T]):
         return [tail for tail in tails if tail in self._wild]
 
     def _merge(self, host: bytes, parents: Sequence[bytes]) -> _Candidates[T]:
-        lists: dict[bytes, Sequence[_Entry[T]]] = {host: self._exact.get(host, ())} if host else {}
+        lists: dict[bytes, list[_Entry[T]]] = {host: self._exact.get(host, [])} if host else {}
         lists.update((b"*." + parent, self._wild[parent]) for parent in parents)
         lists[b""] = self._for_all_hosts
         if sum(map(len, lists.values())) >= INDEXED_FROM:
-            return _Candidates((), tuple(self._part(key, entries) for key, entries in lists.items() if entries))
+            return _Candidates([], tuple(self._part(key, entries) for key, entries in lists.items() if entries))
         entries = {entry.order: entry for some in lists.values() for entry in some}
         merged: list[_Entry[T]] = []
         for order in sorted(entries):
             merged.append(entries[order])
             if entries[order].takes_all:
                 break  # later routes get no requests
-        return _Candidates(tuple(merged))
+        return _Candidates(merged)
 
-    def _part(self, key: bytes, entries: Sequence[_Entry[T]]) -> _Candidates[T]:
+    def _part(self, key: bytes, entries: list[_Entry[T]]) -> _Candidates[T]:
         """Return the candidates of one list. Its index is made once for all hosts."""
         found = self._parts.get(key)
         if found is None:
@@ -263,12 +265,17 @@ def _order(entry: _Entry[T]) -> int:
     return entry.order
 
 
-def _first(candidates: Iterable[_Entry[T]], request: Request, client: str) -> _Entry[T] | None:
+def _first(candidates: list[_Entry[T]], request: Request, client: str) -> _Entry[T] | None:
     """Return the first route that matches. Using `all()` for the inner loop would take 1.6 times as long."""
     method = request.method
+    path = b""
     for entry in candidates:
         if entry.methods is not None and method not in entry.methods:
             continue
+        if entry.prefix:
+            path = path or request.path
+            if not path.startswith(entry.prefix):
+                continue
         for condition in entry.conditions:
             if not condition(request, client):
                 break

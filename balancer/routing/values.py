@@ -9,7 +9,8 @@ docs/how-to/routing.md lists all values.
 
 import binascii
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer.config.model.value_names import PLACEHOLDER, VALUES, is_known
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 Escape = Callable[[bytes], bytes]
 _OF_CERTIFICATE: Final = [name.removeprefix("tls.") for name in VALUES if name.startswith("tls.")]
+# The parsers allow neither control characters nor spaces in these values.
+_VISIBLE: Final = frozenset(("client", "host", "port", "scheme", "method", "request_id"))
 _CONTROLS: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
@@ -65,8 +68,6 @@ class RequestValues:
         "view",
     )
 
-    looked_up: dict[str, bytes]
-
     def __init__(
         self,
         head: RequestHead,
@@ -86,12 +87,13 @@ class RequestValues:
         self.tables = tables
         self.user = user
         self.claims = claims
+        self.looked_up: dict[str, bytes] | None = None
         self._capture = capture
         self._captured: Mapping[str, bytes] | None = None
 
     def log_in(self, user: bytes, claims: Mapping[str, bytes] | None) -> None:
         self.user, self.claims = user, claims
-        self.looked_up = {}  # tables can depend on the user
+        self.looked_up = None  # tables can depend on the user
 
     def get(self, name: str) -> bytes:
         return getter(name)(self)
@@ -153,7 +155,7 @@ class RequestValues:
     def query(self) -> bytes:
         return self.head.query
 
-    def field(self, name: bytes) -> Sequence[bytes]:
+    def field(self, name: bytes) -> list[bytes]:
         return self.head.field(name)
 
     def with_method(self, method: bytes) -> "RequestValues":
@@ -175,10 +177,10 @@ def _query(values: RequestValues) -> bytes:
 
 def _user(values: RequestValues) -> bytes:
     """Return the user who logged in. If no gate has checked a login, return the user name in Authorization."""
-    return _claimed_user(values.head) if values.user is None else values.user
+    return claimed_user(values.head) if values.user is None else values.user
 
 
-def _claimed_user(head: RequestHead) -> bytes:
+def claimed_user(head: RequestHead) -> bytes:
     """Return the user name of basic authentication (RFC 7617). The password is not checked here."""
     for field in head.field(b"authorization"):
         scheme, _, credentials = field.partition(b" ")
@@ -203,6 +205,11 @@ _GETTERS: Final[dict[str, Getter]] = {
     "request_id": lambda values: values.request_id,
     "user": _user,
 }
+_OF_PARTS: Final[dict[str, Callable[[bytes, RequestValues], bytes]]] = {
+    "cookie": lambda name, values: cookie(values.head, name),
+    "query": lambda name, values: query_values(values.head.query).get(name, [b""])[0],
+    "raw_query": lambda name, values: raw_query_value(values.head.query, name),
+}
 
 
 def getter(name: str) -> Getter:
@@ -211,23 +218,37 @@ def getter(name: str) -> Getter:
     if known is not None:
         return known
     family, _, member = name.partition(".")
-    wanted = member.encode("utf-8")
     if family == "tls" and name in VALUES:
-        return lambda values: values.client.certificate_value(member)
+        return partial(_of_certificate, member)
     if family == "header" and member:
-        wanted = wanted.lower()
-        return lambda values: b", ".join(values.head.field(wanted))
-    if family == "cookie" and member:
-        return lambda values: cookie(values.head, wanted)
-    if family == "query" and member:
-        return lambda values: next(iter(query_values(values.head.query).get(wanted, ())), b"")
-    if family == "raw_query" and member:
-        return lambda values: raw_query_value(values.head.query, wanted)
+        return partial(_header, member.encode().lower())
+    if family in _OF_PARTS and member:
+        return partial(_OF_PARTS[family], member.encode())
     if family == "claim" and member:
-        return lambda values: b"" if values.claims is None else values.claims.get(member, b"")
+        return partial(_claim, member)
     if family == "map" and member:
-        return lambda values: b"" if values.tables is None else values.tables.get(member, values)
-    return lambda values: values.captured(name)
+        return partial(_mapped, member)
+    return partial(_group, name)
+
+
+def _of_certificate(name: str, values: RequestValues) -> bytes:
+    return values.client.certificate_value(name)
+
+
+def _header(name: bytes, values: RequestValues) -> bytes:
+    return b", ".join(values.head.field(name))
+
+
+def _claim(name: str, values: RequestValues) -> bytes:
+    return b"" if values.claims is None else values.claims.get(name, b"")
+
+
+def _mapped(table: str, values: RequestValues) -> bytes:
+    return b"" if values.tables is None else values.tables.get(table, values)
+
+
+def _group(name: str, values: RequestValues) -> bytes:
+    return values.captured(name)
 
 
 def cookie(head: RequestHead, name: bytes) -> bytes:
@@ -240,10 +261,21 @@ def cookie(head: RequestHead, name: bytes) -> bytes:
     return b""
 
 
+class _Placeholder:
+    """A value, and the fixed text before it."""
+
+    __slots__ = ("before", "escape", "get")
+
+    def __init__(self, before: bytes, get: Getter, escape: Escape | None) -> None:
+        self.before = before
+        self.get = get
+        self.escape = escape
+
+
 class Text:
     """A text with placeholders. `is_constant` means that the text has no placeholders."""
 
-    __slots__ = ("_escape", "_pieces", "is_constant")
+    __slots__ = ("_end", "_placeholders", "is_constant")
 
     def __init__(
         self,
@@ -256,28 +288,36 @@ class Text:
         """`escape` makes a value safe for the place where the text is written. Placeholders whose name is not `known`
         stay as they are. `getter_of` returns the function that computes a value.
         """
-        pieces: list[bytes | Getter] = []
+        self._placeholders: list[_Placeholder] = []
+        fixed = ""
         end = 0
-        for found in PLACEHOLDER.finditer(text):
-            if found["literal"]:
-                pieces.append((text[end : found.start()] + found[0][1:-1]).encode("utf-8"))
-                end = found.end()
-            elif known(found["name"]):
-                pieces += (text[end : found.start()].encode("utf-8"), getter_of(found["name"]))
-                end = found.end()
-        pieces.append(text[end:].encode("utf-8"))
-        self._escape = escape
-        self.is_constant = all(isinstance(piece, bytes) for piece in pieces)
-        self._pieces = [piece for piece in pieces if piece]
+        for match in PLACEHOLDER.finditer(text):
+            fixed += text[end : match.start()]
+            end = match.end()
+            if match["literal"]:
+                fixed += match[0][1:-1]
+            elif known(name := match["name"]):
+                is_safe = escape is unescaped or (escape is for_header and name in _VISIBLE)
+                self._placeholders.append(_Placeholder(fixed.encode(), getter_of(name), None if is_safe else escape))
+                fixed = ""
+            else:
+                fixed += match[0]
+        self._end = (fixed + text[end:]).encode()
+        self.is_constant = not self._placeholders
 
     def fill(self, values: RequestValues) -> bytes:
-        escape = self._escape
-        return b"".join([piece if isinstance(piece, bytes) else escape(piece(values)) for piece in self._pieces])
+        text = b""
+        for placeholder in self._placeholders:
+            value = placeholder.get(values)
+            if placeholder.escape is not None:
+                value = placeholder.escape(value)
+            text = b"%b%b%b" % (text, placeholder.before, value) if text or placeholder.before else value
+        return text + self._end if self._end else text
 
     @property
     def constant(self) -> bytes:
         """The text without its placeholders."""
-        return b"".join(piece for piece in self._pieces if isinstance(piece, bytes))
+        return b"".join([placeholder.before for placeholder in self._placeholders]) + self._end
 
 
 def for_header(value: bytes) -> bytes:

@@ -324,44 +324,9 @@ static PyObject *fill(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssi
     }
 }
 
-/* find_field(head, name) returns the value of a field in the head of a request, or b"" if there is none. `name` is in
- * lower case. Returns None if several fields have this name.
- */
-static PyObject *find_field(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t count) {
-    if (count != 2 || !PyBytes_CheckExact(args[0]) || !PyBytes_CheckExact(args[1])) {
-        PyErr_SetString(PyExc_TypeError, "find_field needs the bytes of a head and of a name");
-        return NULL;
-    }
-    const char *at = PyBytes_AS_STRING(args[0]), *end = at + PyBytes_GET_SIZE(args[0]);
-    const char *name = PyBytes_AS_STRING(args[1]), *found = "", *found_end = found;
-    Py_ssize_t size = PyBytes_GET_SIZE(args[1]);
-    int many = 0;
-    while ((at = memchr(at, '\n', (size_t)(end - at))) != NULL && ++at < end) {
-        if (end - at <= size || at[size] != ':')
-            continue;
-        Py_ssize_t same = 0;
-        while (same < size && (at[same] >= 'A' && at[same] <= 'Z' ? at[same] | ' ' : at[same]) == name[same])
-            same++;
-        if (same < size)
-            continue;
-        if (many++)
-            Py_RETURN_NONE;
-        found = at + size + 1;
-        found_end = memchr(found, '\r', (size_t)(end - found));
-        if (found_end == NULL)
-            Py_RETURN_NONE;
-    }
-    while (found < found_end && (*found == ' ' || *found == '\t'))
-        found++;
-    while (found_end > found && (found_end[-1] == ' ' || found_end[-1] == '\t'))
-        found_end--;
-    return PyBytes_FromStringAndSize(found, found_end - found);
-}
-
 static PyMethodDef functions[] = {
     {"format_line", (PyCFunction)(void (*)(void))format_line, METH_FASTCALL, NULL},
     {"fill", (PyCFunction)(void (*)(void))fill, METH_FASTCALL, NULL},
-    {"find_field", (PyCFunction)(void (*)(void))find_field, METH_FASTCALL, NULL},
     {NULL, NULL, 0, NULL},
 };
 

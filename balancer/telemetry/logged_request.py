@@ -5,7 +5,7 @@ contain them.
 """
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from time import localtime, strftime
 from typing import Final, NamedTuple
 
@@ -13,16 +13,8 @@ from balancer.balancing.backend import Address
 from balancer.errors import OUTCOMES, ProtocolError
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.trace_context import parent_of
-from balancer.routing.values import RequestValues, getter
+from balancer.routing.values import Getter, RequestValues, claimed_user, getter
 from balancer.telemetry.request_record import Trace
-
-find_field: Callable[[bytes, bytes], bytes | None] = lambda head, name: None  # noqa: E731 - the fallback is `values()`
-try:
-    from balancer.telemetry import _access_line as _compiled
-except ImportError:  # the C code was not built, because a compiler or the Python headers are missing
-    pass
-else:
-    find_field = _compiled.find_field
 
 
 class LoggedRequest(NamedTuple):
@@ -71,47 +63,31 @@ Further = Callable[[LoggedRequest], bytes]
 def further(name: str) -> Further:
     """Return a function for a value such as `header.User-Agent`. It returns b"" for requests without this value."""
     family, _, member = name.partition(".")
-    value = getter(name)
-
-    def computed(logged: LoggedRequest) -> bytes:
-        if logged.values is None:
-            return b""
-        try:
-            return value(logged.values())
-        # The value is not valid, for example a path that cannot be normalised, so the request was refused.
-        except ProtocolError:
-            return b""
-
     if family == "header" and member:
-        return _from_field(member.lower().encode("utf-8"), computed, whole=True)
-    if family == "cookie" and member:
-        return _from_field(b"cookie", computed)
-    if name == "user":
-        return _user(_from_field(b"authorization", computed))
-    return computed
+        return partial(_header, member.encode().lower())
+    return _user if name == "user" else partial(_value, getter(name))
 
 
-def _user(claimed: Further) -> Further:
-    """Return the user who has logged in. If no login was checked, return the name that the client sent (`claimed`)."""
-    return lambda logged: claimed(logged) if logged.user is None else logged.user
+def _header(name: bytes, logged: LoggedRequest) -> bytes:
+    head = logged.head
+    return b"" if head is None else b", ".join(head.field(name))
 
 
-def _from_field(field: bytes, otherwise: Further, *, whole: bool = False) -> Further:
-    """Return a function for a value that depends on the header field `field`. The function first does a fast search for
-    the field, because many requests do not have it. `whole` is True if the value is simply the content of the field. If
-    the fast search is not enough, the function `otherwise` computes the value.
-    """
+def _user(logged: LoggedRequest) -> bytes:
+    """Return the user who has logged in. If no login was checked, return the name that the client sent."""
+    if logged.user is not None:
+        return logged.user
+    return b"" if logged.head is None else claimed_user(logged.head)
 
-    def value(logged: LoggedRequest) -> bytes:
-        head = logged.head
-        if head is None:
-            return b""
-        found = find_field(head.raw, field)
-        if found == b"" or (whole and found is not None):
-            return found
-        return otherwise(logged)
 
-    return value
+def _value(value: Getter, logged: LoggedRequest) -> bytes:
+    values = logged.values
+    if values is None:
+        return b""
+    try:
+        return value(values())
+    except ProtocolError:  # such as a path that cannot be normalised, for which the request was refused
+        return b""
 
 
 def address(logged: LoggedRequest) -> bytes:

@@ -22,6 +22,7 @@ INPUTS = {"quic": 12, "socket": 60, "backend": 1000, "client": 500, "disk": 150}
 TESTS = (
     "tests/unit/protocols/http1/test_plain_heads_forms.py",
     "tests/property/test_plain_heads.py",
+    "tests/property/test_field_lines.py",
     "tests/fuzz/test_plain_heads.py::test_llhttp_reads_each_plain_head_in_the_same_way",
     "tests/unit/protocols/http2",
     "tests/unit/proxy/files/disk/test_disks.py",

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from balancer.config.model import HeaderEdits, Rewrite
 from balancer.errors import ProtocolError
 from balancer.protocols.http1.target import normalise_path
-from balancer.routing.edits import HeaderEditor
+from balancer.routing.header_editor import HeaderEditor
 from balancer.routing.redirect import Location
 from balancer.routing.rewrite import rewrite_target
 
@@ -86,7 +86,7 @@ def test_header_edits_have_the_same_result_as_edits_of_a_list(
     def head(pairs: list[tuple[str, str]]) -> bytes:
         return "".join(f"\r\n{name}: {value}" for name, value in pairs).encode()
 
-    assert editor.apply(head(lines)) == head(expected)
+    assert editor.constant.apply(head(lines)) == head(expected)
 
 
 @given(st.binary(max_size=12))

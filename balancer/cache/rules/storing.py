@@ -23,10 +23,10 @@ from balancer.cache.rules.urls import url_of
 from balancer.config import model
 from balancer.protocols.http1.answers import REASONS
 from balancer.protocols.http1.dates import seconds_of
+from balancer.protocols.http1.field_lines import field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import TOKEN, RequestHead, ResponseHead
 from balancer.protocols.http1.proxy_fields import is_proxy_field
-from balancer.routing.edits import lines_of, without_lines
 
 Fields = dict[bytes, list[bytes]]
 
@@ -37,7 +37,7 @@ ERRORS: Final = (500, 502, 503, 504)
 _FOR_ONE_REQUEST: Final = (206, 304, 401, 407, 408, 412, 413, 416, 417, 421, 428, 429, 431, 511)
 _FOR_ONE_CLIENT: Final = (b"set-cookie", b"authentication-info")
 _ENDLESS: Final = (b"text/event-stream", b"multipart/x-mixed-replace")
-_NOT_STORED: Final = lines_of(
+_NOT_STORED: Final = field_names(
     (
         *("age", "content-length", "trailer", "x-request-id"),
         *("proxy-authenticate", "proxy-authentication-info", "proxy-authorization"),
@@ -130,7 +130,7 @@ class CacheRules:
             return None
         if audience != ANONYMOUS and not is_shared and not lifetime:
             return None
-        stored = Stored(response.status_line, without_lines(lines, _NOT_STORED), vary, asked - age, lifetime)
+        stored = Stored(response.status_line, without_fields(lines, _NOT_STORED), vary, asked - age, lifetime)
         stored.while_revalidate = _stale_time(b"stale-while-revalidate", directives, stored)
         stored.if_error = _stale_time(b"stale-if-error", directives, stored)
         useful = self.usable_while_revalidating(stored, asked) or self.usable_on_error(stored, asked)

@@ -4,13 +4,13 @@ from typing import Final
 
 from balancer.cache.rules.stored import Stored
 from balancer.cache.rules.storing import fields_of
+from balancer.protocols.http1.field_lines import field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import ResponseHead
-from balancer.routing.edits import lines_of, without_lines
 
-_OF_CLIENT: Final = lines_of(("if-none-match", "if-modified-since", "if-range", "range"))
+_OF_CLIENT: Final = field_names(("if-none-match", "if-modified-since", "if-range", "range"))
 # These fields describe the bytes of the stored body, which a 304 does not change.
-_OF_BODY: Final = lines_of(("content-length", "content-encoding", "content-range", "etag"))
+_OF_BODY: Final = field_names(("content-length", "content-encoding", "content-range", "etag"))
 
 
 def fill_lines(lines: bytes, stored: Stored | None) -> bytes:
@@ -18,7 +18,7 @@ def fill_lines(lines: bytes, stored: Stored | None) -> bytes:
 
     If the stale response `stored` has a validator, the backend may answer with 304.
     """
-    lines = without_lines(lines, _OF_CLIENT)
+    lines = without_fields(lines, _OF_CLIENT)
     if stored is None or not stored.has_validator:
         return lines
     # If there is an ETag, do not send the date. Some backends would answer 304 for a matching date, even if the ETag
@@ -41,7 +41,7 @@ def renewed(stored: Stored, answer: ResponseHead) -> ResponseHead | None:
     own = stored.field(name).removeprefix(b"W/")
     if not stored.has_validator or any(value.removeprefix(b"W/") != own for value in fields.get(name, [])):
         return None
-    lines = without_lines(lines, _OF_BODY)
+    lines = without_fields(lines, _OF_BODY)
     replaced = {b"date", *fields_of(lines)}
     kept = [line for line in stored.lines.split(b"\r\n")[1:] if line.partition(b":")[0].lower() not in replaced]
     raw = b"\r\n".join([stored.status_line, *kept]) + lines + b"\r\n\r\n"

@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from balancer.config.schema.pattern_matcher import Matcher
 from balancer.errors import BalancerError
 
 # The memory limit of RE2 for one pattern, in bytes. At this limit, RE2 drops cached states of its automaton.
@@ -25,37 +26,30 @@ class PatternError(BalancerError):
 
 def compile_path_pattern(pattern: str) -> Callable[[bytes], bool]:
     """Return a function that tests a whole path in O(length of the path). Raises PatternError."""
-    fullmatch = _compiled(pattern).fullmatch
-    return lambda path: fullmatch(path) is not None
+    return Matcher(pattern, _compiled(pattern)).matches
 
 
 class Groups:
-    """The groups of a pattern that texts of the route can contain: `{1}`, or `{name}` for `(?P<name>...)`."""
+    """The groups of a pattern that texts of the route can contain: `{1}`, or `{name}` for `(?P<name>...)`.
 
-    __slots__ = ("_fullmatch", "_numbers", "names")
+    `match` is like `capture`, but returns None if the pattern does not match.
+    """
+
+    __slots__ = ("match", "names")
 
     def __init__(self, pattern: str | None, *, always: bool = False) -> None:
         """`pattern` must be valid. Without `always`, a pattern without groups is not compiled and cannot match."""
         self.names: tuple[str, ...] = ()
-        self._numbers: dict[str, int] = {}
         if pattern is not None and (always or "(" in pattern):
             compiled = _compiled(pattern, capture=True)
-            self._fullmatch = compiled.fullmatch
-            self._numbers = {str(number): number for number in range(1, compiled.groups + 1)}
-            self._numbers.update((name.decode("ascii"), number) for name, number in compiled.groupindex.items())
-            self.names = tuple(self._numbers)
+            numbers = {str(number): number for number in range(1, compiled.groups + 1)}
+            numbers.update((name.decode("ascii"), number) for name, number in compiled.groupindex.items())
+            self.names = tuple(numbers)
+            self.match = Matcher(pattern, compiled, numbers).groups
 
     def capture(self, path: bytes) -> dict[str, bytes]:
         """Return the text of each group in `path`. A group that matched nothing is left out. O(len(path))."""
         return self.match(path) or {}
-
-    def match(self, path: bytes) -> dict[str, bytes] | None:
-        """Like `capture`, but return None if the pattern does not match."""
-        found = self._fullmatch(path)
-        if found is None:
-            return None
-        texts = ((name, found[number]) for name, number in self._numbers.items())
-        return {name: text for name, text in texts if text is not None}
 
 
 def matches_no_path(pattern: str) -> bool:

@@ -17,6 +17,7 @@ from balancer.diagnosis.explaining.field_changes import NEW_ID, FieldChanges
 from balancer.diagnosis.explaining.tokens import identity_edit
 from balancer.errors import Outcome
 from balancer.protocols.grpc import Call
+from balancer.protocols.http1.field_lines import field_names, without_fields
 from balancer.protocols.http1.forwarding import OF_BACKEND
 from balancer.protocols.http1.message import ALLOW
 from balancer.proxy.exchange.call_errors import as_status
@@ -26,7 +27,6 @@ from balancer.proxy.upstream.connections.http1 import request_head
 from balancer.proxy.upstream.connections.http2_backend_stream import as_grpc, field_lines
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.routing.destinations import PathFor, with_backend_urls
-from balancer.routing.edits import lines_of, without_lines
 from balancer.routing.error_pages import ErrorPage, ErrorPages
 from balancer.routing.route_answer import RouteAnswer
 from balancer.routing.values import RequestValues
@@ -64,12 +64,12 @@ class Messages:
         head, configured = self._request.head, self._edits.edit_request
         names = [] if service is None else service.copied
         forged = self._forged or (USUAL_FIELDS if names else ())
-        replaced = lines_of([name.lower() for name in (*names, *forged)])
+        replaced = field_names([name.lower() for name in (*names, *forged)])
         asked = any(gate.kind == "forward_auth" and gate.verdict == "assumed" for gate in self._gates)
         copied = b"".join(b"\r\n%b: %b" % (name.encode("ascii"), OF_SERVICE) for name in names if asked)
 
         def edit(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-            lines, ours = without_lines(lines, replaced) + self._identity + copied, without_lines(ours, replaced)
+            lines, ours = without_fields(lines, replaced) + self._identity + copied, without_fields(ours, replaced)
             return (lines, ours) if configured is None else configured(lines, ours)
 
         host = {"keep": None, "backend": OF_BACKEND}.get(pool.host, pool.host.encode("ascii"))

@@ -30,7 +30,7 @@ from balancer.migration.patterns import replaced_prefix
 from balancer.migration.plan import Loss, Match, Place, Rule, accept_proxy_protocol
 from balancer.migration.units import duration, present
 from balancer.migration.words import flag, use
-from balancer.routing.edits import is_written
+from balancer.routing.header_editor import is_written
 
 Change = Callable[[Rule], None]
 STATISTICS: Final = "statistics"  # the name of the route for a protected page of statistics

@@ -10,7 +10,6 @@ such as X-Forwarded-Prefix, are passed on only from a trusted proxy. Such a fiel
 """
 
 import re
-from collections.abc import Sequence
 from typing import Final
 
 from balancer.protocols.http1.client_view import SCHEMES, UNKNOWN, ClientView, through_proxies
@@ -39,6 +38,7 @@ class Forwarder:
     __slots__ = (
         "_block",
         "_block_host",
+        "_direct",
         "_forwarded",
         "_hosts",
         "_line",
@@ -62,6 +62,7 @@ class Forwarder:
         self.client = "" if self.trusted else peer
         self._block_host: bytes | None = None
         self._block = b""
+        self._direct: ClientView | None = None
         self.view_of: RequestHead | None = None
 
     def view(self, head: RequestHead) -> ClientView:
@@ -71,9 +72,15 @@ class Forwarder:
                 self._view = through_proxies(head, self._peer, self._hosts.scheme, self._proxies)
                 self.client = self._view.address
             else:
-                self._view = ClientView(self._peer, self._hosts.scheme, head.host_field)
+                self._view = self._direct_view(head.host_field)
             self.view_of = head
         return self._view
+
+    def _direct_view(self, authority: bytes) -> ClientView:
+        """Nearly all requests of a connection have the same host."""
+        if self._direct is None or self._direct.authority != authority:
+            self._direct = ClientView(self._peer, self._hosts.scheme, authority)
+        return self._direct
 
     def forget_view(self) -> None:
         """Release the latest head, so that it does not stay in memory."""
@@ -113,16 +120,16 @@ class Forwarder:
 
     def _lines(self, head: RequestHead) -> bytes:
         view = self.view(head)
-        received = head.rare.forwarding if self.trusted else ()
+        received = head.rare.forwarding if self.trusted else []
         lines = [b"\r\nX-Forwarded-For: ", self._chain(view, received), target_lines(view)]
-        others = (line for line in received if line[0] not in _WRITTEN)
-        # `dict.fromkeys` removes duplicates.
-        lines += dict.fromkeys(_agreeing(head.raw, *line, view) for line in others)
+        others = [_agreeing(head.raw, name, value, at, view) for name, value, at in received if name not in _WRITTEN]
+        if others:
+            lines += dict.fromkeys(others)  # without duplicates
         if self._forwarded or any(name == b"forwarded" for name, _, _ in received):
             lines += (b"\r\nForwarded: ", self._elements(view))
         return b"".join(lines) + self._hosts.mark.lines(head)
 
-    def _chain(self, view: ClientView, received: Sequence[tuple[bytes, bytes, int]]) -> bytes:
+    def _chain(self, view: ClientView, received: list[tuple[bytes, bytes, int]]) -> bytes:
         """Return the value of X-Forwarded-For: the received addresses, followed by our peer."""
         chain = [_in_ipv4(value) for name, value, _ in received if name == b"x-forwarded-for" and value]
         return b", ".join([*(chain or [address.encode("ascii") for address in view.path]), *self._own_hop(view)])
@@ -151,12 +158,11 @@ class Forwarder:
 
 def _in_ipv4(chain: bytes) -> bytes:
     """Return a received X-Forwarded-For with all IPv4-mapped IPv6 addresses in their IPv4 form."""
-    if b":ffff:" not in chain.lower():
+    if b":" not in chain or b":ffff:" not in chain.lower():
         return chain
     entries = [(entry.strip(b" \t"), node_address(entry)) for entry in chain.split(b",")]
     return b", ".join(
-        str(address).encode("ascii") if address is not None and address.version == 4 else entry
-        for entry, address in entries
+        address.encode("ascii") if address is not None and ":" not in address else entry for entry, address in entries
     )
 
 

@@ -10,7 +10,7 @@ Each proxy appends its entry to a list, so lists are read from right to left, up
 peer. That peer could have invented everything before its entry.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from balancer.errors import ProtocolError
@@ -96,7 +96,10 @@ def _last(value: bytes) -> list[bytes]:
     Commas inside quotes also separate entries. This is safe, because no value that we use contains a comma. If we
     respected quotes, a client could send an unclosed quote, and so hide the entries that proxies append later.
     """
-    entries = (entry.strip(b" \t") for entry in value.rsplit(b",", HOPS_MAX)[-HOPS_MAX:])
+    if not value:
+        return []
+    pieces = value.rsplit(b",", HOPS_MAX)[-HOPS_MAX:] if b"," in value else [value]
+    entries = [piece.strip(b" \t") for piece in pieces]
     return [entry for entry in entries if entry]
 
 
@@ -119,18 +122,18 @@ def _nodes(elements: Sequence[dict[bytes, bytes]]) -> list[bytes]:
     return nodes
 
 
-def _path(nodes: Iterable[bytes], proxies: TrustedProxies) -> list[str]:
+def _path(nodes: list[bytes], proxies: TrustedProxies) -> list[str]:
     """Return the addresses from the client to the last proxy. The last untrusted address is the client."""
     path: list[str] = []
-    for node in reversed(list(nodes)):
+    for node in reversed(nodes):
         address = node_address(node)
         if address is None:
             path.append(UNKNOWN)
             if not (proxies.unix and node == b"unix:"):  # nginx writes this for a peer on a Unix socket
                 break
         else:
-            path.append(str(address))
-            if not proxies.trusts(address):
+            path.append(address)
+            if not proxies.trusts_peer(address):
                 break
     path.reverse()
     return path

@@ -36,7 +36,7 @@ class LoopMark:
 
     def loops(self, head: RequestHead) -> bool:
         """Whether the request already has our entry PASSES_MAX times."""
-        if not self._name or not (head.rare.via or head.rare.cdn_loop):
+        if not self._name or self._name not in (head.rare.via if self._via else head.rare.cdn_loop):
             return False
         if self._via:  # An entry of Via is the protocol, the name and perhaps a comment.
             entries = [entry.split()[1:2] for entry in head.rare.via.split(b",")]

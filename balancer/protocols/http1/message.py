@@ -5,9 +5,10 @@ attributes of plain classes at fixed offsets. This saves a fifth of the instruct
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Final
 
+from balancer.protocols.http1.field_lines import field_values
 from balancer.protocols.http1.target import (
     normalise_path,
     other_readings,
@@ -34,6 +35,7 @@ ALLOW: Final = b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
 # Connection usually lists fields to remove. For the following options, there is nothing to search for. There is no
 # field `close`, and the fields Keep-Alive, Upgrade and TE are always removed.
 OWN_OPTIONS: Final = frozenset((b"close", b"keep-alive", b"upgrade", b"te", b""))
+_SEARCHES_MAX: Final = 20  # for single fields; about as expensive as an index of all fields
 _FIELD_LINE: Final = re.compile(rb"\r\n(" + TOKEN + rb"):[^\r]*")
 _NAMED_FILE: Final = re.compile(rb"\r\n(x-accel-redirect|x-sendfile):([^\r]*)", re.IGNORECASE)
 
@@ -129,6 +131,7 @@ class RequestHead:
     __slots__ = (
         "_fields",
         "_path",
+        "_searches",
         "cuts",
         "host",
         "host_field",
@@ -169,6 +172,7 @@ class RequestHead:
         self.rare = PLAIN
         self._path: bytes | None = None
         self._fields: dict[bytes, list[bytes]] | None = None
+        self._searches = 0
 
     @property
     def path(self) -> bytes:
@@ -193,7 +197,7 @@ class RequestHead:
 
         The result is empty if there is only one way, or if no route has tested the path.
         """
-        if self._path is None or readable_otherwise(self.target) is None:
+        if self._path is None or not readable_otherwise(self.target):
             return ()
         received, query = split_query(self.target)
         readings = []
@@ -244,14 +248,16 @@ class RequestHead:
         """The names in the Connection field, in lower case. Trailers with these names are not sent on. O(head)."""
         return _nominated(self.raw)
 
-    def field(self, name: bytes) -> Sequence[bytes]:
-        """Return all values of the field `name`, in order. `name` must be in lower case. The first call is O(head).
+    def field(self, name: bytes) -> list[bytes]:
+        """Return all values of the field `name`, in order. `name` must be in lower case. The first calls are O(head).
         Later calls are O(1), because thousands of routes may test fields of one request.
         """
-        fields = self._fields
-        if fields is None:
-            fields = self._fields = _by_name(self.raw)
-        return fields.get(name, ())
+        if self._searches < _SEARCHES_MAX:
+            self._searches += 1
+            return field_values(self.raw, name)
+        if self._fields is None:
+            self._fields = _by_name(self.raw)
+        return self._fields.get(name) or []
 
 
 class ResponseHead:

@@ -117,10 +117,6 @@ def _host_escape(match: re.Match[bytes]) -> bytes:
     return match[0]
 
 
-# Matches a path that is already normalised: no escapes, no `\` or `#`, and no segment that is empty or begins with a
-# dot. Such a path skips the steps of `normalise_path`, which halves the time. A few normalised paths, such as
-# `/.well-known`, do not match and take the slow way.
-_plain_path = re.compile(rb"(?>(?:/[^%\\#/.][^%\\#/]*+)*)/?|\*").fullmatch
 _slashes = re.compile(rb"//+")
 
 
@@ -135,13 +131,13 @@ def normalise_path(path: bytes) -> bytes:
     Normalising the result again changes nothing, and b"*" stays as it is. Raises ProtocolError(BAD_REQUEST) for `%00`,
     for `%` without two hex digits, for a backslash and for `#`.
     """
-    if _plain_path(path) is not None:
-        return path
     if b"\\" in path or b"#" in path:
         raise _refuse("path has a raw backslash or #")
     if b"%" in path:
         path = _escapes.sub(_path_escape, path)
-    return _without_dot_segments(_slashes.sub(b"/", path))
+    if b"//" in path:
+        path = _slashes.sub(b"/", path)
+    return _without_dot_segments(path)
 
 
 def _path_escape(match: re.Match[bytes]) -> bytes:
@@ -170,13 +166,16 @@ def without_parameters(path: bytes) -> bytes:
     return path if b";" not in path or _nameless_segment(path) else _parameters(b"", path)
 
 
-# Backends read paths differently in three ways. Some decode escaped slashes and backslashes before they split a path.
-# Some ignore parameters of segments (RFC 3986 section 3.3), for example servlet containers. And some remove dot
-# segments before they merge slashes.
-readable_otherwise = re.compile(rb"%2[Ff]|%5[Cc]|;|//").search
-"""A quick test of whether backends could read a path in another way, which is very rare. If a route tests the path,
-this shortcut saves 4 % of the instructions of a request.
-"""
+def readable_otherwise(target: bytes) -> bool:
+    """A quick test of whether backends could read a path in another way, which is very rare.
+
+    Some decode escaped slashes and backslashes before they split a path. Some ignore parameters of segments (RFC 3986
+    section 3.3), for example servlet containers. And some remove dot segments before they merge slashes.
+    """
+    return b";" in target or b"//" in target or (b"%" in target and _find_escaped_slash(target) is not None)
+
+
+_find_escaped_slash: Final = re.compile(rb"%2[Ff]|%5[Cc]").search
 _escaped_slash = re.compile(rb"%2F|%5C").sub
 # An ambiguous path may have at most this many slashes. This limits the work, because `other_readings` splits each
 # possible form of the path into segments.
@@ -194,7 +193,7 @@ def other_readings(path: bytes) -> Collection[bytes]:
 
     Raises ProtocolError(BAD_REQUEST) like `normalise_path`, and also if such a path has more than _SLASHES_MAX slashes.
     """
-    if readable_otherwise(path) is None:
+    if not readable_otherwise(path):
         return ()
     if path.count(b"/") > _SLASHES_MAX:
         raise _refuse(f"path has more than {_SLASHES_MAX} slashes, and parts that backends read in several ways")
@@ -225,5 +224,7 @@ def _without_dot_segments(path: bytes) -> bytes:
 
 
 def split_query(path_and_query: bytes) -> tuple[bytes, bytes]:
+    if b"?" not in path_and_query:
+        return path_and_query, b""
     path, _, query = path_and_query.partition(b"?")
     return path, query

@@ -5,7 +5,8 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from balancer.protocols.http1.mapped_addresses import Address, plain_address, plain_network
+from balancer.protocols.http1.ip_numbers import Networks, ipv4_number
+from balancer.protocols.http1.mapped_addresses import plain_address
 
 UNIX: Final = "unix"
 """In `trusted_proxies`, this word stands for every peer on a Unix socket."""
@@ -26,32 +27,27 @@ class TrustedProxies:
     def __init__(self, entries: Iterable[str] = ()) -> None:
         entries = tuple(entries)
         self.unix = UNIX in entries
-        self._networks = tuple(plain_network(entry) for entry in entries if entry != UNIX)
+        self._networks = Networks([entry for entry in entries if entry != UNIX])
 
     def trusts_peer(self, address: str) -> bool:
-        """Whether the peer at `address` is a trusted proxy. "" means a peer on a Unix socket. O(networks)."""
-        if not address:
-            return self.unix
-        return bool(self._networks) and self.trusts(ip_address(address))
-
-    def trusts(self, address: Address) -> bool:
-        """Whether one of the networks contains `address`. An IPv4-mapped IPv6 address counts as IPv4. O(networks)."""
-        address = plain_address(address)
-        return any(address in network for network in self._networks)
+        """Whether the peer at `address` is a trusted proxy. "" means a peer on a Unix socket."""
+        return self._networks.contains(address) if address else self.unix
 
 
-def node_address(node: bytes) -> Address | None:
+def node_address(node: bytes) -> str | None:
     """Return the address in an entry of X-Forwarded-For or in a `for` parameter of Forwarded. Returns None if the entry
     has no address, for example `unknown`.
 
     The entry may have a port, brackets around IPv6, and quotes. A zone after % is dropped, because it can be any text
     and has a meaning on only one machine. An IPv4-mapped IPv6 address is returned as IPv4.
     """
+    if ipv4_number(node) >= 0:
+        return node.decode("ascii")
     return _node_address(node) if len(node) <= NODE_BYTES_MAX else None
 
 
 @functools.lru_cache(maxsize=NODES_REMEMBERED)
-def _node_address(node: bytes) -> Address | None:
+def _node_address(node: bytes) -> str | None:
     text = node.strip(b' \t"').decode("latin-1")
     if text.startswith("["):
         text, closed, behind = text[1:].partition("]")
@@ -60,6 +56,6 @@ def _node_address(node: bytes) -> Address | None:
     elif text.count(":") == 1:
         text = text.partition(":")[0]
     try:
-        return plain_address(ip_address(text.partition("%")[0]))
+        return str(plain_address(ip_address(text.partition("%")[0])))
     except ValueError:
         return None

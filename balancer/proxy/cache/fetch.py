@@ -23,6 +23,7 @@ from balancer.cache.store.entry import Entry
 from balancer.cache.store.fill import Fill
 from balancer.clock import monotonic
 from balancer.errors import BAD_RESPONSE, CLIENT_GONE, COMPLETED, LOOP, Outcome, ProtocolError
+from balancer.protocols.http1.field_lines import field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import PLAIN, UNTIL_CLOSE, ResponseHead
 from balancer.proxy.cache import passing
@@ -33,7 +34,6 @@ from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.upstream.long_responses import SMALL_BYTES
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.proxy.upstream.requester import Requester
-from balancer.routing.edits import lines_of, without_lines
 
 if TYPE_CHECKING:
     from balancer.proxy.cache.cached_route import CachedRoute
@@ -52,7 +52,7 @@ may be an endless stream, which would occupy a backend connection for hours.
 """
 HELD_MAX: Final = 1024 * 1024
 """A client begins to get a body when this many bytes have arrived, even if it may break off. Pages are smaller."""
-_LENGTH: Final = lines_of(("content-length",))
+_LENGTH: Final = field_names(("content-length",))
 
 
 class Fetch(Requester):
@@ -259,7 +259,7 @@ class Fetch(Requester):
 
     def _own(self, head: ResponseHead) -> Stored:
         """Return the head for the client that began the fetch. This head includes the fields that are not stored."""
-        lines = without_lines(remaining_lines(head.raw, head.line_end, head.cuts), _LENGTH)
+        lines = without_fields(remaining_lines(head.raw, head.line_end, head.cuts), _LENGTH)
         if not head.has_date:
             lines += b"\r\nDate: " + self._server.date.refresh()
         return Stored(head.status_line, lines, b"", 0.0, 0.0)

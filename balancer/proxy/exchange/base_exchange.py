@@ -5,7 +5,7 @@ request is refused.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -30,7 +30,6 @@ from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.proxy.upstream.accounting import TUNNEL
 from balancer.proxy.upstream.connections.login_connections import LoginConnections
 from balancer.proxy.upstream.requester import Requester
-from balancer.routing.rate_limits.shared_counts import take
 from balancer.routing.values import RequestValues
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
@@ -92,7 +91,7 @@ class BaseExchange(Requester):
         self.tunnel: Tunnel | None = None
         self.head_s = -1.0
         self.outcome = COMPLETED
-        self._changes: Sequence[Callable[[RouteEdits], RouteEdits]] = ()  # header changes that gates have requested
+        self._changes: tuple[Callable[[RouteEdits], RouteEdits], ...] = ()  # header changes that gates ask for
         self._wait: Wait | None = None
 
     # What depends on the protocol.
@@ -127,15 +126,6 @@ class BaseExchange(Requester):
         """Return True if the request has passed all gates at once. Otherwise it was refused, or it waits at a gate and
         `act` is called later. Raises ProtocolError.
         """
-        limit = route.client_limit
-        if limit is not None and (meter := limit.meter) is not None and not self.downstream.trusted:
-            # Fast path for the usual kind of rate limit. The general code would cost 13 % more Python time per request.
-            tag = meter.tags.get(self.downstream.peer)
-            if tag is not None and not take(meter.cells, meter.at_once, tag, self.started):
-                meter.passed[0] += 1
-                if meter.shared_use is not None:
-                    meter.shared_use.add(tag, meter.interval)
-                return True
         return self._pass(route, 0, False)
 
     def _pass(self, route: "RoutePlan", first: int, waited: bool) -> bool:
@@ -188,6 +178,11 @@ class BaseExchange(Requester):
                 events.REQUEST_FAILED, request_id=self.request_id.decode("ascii"), unlogged=unlogged, exc_info=error
             )
         return self.refusal(INTERNAL_ERROR)
+
+    def client_address(self) -> str:
+        """Return the address of the client, as trusted proxies report it."""
+        downstream = self.downstream
+        return downstream.view(self.head).address if downstream.trusted else downstream.peer
 
     def log_in(self, user: bytes, identity: "Identity | None" = None) -> None:
         """The user of a token stays if a later login names none."""

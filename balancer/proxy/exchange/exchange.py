@@ -156,8 +156,8 @@ class Exchange(BaseExchange):
             # The gates of the route. If one of them needs time, `act` is called later.
             if route.gates and not self.pass_gates(route):
                 return
-            # The action of the route. If the route is `special` only because of a rate limit, forward as usual.
-            if route.client_limit is None:
+            # The action of the route. If only its gates make it `special`, forward as usual.
+            if not route.only_forwards or self._changes or head.rare is not PLAIN:
                 self.act()
                 return
 

@@ -4,7 +4,7 @@
 """
 
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer.protocols.http1.forwarding import Edit, RequestEdit
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.exchange import Exchange
     from balancer.proxy.exchange.local_replies import LocalReply
-    from balancer.proxy.gates.rate_limits import PerClient
     from balancer.proxy.upstream.mirror import MirrorPlan
 
 SAFE: Final = frozenset((b"GET", b"HEAD", b"OPTIONS"))
@@ -62,7 +61,7 @@ class RoutePlan:
     - `special` means that the route does more than just forward every request to the same pool.
     - `carries_calls` means that a pool of the route speaks HTTP/2. Only then do the rules for gRPC apply. Otherwise any
       client could escape limits by its content type.
-    - `client_limit` is set if the route is `special` only because of a rate limit per client.
+    - `only_forwards` means that only its gates can make the route `special`.
     - `destination` is None unless the action is one pool. `read` and `write` are the pools of a split.
     - `on_uncached` shows the route's cache a response that has bypassed it.
     - `send_file` answers with the file that a response names. It is None without `internal_files`.
@@ -76,7 +75,6 @@ class RoutePlan:
         "capture",
         "carries_calls",
         "chosen_log",
-        "client_limit",
         "destination",
         "duration",
         "edit_error",
@@ -91,6 +89,7 @@ class RoutePlan:
         "mirrors",
         "name",
         "on_uncached",
+        "only_forwards",
         "preflight",
         "read",
         "redirects",
@@ -115,9 +114,9 @@ class RoutePlan:
         self.special = self.translates = self.carries_calls = False
         self.timeout: float | None = None
         self.max_body: int | None = None
-        self.gates: Sequence[Gate] = ()
+        self.gates: tuple[Gate, ...] = ()
         self.mirrors: list[MirrorPlan] | None = None
-        self.client_limit: PerClient | None = None
+        self.only_forwards = False
         self.capture: Callable[[bytes], Mapping[str, bytes]] | None = None
         self.rewrite: Callable[[RequestHead], bytes] | None = None
         self.answer: RouteAnswer | None = None

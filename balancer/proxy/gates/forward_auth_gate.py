@@ -10,19 +10,20 @@ Several services are asked one after the other. Each gets the fields that were c
 Invariant: a request passes only if a complete head with a status of 2xx has arrived from every service.
 """
 
-import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
 from balancer.config.model.identity_fields import USUAL_FIELDS
 from balancer.errors import AUTH_FAILED, AUTH_REFUSED, AUTH_TIMEOUT, AUTH_UNAVAILABLE, LOOP, Outcome
+from balancer.protocols.http1.field_lines import Names, field_names, without_fields
 from balancer.protocols.http1.forwarding import remaining_lines
 from balancer.protocols.http1.message import PLAIN
 from balancer.proxy.upstream.own_request import OwnRequest, OwnResponse
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination
 from balancer.proxy.upstream.request import backend_request
-from balancer.routing.edits import HeaderEditor, RouteEdits, as_private, lines_of, one_after_the_other, without_lines
+from balancer.routing.edits import RouteEdits, as_private, one_after_the_other
+from balancer.routing.header_editor import HeaderEditor
 from balancer.routing.sign_in import LOCATION, SignInUrl
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 # The fields that describe the client's request to the login service. If the request already has such fields, we drop
 # them. Otherwise a client could bypass the login by naming a public URL. This also applies to requests from trusted
 # proxies, because many proxies forward such fields from their clients.
-_DESCRIBING: Final = lines_of(
+_DESCRIBING: Final = field_names(
     (
         *("x-forwarded-method", "x-forwarded-uri", "x-real-ip"),
         *("x-original-method", "x-original-url", "x-original-uri"),
@@ -45,13 +46,13 @@ _DESCRIBING: Final = lines_of(
 )
 # The fields about the request's body, and about the client's cached copy of the page. The login service does not need
 # these fields.
-_ABOUT_BODY: Final = lines_of(
+_ABOUT_BODY: Final = field_names(
     (
         *("content-length", "expect", "range"),
         *("if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range"),
     )
 )
-_WRITTEN_AGAIN: Final = lines_of(("content-length", "date"))
+_WRITTEN_AGAIN: Final = field_names(("content-length", "date"))
 _BY_STATUS: Final = {503: AUTH_UNAVAILABLE, 504: AUTH_TIMEOUT}
 
 
@@ -97,9 +98,9 @@ class _Service:
             if self._identity is not None:  # the service may decide by the user of `jwt` or `oidc`
                 lines, ours = self._identity.edit(lines, ours, exchange.identity)
             for service in earlier:
-                lines, ours = without_lines(lines, service.replaced), without_lines(ours, service.replaced)
-            lines = without_lines(without_lines(lines + copied, _DESCRIBING), _ABOUT_BODY)
-            return editor.apply_to_request(lines + described, without_lines(ours, _DESCRIBING))
+                lines, ours = without_fields(lines, service.replaced), without_fields(ours, service.replaced)
+            lines = without_fields(without_fields(lines + copied, _DESCRIBING), _ABOUT_BODY)
+            return editor.apply_to_request(lines + described, without_fields(ours, _DESCRIBING))
 
         question = head.as_get(self._path)
         request = backend_request(question, self._path, host, exchange.downstream.forwarder.block(head), edit)
@@ -108,7 +109,7 @@ class _Service:
     def copy(self, fields: dict[bytes, list[bytes]], earlier: bytes) -> bytes:
         """Return the lines that were copied from `earlier` services, and those from the `fields` of an answer."""
         own = [b"\r\n%b: %b" % (target, value) for source, target in self._copied for value in fields.get(source, ())]
-        return without_lines(earlier, self.replaced) + b"".join(own)
+        return without_fields(earlier, self.replaced) + b"".join(own)
 
     def refuse(
         self, exchange: "BaseExchange", answer: OwnResponse, lines: bytes, cookies: bytes, earlier_cookies: bytes
@@ -123,7 +124,7 @@ class _Service:
         if answer.body is None:
             return exchange.refusal(AUTH_FAILED)
         outcome = AUTH_REFUSED if status < 500 else AUTH_FAILED
-        lines = without_lines(lines, _WRITTEN_AGAIN)
+        lines = without_fields(lines, _WRITTEN_AGAIN)
         if earlier_cookies:  # an earlier service may have renewed the session
             lines = earlier_cookies + as_private(lines)
         return exchange.foreign_refusal(outcome, status, lines, answer.body)
@@ -187,8 +188,8 @@ class ForwardAuthGate:
         before = edits.edit_request
 
         def edit_request(lines: bytes, ours: bytes) -> tuple[bytes, bytes]:
-            lines = without_lines(lines, self._replaced) + copied
-            ours = without_lines(ours, self._replaced)
+            lines = without_fields(lines, self._replaced) + copied
+            ours = without_fields(ours, self._replaced)
             return (lines, ours) if before is None else before(lines, ours)
 
         def add_cookies(lines: bytes) -> bytes:
@@ -202,9 +203,9 @@ class ForwardAuthGate:
         )
 
 
-def _lines_named(names: list[str]) -> re.Pattern[bytes] | None:
+def _lines_named(names: list[str]) -> Names:
     """Find the lines of fields in each spelling that a backend could confuse, also if a name has an underscore."""
-    return lines_of([name.lower().replace("_", "-") for name in names])
+    return field_names([name.lower().replace("_", "-") for name in names])
 
 
 def _sign_in_of(text: str | None) -> "SignInUrl | str | None":

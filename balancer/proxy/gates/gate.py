@@ -23,12 +23,6 @@ class Login(Protocol):
         """Called instead of `check` if the client needs no login for this request."""
 
 
-def client_of(exchange: "BaseExchange") -> str:
-    """Return the address of the client, as trusted proxies report it."""
-    downstream = exchange.downstream
-    return downstream.view(exchange.head).address if downstream.trusted else downstream.peer
-
-
 class GateSources(msgspec.Struct, frozen=True):
     """What gates may need. `files` are the contents of the files that the configuration names, by path."""
 

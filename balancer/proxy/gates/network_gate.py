@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING
 
 from balancer.config import model
 from balancer.errors import CLIENT_DENIED
-from balancer.proxy.gates.gate import client_of
 from balancer.routing.networks import AccessList, access_list
 
 if TYPE_CHECKING:
@@ -42,7 +41,7 @@ class NetworkGate:
         self._clients = clients
 
     def check(self, exchange: "BaseExchange") -> "LocalReply | None":
-        return None if self._clients.admits(client_of(exchange)) else exchange.refusal(CLIENT_DENIED)
+        return None if self._clients.admits(exchange.client_address()) else exchange.refusal(CLIENT_DENIED)
 
 
 class LoginGate:
@@ -56,7 +55,7 @@ class LoginGate:
         self._gate = gate
 
     def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
-        if self._clients.admits(client_of(exchange)):
+        if self._clients.admits(exchange.client_address()):
             exchange.log_in(b"")  # the user is empty, because any name that the client sent was not verified
             self._gate.skip(exchange)
             return None

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from balancer.config import model
 from balancer.config.schema.password_lines import KINDS, kind_of, read_lines
 from balancer.errors import LOGIN_REQUIRED, LOGINS_BUSY
-from balancer.proxy.gates.gate import client_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
@@ -73,7 +72,7 @@ class PasswordGate:
         right = checks.known(name, password, stored)
         if right is not None:
             return self._decide(exchange, name, right=right)
-        check = checks.begin(name, password, stored, client_of(exchange))
+        check = checks.begin(name, password, stored, exchange.client_address())
         return exchange.refusal(LOGINS_BUSY) if check is None else self._wait(exchange, name, check)
 
     def skip(self, exchange: "BaseExchange") -> None:

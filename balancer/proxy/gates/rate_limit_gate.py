@@ -6,29 +6,33 @@ from typing import TYPE_CHECKING
 from balancer.config import model
 from balancer.config.model.value_names import is_known
 from balancer.errors import RATE_LIMITED
-from balancer.proxy.gates.gate import client_of
-from balancer.proxy.gates.rate_limits import WAITING_MAX, Meter, PerClient
+from balancer.proxy.gates.rate_limits import WAITING_MAX, Meter
 from balancer.routing.networks import client_identity
 from balancer.routing.rate_limits.shared_counts import SECOND, take
 from balancer.routing.values import RequestValues, Text, getter, unescaped
+from balancer.telemetry.cells import add
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.base_exchange import BaseExchange
     from balancer.proxy.exchange.local_replies import LocalReply
 
 
-class ClientLimit(PerClient):
-    """A rate limit per client. If it is a route's only gate, `pass_gates` mostly uses a fast path instead
-    of `check`.
-    """
+class ClientLimit:
+    """A rate limit per client."""
 
-    __slots__ = ()
+    __slots__ = ("_limit", "_meter")
 
     checks_login = False
 
+    def __init__(self, limit: model.RateLimit) -> None:
+        self._limit = limit
+        self._meter: Meter | None = None
+
     def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
-        client = client_of(exchange)
-        meter = self.meter or self.begin(exchange.server.rate_limits)
+        meter = self._meter
+        if meter is None:
+            meter = self._meter = exchange.server.rate_limits.meter(self._limit)
+        client = exchange.client_address()
         return _judge(exchange, meter, meter.tags.get(client) or meter.tag_of_address(client))
 
 
@@ -60,10 +64,10 @@ def key_getter(name: str) -> Callable[[RequestValues], bytes]:
 def _judge(exchange: "BaseExchange", meter: Meter, tag: bytes) -> "LocalReply | Awaitable[LocalReply | None] | None":
     """Count a request of the client `tag`, and return the verdict of the gate. With the tag b"", nothing is counted."""
     delay = take(meter.cells, meter.plan, tag, exchange.started) if tag else 0
-    if tag and delay <= meter.patience and meter.shared_use is not None:
+    if meter.shared_use is not None and tag and delay <= meter.patience:
         meter.shared_use.add(tag, meter.interval)
     if not delay:
-        meter.passed[0] += 1
+        add(meter.passed, 0)
         return None
     limits = exchange.server.rate_limits
     if delay <= meter.patience and not meter.limit.observe and limits.waiting < WAITING_MAX:
@@ -71,7 +75,7 @@ def _judge(exchange: "BaseExchange", meter: Meter, tag: bytes) -> "LocalReply | 
         return limits.wait(delay / SECOND)
     downstream = exchange.downstream
     proxied = bool(exchange.head.rare.forwarding) and not downstream.trusted and "{client}" in meter.limit.by
-    if limits.exceeded(meter, downstream.listener.name, client_of(exchange), proxied):
+    if limits.exceeded(meter, downstream.listener.name, exchange.client_address(), proxied):
         seconds = -((meter.patience - delay) // SECOND)  # rounded up
         return exchange.refusal(RATE_LIMITED, b"Retry-After: %d\r\n" % max(seconds, 1))
     return None

@@ -32,14 +32,13 @@ _LONGEST: Final = 2**61  # nanoseconds, which is 73 years: a longer burst has no
 class Meter:
     """A rate limit in this worker.
 
-    `cells` and `plan` are arguments of `take`. Pass `at_once` instead of `plan` if the request must not wait. `tags`
-    has the tags of recent clients, by address. The other attributes are counters.
+    `cells` and `plan` are arguments of `take`. `tags` has the tags of recent clients, by address. The other
+    attributes are counters.
     """
 
     __slots__ = (
         "__weakref__",
         "_identity",
-        "at_once",
         "cells",
         "delayed",
         "interval",
@@ -57,7 +56,7 @@ class Meter:
         self.limit = limit
         self.cells = opened(cells)
         self.patience = round(limit.wait * SECOND)  # nanoseconds
-        self.plan = self.at_once = b""
+        self.plan = b""
         self.interval = 0  # the part of the limit that a request uses, in nanoseconds
         self.shared_use: SharedUse | None = None  # set if the limit is shared with other balancers
         self.tags: dict[str, bytes] = {}
@@ -80,7 +79,6 @@ class Meter:
         interval = self.interval = max(round(limit.period * SECOND / limit.count), 1)
         depth = min((limit.burst - 1) * interval, _LONGEST)
         self.plan = plan_of(tables, interval=interval, depth=depth, patience=self.patience)
-        self.at_once = plan_of(tables, interval=interval, depth=depth)
 
     def tag_of_address(self, address: str) -> bytes:
         """Return the tag of a client, or b"" if its address is unknown. Such clients are not counted. Call this only if
@@ -101,7 +99,7 @@ class Meter:
 
 
 class PerClient:
-    """A limit for each client at a route or a listener. `meter` is set when the first client comes."""
+    """A limit of new connections for each client of a listener. `meter` is set when the first client comes."""
 
     __slots__ = ("limit", "meter")
 

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from typing import Final
 
 from balancer.config.model.tokens import COOKIE_MARK
+from balancer.protocols.http1.field_lines import field_names, without_fields
 from balancer.protocols.http1.forwarding import RequestEdit
 from balancer.proxy.exchange.base_exchange import BaseExchange
 from balancer.proxy.logins.identities import Identity
@@ -23,21 +24,19 @@ class IdentityGate:
         self.checks_login = True
         self.removes_fields = bool(fields)
         # PHP reads X.User and X_User as X-User.
-        names = "|".join(re.sub("[^A-Za-z0-9]", "[^a-z0-9:]", name) for name in sorted(fields))
-        # Most lines fail at their first letter, which saves trying each name.
-        initials = "".join(sorted({name[0] for name in fields if name[0].isalnum()}))
-        self._forged = re.compile(rf"\r\n(?i:(?=[{initials}\W_])(?:{names})):[^\r]*".encode()) if fields else None
+        self._forged = field_names([re.sub("[^A-Za-z0-9]", "?", name) for name in fields])
         self._cookies = tuple([prefix + name for name in cookies for prefix in (b"", b"__Host-", b"__Secure-")])
 
     def check(self, exchange: BaseExchange) -> None:
-        if exchange.user is None and self._forged is not None:
+        if exchange.user is None and self._forged:
             exchange.log_in(b"")  # otherwise {user} is a name that the client claims
         exchange.change_fields(_Change(self, exchange.identity).extend)
 
     def edit(self, lines: bytes, ours: bytes, identity: Identity | None) -> tuple[bytes, bytes]:
         lines = self._without_cookies(lines)
-        if self._forged is not None:
-            lines, ours = self._forged.sub(b"", lines), self._forged.sub(b"", ours)
+        if self._forged:
+            lines = without_fields(lines, self._forged)
+            ours = without_fields(ours, self._forged)
         return lines if identity is None else lines + identity.lines, ours
 
     def _without_cookies(self, lines: bytes) -> bytes:

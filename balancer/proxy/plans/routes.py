@@ -9,7 +9,6 @@ from balancer.cache.rules.storing import CacheRules
 from balancer.config import model
 from balancer.config.model.effective_access_log import log_of
 from balancer.config.schema.path_pattern import Groups
-from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.cache.cached_route import CachedRoute
 from balancer.proxy.cache.results import Results
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
@@ -19,7 +18,6 @@ from balancer.proxy.exchange.route_plan import Gate, ResponseFilter, RoutePlan
 from balancer.proxy.exchange.session_fields import SessionFields
 from balancer.proxy.files.folder import Folder
 from balancer.proxy.files.internal_files import InternalFiles
-from balancer.proxy.gates.rate_limits import PerClient
 from balancer.proxy.gates.route_gates import has_hidden_login
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
@@ -77,7 +75,7 @@ class RoutePlanner:
         self,
         route: model.Route,
         *,
-        gates: Sequence[Gate] = (),
+        gates: tuple[Gate, ...] = (),
         cache_rules: CacheRules | None = None,
         for_preflight: RouteEdits | None = None,
     ) -> RoutePlan:
@@ -97,7 +95,7 @@ class RoutePlanner:
         plan.log_head = self._log_head(route, "-")
         plan.capture = groups.capture if groups.names else None
         if route.rewrite is not None:
-            plan.rewrite = partial(_rewritten, Rewriter(route.rewrite, strict=listener.ambiguous_path == "reject"))
+            plan.rewrite = Rewriter(route.rewrite, strict=listener.ambiguous_path == "reject").target_of
         plan.error_pages = ErrorPages.of(route.error_pages or listener.error_pages, self._templates)
         if route.internal_files:
             plan.send_file = InternalFiles(route.internal_files, route.internal_deny).send
@@ -131,8 +129,7 @@ class RoutePlanner:
             plan.mirrors = [MirrorPlan(each, self._pools[each.pool], route.name, registry) for each in route.mirror]
         only_forwards = only_forwards and plan.mirrors is None and (plan.varying is None or plan.varying.late)
         plan.special = bool(plan.gates) or not only_forwards
-        if only_forwards and len(plan.gates) == 1 and isinstance(plan.gates[0], PerClient):
-            plan.client_limit = plan.gates[0]
+        plan.only_forwards = only_forwards
         return plan
 
     def _destination(
@@ -213,7 +210,3 @@ class RoutePlanner:
 
     def _answer_with(self, text: str) -> RoutePlan:
         return self.plan(route_for(text))
-
-
-def _rewritten(rewriter: Rewriter, head: RequestHead) -> bytes:
-    return rewriter.target(head.target)

@@ -32,15 +32,6 @@ _unlogged: Final = LineLimit(1)
 _EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
 
 
-def needs_buffer(pool: "PoolPlan", request: BackendRequest, is_call: bool) -> bool:
-    """Whether the body must be complete before a backend of `pool` gets it. A call of gRPC may never complete it."""
-    if is_call and pool.is_http2:
-        return False
-    if request.length == CHUNKED:
-        return pool.stores_bodies
-    return not request.ended and request.length <= pool.buffer_max
-
-
 class BufferedUpload:
     """The body of `request`, which keeps only its head. `source` is paused and resumed.
 

@@ -13,7 +13,8 @@ caches. If we add the cookie to a response, we mark the response as private.
 import hmac
 import re
 from base64 import urlsafe_b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from functools import partial
 from hashlib import sha256
 from typing import Final
 
@@ -25,7 +26,7 @@ from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.edits import as_private, is_private
 from balancer.telemetry import metrics
-from balancer.telemetry.cells import Cells
+from balancer.telemetry.cells import Cells, add
 from balancer.telemetry.registry import Registry
 
 CODE_BYTES: Final = 12  # a client cannot guess 96 bits
@@ -80,16 +81,13 @@ class SessionCookies:
 
     # The request.
 
-    def find(self, head: RequestHead) -> Iterator[tuple[bytes, BackendState]]:
-        """Yield each valid code in a request, and the backend that it names. There can be several codes: after the
+    def find(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
+        """Return each valid code in a request, and the backend that it names. There can be several codes: after the
         cookie's path or domain has changed, browsers send the old and the new cookie.
         """
         if self._members is not self._state.backends:
             self._learn()
-        for code in _values(head.raw, self._name):
-            backend = self._homes.get(code)
-            if backend is not None:
-                yield code, backend
+        return [(code, self._homes[code]) for code in _values(head, self._name) if code in self._homes]
 
     def code_for(self, head: RequestHead, backend: BackendState) -> bytes:
         """Return the code in a request that names `backend`, or else its first valid code, or b""."""
@@ -135,7 +133,7 @@ class SessionCookies:
         if cells is None:
             cells = self._registry.cells(metrics.SESSION_REQUESTS, backend.pool, backend.name, result)
             self._results[backend, result] = cells
-        cells[0] += 1
+        add(cells, 0)
 
     def edit(self, request: RequestHead, sent: bytes, backend: BackendState, *, secure: bool, status: int) -> Edit:
         """Return the function that sets the cookie in the field lines of a response with this `status`. Call this only
@@ -144,28 +142,40 @@ class SessionCookies:
         code = self._codes[backend]
         usual = self._attributes + (b"; Secure" if secure else b"")
         is_substitute = not self._state.takes_session(backend, self._homes.get(sent))
+        return partial(
+            self._set_cookie, request, sent, backend, code=code, usual=usual, is_substitute=is_substitute, status=status
+        )
 
-        def apply(lines: bytes) -> bytes:
-            attributes = usual
-            if self._application is not None:
-                if is_substitute:
-                    # The client is about to lose its old session ID, and only this backend knows the new one.
-                    if not self._application.is_replaced(request, lines):
-                        return lines
-                    self._count(backend, "moved")
-                own = self._application.attributes(lines)
-                if own is None and (sent == code or not self._application.is_in(request)):
+    def _set_cookie(
+        self,
+        request: RequestHead,
+        sent: bytes,
+        backend: BackendState,
+        lines: bytes,
+        *,
+        code: bytes,
+        usual: bytes,
+        is_substitute: bool,
+        status: int,
+    ) -> bytes:
+        attributes = usual
+        if self._application is not None:
+            if is_substitute:
+                # The client is about to lose its old session ID, and only this backend knows the new one.
+                if not self._application.is_replaced(request, lines):
                     return lines
-                attributes = own or usual
-            # A 304 sets no cookie, because a cache adds the fields of a 304 to the response that it has stored (RFC
-            # 9111 section 4.3.4). An error sets no cookie, because another backend may give this client a good
-            # response.
-            unfit = status == 304 or status >= 500 or (_PUBLIC.search(lines) and not is_private(lines))
-            if unfit and not _SETS_COOKIE.search(lines):
+                self._count(backend, "moved")
+            own = self._application.attributes(lines)
+            if own is None and (sent == code or not self._application.is_in(request)):
                 return lines
-            return as_private(lines) + b"\r\nSet-Cookie: " + self._name + code + attributes
-
-        return apply
+            attributes = own or usual
+        # A 304 sets no cookie, because a cache adds the fields of a 304 to the response that it has stored (RFC
+        # 9111 section 4.3.4). An error sets no cookie, because another backend may give this client a good
+        # response.
+        unfit = status == 304 or status >= 500 or (_PUBLIC.search(lines) and not is_private(lines))
+        if unfit and not _SETS_COOKIE.search(lines):
+            return lines
+        return as_private(lines) + b"\r\nSet-Cookie: " + self._name + code + attributes
 
 
 class _ApplicationCookie:
@@ -192,19 +202,19 @@ class _ApplicationCookie:
     def is_replaced(self, head: RequestHead, lines: bytes) -> bool:
         """Whether a response gives the cookie a value that the request did not have."""
         found = self._set.findall(lines)
-        return bool(found) and found[-1][0].strip() not in _values(head.raw, self._name)
+        return bool(found) and found[-1][0].strip() not in _values(head, self._name)
 
     def is_in(self, head: RequestHead) -> bool:
-        return next(_values(head.raw, self._name), None) is not None
+        return bool(_values(head, self._name))
 
 
-def _values(raw: bytes, name: bytes) -> Iterator[bytes]:
-    """Yield the values of a cookie. `name` is its name with the `=`, and `raw` is the head of a request. Searching the
-    head is much faster than splitting it into fields.
-    """
-    at = raw.find(name)
-    while at > 0:
-        start = raw.rfind(b"\n", 0, at) + 1
-        if raw[start : start + 7].lower() == b"cookie:" and raw[at - 1] in b" \t;:":
-            yield _value(raw, at + len(name))[0]  # type: ignore[index]  # the pattern always matches
-        at = raw.find(name, at + 1)
+def _values(head: RequestHead, name: bytes) -> list[bytes]:
+    """Return the values of a cookie. `name` is its name with the `=`."""
+    values = []
+    for field in head.field(b"cookie"):
+        at = field.find(name)
+        while at >= 0:
+            if at == 0 or field[at - 1] in b" \t;:":
+                values.append(_value(field, at + len(name))[0])  # type: ignore[index]  # the pattern always matches
+            at = field.find(name, at + 1)
+    return values

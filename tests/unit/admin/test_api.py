@@ -229,6 +229,7 @@ def test_the_answer_for_pools_contains_the_generation() -> None:
     assert known["compiled_parts"].keys() == {
         "data_path",
         "plain_heads",
+        "field_lines",
         "access_line",
         "socket_layer",
         "socket_layer_tls",

@@ -11,7 +11,7 @@ from balancer.config.model import HeaderEdits, Match
 from balancer.config.schema import addresses
 from balancer.errors import ConfigError
 from balancer.protocols.http1.target import check_host
-from balancer.routing.edits import HeaderEditor
+from balancer.routing.header_editor import HeaderEditor
 from balancer.routing.table import RoutingTable
 
 TEXTS = st.text(max_size=30) | st.from_regex(r"[-a-z0-9.*:\[\]/%\\# A-F]{0,20}", fullmatch=True)

@@ -5,13 +5,14 @@ from typing import Any
 import pytest
 
 from balancer.config.model import UNEDITABLE_FIELDS, HeaderEdits, RouteHeaders
-from balancer.routing.edits import HeaderEditor, RouteEdits, as_private, is_private, lets_caches_store
+from balancer.routing.edits import RouteEdits, as_private, is_private, lets_caches_store
+from balancer.routing.header_editor import HeaderEditor
 
 LINES = b"\r\nHost: a\r\nX-One: 1\r\nx-two: 2\r\nX-ONE: 3\r\nLast: x-one: 9"
 
 
 def edited(lines: bytes = LINES, **edits: Any) -> bytes:
-    return HeaderEditor(HeaderEdits(**edits)).apply(lines)
+    return HeaderEditor(HeaderEdits(**edits)).constant.apply(lines)
 
 
 def edits_of(*edits: HeaderEdits) -> RouteEdits:
@@ -55,7 +56,7 @@ def test_a_default_is_added_only_if_no_line_has_its_name() -> None:
 
 def test_a_default_does_not_repeat_a_field_that_the_balancer_writes() -> None:
     editor = HeaderEditor(HeaderEdits(default={"X-Forwarded-Proto": "https", "X": "1"}))
-    assert editor.apply_to_request(b"", OURS) == (b"\r\nX: 1", OURS)
+    assert editor.constant.apply_to_request(b"", OURS) == (b"\r\nX: 1", OURS)
 
 
 def test_errors_get_no_default_that_lets_caches_store_them() -> None:
@@ -83,7 +84,7 @@ OURS = b"\r\nX-Forwarded-For: 1.2.3.4\r\nX-Forwarded-Proto: http\r\nVia: 1.1 us\
 def test_all_fields_that_the_balancer_adds_can_be_replaced_or_removed_except_via(
     edits: Any, expected: bytes, left: bytes
 ) -> None:
-    assert HeaderEditor(HeaderEdits(**edits)).apply_to_request(b"\r\nA: b", OURS) == (expected, left)
+    assert HeaderEditor(HeaderEdits(**edits)).constant.apply_to_request(b"\r\nA: b", OURS) == (expected, left)
 
 
 def test_fields_are_removed_then_set_then_added() -> None:

@@ -7,7 +7,7 @@ import shlex
 from typing import Any
 
 import pytest
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 from balancer.balancing.backend import Address
@@ -21,7 +21,7 @@ from balancer.routing.values import RequestValues
 from balancer.telemetry import access_line, line_formats
 from balancer.telemetry.line_formats import LineFormat, compile_format
 from balancer.telemetry.log_writer import PIPE_BYTES
-from balancer.telemetry.logged_request import LoggedRequest, find_field
+from balancer.telemetry.logged_request import LoggedRequest
 from tests.unit.telemetry.test_access_line import line_of
 
 COMBINED = re.compile(r'(\S+) - (\S+) \[([^\]]+)\] "([^"]*)" ([0-9]+) ([0-9]+) "([^"]*)" "([^"]*)"\n')
@@ -241,24 +241,6 @@ def test_common_lines_are_made_by_the_compiled_function() -> None:
         compiled = compile_format(form, ())
         values = tuple(value(what) for value in compiled.further)
         assert line_formats.fill(compiled._plan, compiled._texts, compiled._safe, what, values) is not None, form
-
-
-@example([b"a", b"A: 1"], b"a")
-@given(
-    st.lists(
-        st.sampled_from([b"A: 1", b"a:  2 \t", b"B:", b"b: x:y", b"Aa: 3", b"C", b": 4", b"a", b"\xe4: 5"]), max_size=6
-    ),
-    st.sampled_from([b"a", b"b", b"aa", b"c", b"\xe4"]),
-)
-def test_a_field_lookup_in_the_raw_head_agrees_with_the_parsed_head(lines: list[bytes], name: bytes) -> None:
-    raw = b"".join(line + b"\r\n" for line in (b"GET /?a:1 HTTP/1.1", *lines, b""))
-    found = find_field(raw, name)
-    if not all(b":" in line for line in lines):
-        return  # the parser refuses such a head, so it is only important that the search ends
-    fields = RequestHead(raw, 0, b"GET", b"/", 1).field(name)
-    assert found is None or found == (fields[0] if fields else b"")
-    if access_line.COMPILED:
-        assert (found is None) == (len(fields) > 1)
 
 
 def test_heads_with_a_line_without_a_colon_are_refused() -> None:

@@ -144,9 +144,9 @@ class CountingProxies(TrustedProxies):
         super().__init__(["10.0.0.0/8"])
         self.asked = 0
 
-    def trusts(self, address: Address) -> bool:
+    def trusts_peer(self, address: Address) -> bool:
         self.asked += 1
-        return super().trusts(address)
+        return super().trusts_peer(address)
 
 
 @pytest.mark.parametrize("lines", [1, 50])

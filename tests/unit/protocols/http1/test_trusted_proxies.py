@@ -44,10 +44,10 @@ def test_peers_on_unix_sockets_are_trusted_only_if_the_setting_contains_unix() -
     ],
 )
 def test_an_address_is_found_even_with_a_port_or_a_zone_or_quotes(node: bytes, address: str | None) -> None:
-    assert node_address(node) == (None if address is None else ip_address(address))
+    assert node_address(node) == (None if address is None else str(ip_address(address)))
 
 
 def test_made_up_addresses_use_a_limited_amount_of_memory() -> None:
     for number in range(2000):
-        node_address(b"10.0.%d.%d" % divmod(number, 256))
+        node_address(b"2001:db8::%d:%d" % divmod(number, 256))
     assert trusted_proxies._node_address.cache_info().currsize <= 1024  # each entry needs 300 bytes

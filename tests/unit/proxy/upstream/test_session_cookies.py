@@ -42,7 +42,7 @@ class Cookies:
     ) -> bytes:
         """The fields of a response from a backend to the client that sent `head`."""
         head = head or request()
-        sent, _ = next(self.cookies.find(head), (b"", None))
+        sent, _ = next(iter(self.cookies.find(head)), (b"", None))
         backend = self.backends[place]
         if not self.cookies.needs_change(sent, backend):
             return lines
@@ -54,7 +54,7 @@ class Cookies:
         return found[1]
 
     def home(self, *fields: bytes) -> BackendState | None:
-        return next(self.cookies.find(request(*fields)), (b"", None))[1]
+        return next(iter(self.cookies.find(request(*fields))), (b"", None))[1]
 
 
 def test_a_session_cookie_selects_its_backend_and_does_not_reveal_it() -> None:

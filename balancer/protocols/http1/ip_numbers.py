@@ -1,0 +1,75 @@
+"""Addresses and networks as numbers. An IPv4-mapped IPv6 address counts as IPv4. Hot path."""
+
+import functools
+import ipaddress
+from collections.abc import Iterable
+from typing import Final
+
+from balancer.protocols.http1.mapped_addresses import plain_address, plain_network
+
+# This many parsed addresses are kept, of about 200 bytes each, because many requests come from the same clients.
+CLIENTS_REMEMBERED: Final = 1024
+
+IpNumber = tuple[int, int]
+"""The version (4 or 6) and the address as a number."""
+
+
+def ipv4_number(text: bytes) -> int:
+    """Return the number of an IPv4 address, or -1. It accepts the same as `ipaddress`, which is far slower."""
+    number = 0
+    octet = -1
+    dots = 0
+    for byte in text:
+        if ord("0") <= byte <= ord("9") and octet != 0:
+            octet = max(octet, 0) * 10 + byte - ord("0")
+        elif byte == ord(".") and octet >= 0:
+            number = number * 256 + octet
+            octet = -1
+            dots += 1
+        else:
+            return -1
+        if octet > 255 or dots > 3:
+            return -1
+    return number * 256 + octet if dots == 3 and octet >= 0 else -1
+
+
+@functools.lru_cache(maxsize=CLIENTS_REMEMBERED)
+def ip_number(client: str) -> IpNumber | None:
+    """Return the address of a client as a number. None means that `client` is no address: the client uses a Unix
+    socket, or a trusted proxy reported a name instead of an address (RFC 7239 section 6).
+    """
+    number = ipv4_number(client.encode("ascii", "replace"))
+    if number >= 0:
+        return 4, number
+    try:
+        address = plain_address(ipaddress.ip_address(client))
+    except ValueError:
+        return None
+    return address.version, int(address)
+
+
+def network_number(cidr: str) -> tuple[int, int, int]:
+    """Return a network as three numbers: the version, the number of bits after the prefix, and the prefix itself."""
+    network = plain_network(cidr)
+    shift = network.max_prefixlen - network.prefixlen
+    return network.version, shift, int(network.network_address) >> shift
+
+
+class Networks:
+    """A set of networks. A test is O(distinct prefix lengths), for any number of networks."""
+
+    __slots__ = ("_by_length",)
+
+    def __init__(self, cidrs: Iterable[str]) -> None:
+        networks: dict[tuple[int, int], set[int]] = {}
+        for cidr in cidrs:
+            version, shift, prefix = network_number(cidr)
+            networks.setdefault((version, shift), set()).add(prefix)
+        self._by_length = [(version, shift, prefixes) for (version, shift), prefixes in networks.items()]
+
+    def contains(self, address: str) -> bool:
+        number = ip_number(address) if self._by_length else None
+        if number is None:
+            return False
+        version, value = number
+        return any(version == of and value >> shift in prefixes for of, shift, prefixes in self._by_length)
