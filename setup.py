@@ -55,13 +55,11 @@ proxy/files: file_responses file_stream folder
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
 proxy/gates: network_gate rate_limit_gate
 proxy/plans: challenges preflights
-proxy/exchange: late_fields session_fields
-proxy/upstream: affinity session_cookies
 proxy/logins: bearer_tokens identities identity_gate own_path_table sessions token_gate
-proxy/exchange: base_exchange client_side encoded_body encoded_response exchange listener_plan recorder report
-       route_plan tracer tunnel
-proxy/upstream: accounting attempt backend_counters context hedge journal judging local_stream long_responses
-       mirror own_request pool_plan request requester stopwatch stream wait_queue
+proxy/exchange: base_exchange client_side encoded_body encoded_response exchange late_fields listener_plan recorder
+       report route_plan session_fields tracer tunnel
+proxy/upstream: accounting affinity attempt backend_counters context hedge journal judging local_stream
+       long_responses mirror own_request pool_plan request requester session_cookies stopwatch stream wait_queue
 proxy/upstream/connections: fastcgi http1 http2 http2_backend_stream http2_liveness http2_pool http2_window pool tcp
        upstream
 """

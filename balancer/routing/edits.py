@@ -7,7 +7,7 @@ values are compiled only once, and need no work for each request.
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from balancer.config.model import HeaderEdits, RouteHeaders
 from balancer.protocols.http1.field_lines import field_names, without_fields
@@ -15,12 +15,12 @@ from balancer.protocols.http1.forwarding import Edit, RequestEdit
 from balancer.routing.header_editor import HeaderEditor
 from balancer.routing.values import RequestValues
 
-_PRIVATE = re.compile(rb"\r\ncache-control:[^\r]*\b(?:private|no-store)\b", re.IGNORECASE)
-_NO_EDITS = HeaderEdits()
-_FOR_CACHES = ("age", "expires", "cache-control", "cdn-cache-control", "surrogate-control")
-_CACHE_LINES = re.compile(rb"\r\n(?:%s):[^\n]*(?=\r\n|\Z)" % "|".join(_FOR_CACHES).encode("ascii"))
-_CACHE_NAMES = field_names(_FOR_CACHES)
-_OF_CONTENT = frozenset(
+_PRIVATE: Final = re.compile(rb"\r\ncache-control:[^\r]*\b(?:private|no-store)\b", re.IGNORECASE)
+_NO_EDITS: Final = HeaderEdits()
+_FOR_CACHES: Final = ("age", "expires", "cache-control", "cdn-cache-control", "surrogate-control")
+_CACHE_LINES: Final = re.compile(rb"\r\n(?:%s):[^\n]*(?=\r\n|\Z)" % "|".join(_FOR_CACHES).encode("ascii"))
+_CACHE_NAMES: Final = field_names(_FOR_CACHES)
+_OF_CONTENT: Final = frozenset(
     (
         *_FOR_CACHES,
         *("content-type", "content-encoding", "content-language", "content-location", "content-disposition"),

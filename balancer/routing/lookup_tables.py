@@ -4,6 +4,8 @@ An exact text is found in O(1), a name below a domain in O(labels), and patterns
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
 
 from balancer.config.model import LookupTable
 from balancer.config.model.value_names import is_known
@@ -12,7 +14,7 @@ from balancer.routing.named_parts import compile_value_pattern
 from balancer.routing.redirect import Location
 from balancer.routing.values import RequestValues, Text, compared_text, unescaped
 
-_URLS = ("http://", "https://", "//", "{scheme}://")
+_URLS: Final = ("http://", "https://", "//", "{scheme}://")
 
 Result = Callable[[RequestValues], bytes]
 
@@ -92,11 +94,11 @@ def _compiled(result: str, groups: tuple[str, ...]) -> Result:
     literal text is not escaped, because it may be meant for a header field, as in
     `https://a.example https://b.example`.
     """
-
-    def known(name: str) -> bool:
-        return is_known(name, groups)
-
+    known = partial(is_known, captures=groups)
     if result.lower().startswith(_URLS):
-        location = Location(result, known, escaped=False)
-        return lambda values: location.fill(values.get)
+        return partial(_url, Location(result, known, escaped=False))
     return Text(result, unescaped, known=known).fill
+
+
+def _url(location: Location, values: RequestValues) -> bytes:
+    return location.fill(values.get)

@@ -4,8 +4,10 @@ Hosts are not tested here: the module `table` looks them up, so that it need not
 are tested first: the path, then the client and the query, and last the header fields, which need a search of the head.
 """
 
-import functools
+import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache, partial
+from typing import Final
 
 import msgspec
 
@@ -23,11 +25,11 @@ from balancer.routing.named_parts import (
     query_has,
     query_matches,
 )
-from balancer.routing.values import RequestValues, compared_text
+from balancer.routing.values import RequestValues, Text, compared_text
 
 # This many compiled lists of networks are kept, because many routes can use the same `conditions` of the file.
-NETWORKS_REMEMBERED = 64
-_EVERYTHING = Match()
+NETWORKS_REMEMBERED: Final = 64
+_EVERYTHING: Final = Match()
 
 
 def compile_methods(methods: Sequence[str]) -> frozenset[bytes] | None:
@@ -46,10 +48,10 @@ def compile_conditions(match: Match) -> tuple[Condition, ...]:
     If `needs_values(match)` is true, these conditions need a request of the type RequestValues.
     """
     found = [
-        _path_is(match.path) if match.path is not None else None,
-        _path_begins(match.path_prefix) if match.path_prefix is not None else None,
-        _path_matches(match.path_regex) if match.path_regex is not None else None,
-        _client_in(match.client) if match.client else None,
+        _Paths(frozenset([normal_pattern(match.path)]), ()).holds if match.path is not None else None,
+        _path_begins([match.path_prefix]) if match.path_prefix is not None else None,
+        _PathPattern(match.path_regex).holds if match.path_regex is not None else None,
+        partial(_is_from, _networks(match.client)) if match.client else None,
         *map(_one_of, match.any),  # most groups are lists of paths
         query_has(match.query) if match.query else None,
         query_matches(match.query_regex) if match.query_regex else None,
@@ -59,7 +61,7 @@ def compile_conditions(match: Match) -> tuple[Condition, ...]:
         cookies_match(match.cookies_regex) if match.cookies_regex else None,
         texts_are(match.values) if match.values else None,
         texts_match(match.values_regex) if match.values_regex else None,
-        *(_not(part) for part in match.none),
+        *(partial(_fails, compile_match(part)) for part in match.none),
     ]
     return tuple(condition for condition in found if condition is not None)
 
@@ -69,16 +71,14 @@ def compile_match(match: Match) -> Condition:
     methods = compile_methods(match.methods)
     conditions = (
         *((_host_in(match.hosts),) if match.hosts else ()),
-        *((_method_in(methods),) if methods is not None else ()),
+        *((partial(_has_method, methods),) if methods is not None else ()),
         *compile_conditions(match),
     )
-    if len(conditions) == 1:
-        return conditions[0]
+    return conditions[0] if len(conditions) == 1 else partial(_all_hold, conditions)
 
-    def holds(request: Request, client: str) -> bool:
-        return all(condition(request, client) for condition in conditions)
 
-    return holds
+def _all_hold(conditions: tuple[Condition, ...], request: Request, client: str) -> bool:
+    return all(condition(request, client) for condition in conditions)
 
 
 def needs_values(match: Match) -> bool:
@@ -93,20 +93,18 @@ def parts_of(match: Match) -> Iterable[Match]:
 def _one_of(group: Sequence[Match]) -> Condition | None:
     """Return the condition that at least one member of a group matches.
 
-    Many groups are lists of paths. They are tested without a loop, which is 20 times as fast for ten paths.
+    Many groups are lists of paths. They become one condition, which saves a call for each path.
     """
     if paths := _listed(group, "path"):
-        return _path_in(paths)
+        return _Paths(frozenset(map(normal_pattern, paths)), ()).holds
     if prefixes := _listed(group, "path_prefix"):
-        return _path_begins_with_one(prefixes)
+        return _path_begins(prefixes)
     members = [compile_match(part) for part in group]
-    if len(members) == 1:
-        return members[0]
+    return members[0] if len(members) == 1 else partial(_any_holds, members)
 
-    def holds(request: Request, client: str) -> bool:
-        return any(member(request, client) for member in members)
 
-    return holds
+def _any_holds(members: list[Condition], request: Request, client: str) -> bool:
+    return any(member(request, client) for member in members)
 
 
 def _listed(group: Sequence[Match], key: str) -> list[str]:
@@ -118,44 +116,24 @@ def _listed(group: Sequence[Match], key: str) -> list[str]:
     return paths if all(part == msgspec.structs.replace(_EVERYTHING, **{key: path}) for part, path in pairs) else []
 
 
-def _path_in(paths: Sequence[str]) -> Condition:
-    wanted = frozenset(map(normal_pattern, paths))
-    return lambda request, client: request.path in wanted
-
-
-def _path_begins_with_one(prefixes: Sequence[str]) -> Condition | None:
-    """Match the same paths as `_path_begins`, for several prefixes."""
-    wanted = frozenset(map(normal_pattern, prefixes))
-    below = tuple(map(_beginning, wanted))
-    if b"/" in below:
-        return None
-
-    def holds(request: Request, client: str) -> bool:
-        path = request.path
-        return path.startswith(below) or path in wanted
-
-    return holds
-
-
-def _not(part: Match) -> Condition:
-    holds = compile_match(part)
-    return lambda request, client: not holds(request, client)
+def _fails(condition: Condition, request: Request, client: str) -> bool:
+    return not condition(request, client)
 
 
 def _host_in(hosts: Sequence[str]) -> Condition:
     names = [host.encode("utf-8") for host in hosts]
     exact = frozenset(name for name in names if not name.startswith(b"*."))
     below = tuple(name[1:] for name in names if name.startswith(b"*."))
-
-    def holds(request: Request, client: str) -> bool:
-        host = request.host
-        return host in exact or (host.endswith(below) and not host.startswith(b"."))
-
-    return holds
+    return partial(_has_host, exact, below)
 
 
-def _method_in(methods: frozenset[bytes]) -> Condition:
-    return lambda request, client: request.method in methods
+def _has_host(exact: frozenset[bytes], below: tuple[bytes, ...], request: Request, client: str) -> bool:
+    host = request.host
+    return host in exact or (host.endswith(below) and not host.startswith(b"."))
+
+
+def _has_method(methods: frozenset[bytes], request: Request, client: str) -> bool:
+    return request.method in methods
 
 
 def normal_pattern(path: str) -> bytes:
@@ -168,31 +146,28 @@ def normal_pattern(path: str) -> bytes:
     return normalise_path(b"".join(b"%c" % octet if 0x20 < octet < 0x7F else b"%%%02X" % octet for octet in raw))
 
 
-def _path_is(path: str) -> Condition:
-    wanted = normal_pattern(path)
-    if b";" in wanted:
-        return _with_parameters(lambda path: path == wanted)
-    return lambda request, client: request.path == wanted
+class _Paths:
+    """Whole paths and prefixes. Parameters such as `;a=1` count only if one of the paths has any."""
+
+    __slots__ = ("_exact", "_prefixes", "_sees_parameters")
+
+    def __init__(self, exact: frozenset[bytes], prefixes: tuple[bytes, ...]) -> None:
+        self._exact = exact
+        self._prefixes = prefixes
+        self._sees_parameters = any(b";" in path for path in exact)
+
+    def holds(self, request: Request, client: str) -> bool:
+        path = request.path_with_parameters if self._sees_parameters else request.path
+        return any(path.startswith(prefix) for prefix in self._prefixes) or path in self._exact
 
 
-def _path_begins(prefix: str) -> Condition | None:
+def _path_begins(prefixes: Sequence[str]) -> Condition | None:
     """Match whole segments: /v1 matches /v1 and /v1/x, but not /v10. /v1* matches all three. /v1/ matches only paths
     that begin with /v1/, and / matches all paths.
     """
-    wanted = normal_pattern(prefix)
-    below = _beginning(wanted)
-    if below == b"/":
-        return None
-    if b";" in wanted:
-        return _with_parameters(lambda path: path.startswith(below) or path == wanted)
-    if len(below) <= len(wanted):
-        return lambda request, client: request.path.startswith(below)
-
-    def holds(request: Request, client: str) -> bool:
-        path = request.path
-        return path.startswith(below) or path == wanted
-
-    return holds
+    wanted = frozenset(map(normal_pattern, prefixes))
+    below = tuple(map(_beginning, wanted))
+    return None if b"/" in below else _Paths(wanted, below).holds
 
 
 def beginning_of(prefix: str) -> bytes:
@@ -207,44 +182,41 @@ def _beginning(prefix: bytes) -> bytes:
     return prefix if prefix.endswith(b"/") else prefix + b"/"
 
 
-def _path_matches(pattern: str) -> Condition:
-    matches = compile_path_pattern(pattern)
-    if ";" in pattern:
-        return _with_parameters(matches)
-    return lambda request, client: matches(request.path)
+class _PathPattern:
+    __slots__ = ("_matches", "_sees_parameters")
+
+    def __init__(self, pattern: str) -> None:
+        self._matches = compile_path_pattern(pattern)
+        self._sees_parameters = ";" in pattern
+
+    def holds(self, request: Request, client: str) -> bool:
+        return self._matches(request.path_with_parameters if self._sees_parameters else request.path)
 
 
-def _with_parameters(matches: Callable[[bytes], bool]) -> Condition:
-    """Test the path with its parameters, because the pattern contains parameters."""
-    return lambda request, client: matches(request.path_with_parameters)
+@lru_cache(maxsize=NETWORKS_REMEMBERED)
+def _networks(cidrs: tuple[str, ...]) -> Networks:
+    return Networks(cidrs)
 
 
-@functools.lru_cache(maxsize=NETWORKS_REMEMBERED)
-def _client_in(cidrs: tuple[str, ...]) -> Condition:
-    networks = Networks(cidrs)
-    return lambda request, client: networks.contains(client)
+def _is_from(networks: Networks, request: Request, client: str) -> bool:
+    return networks.contains(client)
 
 
 def texts_are(wanted: Mapping[str, str]) -> Condition:
     """Return the condition that each text in `wanted` gives the expected result. "*" accepts any non-empty result."""
-    return _texts_satisfy({text: bool if result == "*" else _equals(result) for text, result in wanted.items()})
+    return partial(_texts_satisfy, [(compared_text(text), _equals(result)) for text, result in wanted.items()])
 
 
 def texts_match(patterns: Mapping[str, str]) -> Condition:
     """Return the condition that the result of each text matches its pattern. A pattern must match the whole result."""
-    return _texts_satisfy({text: compile_value_pattern(pattern) for text, pattern in patterns.items()})
+    tests = [(compared_text(text), compile_value_pattern(pattern)) for text, pattern in patterns.items()]
+    return partial(_texts_satisfy, tests)
 
 
 def _equals(result: str) -> Callable[[bytes], bool]:
-    wanted = result.encode("utf-8")
-    return lambda found: found == wanted
+    return bool if result == "*" else partial(operator.eq, result.encode("utf-8"))
 
 
-def _texts_satisfy(tests: Mapping[str, Callable[[bytes], bool]]) -> Condition:
-    compiled = [(compared_text(text), test) for text, test in tests.items()]
-
-    def holds(request: Request, client: str) -> bool:
-        assert isinstance(request, RequestValues)  # see RoutingTable.needs_values
-        return all(test(text.fill(request)) for text, test in compiled)
-
-    return holds
+def _texts_satisfy(tests: list[tuple[Text, Callable[[bytes], bool]]], request: Request, client: str) -> bool:
+    assert isinstance(request, RequestValues)  # see RoutingTable.needs_values
+    return all(test(text.fill(request)) for text, test in tests)

@@ -3,29 +3,30 @@
 Such a part can have several values. A condition is true if one of these values is the expected value.
 """
 
-import functools
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache, partial
+from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from balancer.config.schema.path_pattern import compile_path_pattern
 from balancer.routing.condition import Condition, Request
 
-PATTERN_BYTES = 8192
+PATTERN_BYTES: Final = 8192
 """Values with more bytes than this match no pattern. RE2 needs about 50 us for this length, and clients may send many
 such values. Most backends refuse longer fields.
 """
 
-VALUES_MAX = 32
+VALUES_MAX: Final = 32
 """A part with more values than this matches no pattern. A query or a cookie field can contain thousands of values, and
 each needs about 5 us.
 """
 
 Matches = Callable[[bytes], bool]
-Values = Callable[[Request], Callable[[bytes], Sequence[bytes]]]
-"""Takes a request, and returns a function. That function takes the name of a part, and returns its values."""
+Values = Callable[[Request, bytes], Sequence[bytes]]
+"""Returns the values that a part with this name has in a request."""
 
 
-@functools.lru_cache(maxsize=1)
+@lru_cache(maxsize=1)
 def query_values(query: bytes) -> Mapping[bytes, Sequence[bytes]]:
     """Decode the names and values of a query; `+` means a space (WHATWG URL, urlencoded parsing).
 
@@ -35,8 +36,12 @@ def query_values(query: bytes) -> Mapping[bytes, Sequence[bytes]]:
     for pair in query.replace(b"+", b" ").split(b"&"):
         name, _, value = pair.partition(b"=")
         if pair:
-            values.setdefault(unquote_to_bytes(name), []).append(unquote_to_bytes(value))
+            values.setdefault(_unquote(name), []).append(_unquote(value))
     return values
+
+
+def _unquote(text: bytes) -> bytes:
+    return unquote_to_bytes(text) if b"%" in text else text
 
 
 def raw_query_value(query: bytes, name: bytes) -> bytes:
@@ -44,7 +49,7 @@ def raw_query_value(query: bytes, name: bytes) -> bytes:
     return (b"&" + query).partition(b"&%b=" % name)[2].partition(b"&")[0]
 
 
-@functools.lru_cache(maxsize=1)
+@lru_cache(maxsize=1)
 def cookie_values(fields: tuple[bytes, ...]) -> Mapping[bytes, Sequence[bytes]]:
     """Return the values of all cookies by name. Only the last result is remembered, as in `query_values`."""
     values: dict[bytes, list[bytes]] = {}
@@ -57,58 +62,61 @@ def cookie_values(fields: tuple[bytes, ...]) -> Mapping[bytes, Sequence[bytes]]:
 
 
 def query_has(wanted: Mapping[str, str]) -> Condition:
-    pairs = _wanted_pairs(wanted)
-
-    def holds(request: Request, client: str) -> bool:
-        values = query_values(request.query)
-        return all(_satisfies(values.get(name, ()), value) for name, value in pairs)
-
-    return holds
+    return partial(_parts_have, _of_query, _wanted_pairs(wanted))
 
 
 def fields_have(wanted: Mapping[str, str]) -> Condition:
-    pairs = [(name.lower(), value) for name, value in _wanted_pairs(wanted)]
-    return lambda request, client: all(_satisfies(request.field(name), value) for name, value in pairs)
+    return partial(_parts_have, _of_fields, [(name.lower(), value) for name, value in _wanted_pairs(wanted)])
 
 
 def cookies_have(wanted: Mapping[str, str]) -> Condition:
-    pairs = _wanted_pairs(wanted)
-
-    def holds(request: Request, client: str) -> bool:
-        values = cookie_values(tuple(request.field(b"cookie")))
-        return all(_satisfies(values.get(name, ()), value) for name, value in pairs)
-
-    return holds
+    return partial(_parts_have, _of_cookies, _wanted_pairs(wanted))
 
 
 def query_matches(patterns: Mapping[str, str]) -> Condition:
-    return _part_matches(patterns, lambda request: lambda name: query_values(request.query).get(name, ()))
+    return partial(_parts_match, _of_query, _compile_patterns(patterns))
 
 
 def fields_match(patterns: Mapping[str, str]) -> Condition:
-    return _part_matches({name.lower(): pattern for name, pattern in patterns.items()}, lambda request: request.field)
+    lowered = {name.lower(): pattern for name, pattern in patterns.items()}
+    return partial(_parts_match, _of_fields, _compile_patterns(lowered))
 
 
 def cookies_match(patterns: Mapping[str, str]) -> Condition:
-    return _part_matches(
-        patterns, lambda request: lambda name: cookie_values(tuple(request.field(b"cookie"))).get(name, ())
-    )
+    return partial(_parts_match, _of_cookies, _compile_patterns(patterns))
+
+
+def _of_query(request: Request, name: bytes) -> Sequence[bytes]:
+    return query_values(request.query).get(name, ())
+
+
+def _of_fields(request: Request, name: bytes) -> Sequence[bytes]:
+    return request.field(name)
+
+
+def _of_cookies(request: Request, name: bytes) -> Sequence[bytes]:
+    return cookie_values(tuple(request.field(b"cookie"))).get(name, ())
+
+
+def _parts_have(values: Values, pairs: list[tuple[bytes, bytes | None]], request: Request, client: str) -> bool:
+    return all(_satisfies(values(request, name), wanted) for name, wanted in pairs)
+
+
+def _parts_match(values: Values, tests: list[tuple[bytes, Matches]], request: Request, client: str) -> bool:
+    return all(_one_matches(values(request, name), matches) for name, matches in tests)
 
 
 def compile_value_pattern(pattern: str) -> Matches:
     """Return a function that tests whether a pattern matches a whole value. Raises PatternError."""
-    matches = compile_path_pattern(pattern)
-    return lambda value: len(value) <= PATTERN_BYTES and matches(value)
+    return partial(_matches_if_short, compile_path_pattern(pattern))
 
 
-def _part_matches(patterns: Mapping[str, str], values_of: Values) -> Condition:
-    tests = [(name.encode("utf-8"), compile_value_pattern(pattern)) for name, pattern in patterns.items()]
+def _matches_if_short(matches: Matches, value: bytes) -> bool:
+    return len(value) <= PATTERN_BYTES and matches(value)
 
-    def holds(request: Request, client: str) -> bool:
-        values = values_of(request)
-        return all(_one_matches(values(name), matches) for name, matches in tests)
 
-    return holds
+def _compile_patterns(patterns: Mapping[str, str]) -> list[tuple[bytes, Matches]]:
+    return [(name.encode("utf-8"), compile_value_pattern(pattern)) for name, pattern in patterns.items()]
 
 
 def _one_matches(values: Sequence[bytes], matches: Matches) -> bool:

@@ -20,7 +20,7 @@ from balancer.protocols.http1.target import (
 from balancer.routing.match import normal_pattern
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
-PREFIXES_REMEMBERED = 1024
+PREFIXES_REMEMBERED: Final = 1024
 # A segment `.` or `..`, also for backends that decode slashes or ignore parameters.
 _DOT_SEGMENT: Final = re.compile(rb"(?:/|%2F|%5C)\.\.?(?:/|%2F|%5C|;|%3B|\Z)").search
 _CUT_ESCAPE: Final = re.compile(rb"%.?\Z").search

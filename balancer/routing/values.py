@@ -17,6 +17,7 @@ from balancer.config.model.value_names import PLACEHOLDER, VALUES, is_known
 from balancer.protocols.http1.client_view import UNKNOWN, ClientView
 from balancer.protocols.http1.message import RequestHead
 from balancer.routing.named_parts import query_values, raw_query_value
+from balancer.routing.networks import client_identity
 
 if TYPE_CHECKING:
     from balancer.routing.lookup_tables import LookupTables
@@ -282,7 +283,7 @@ class Text:
         text: str,
         escape: Escape,
         *,
-        known: Callable[[str], bool] = lambda name: True,
+        known: Callable[[str], bool] | None = None,
         getter_of: Callable[[str], Getter] = getter,
     ) -> None:
         """`escape` makes a value safe for the place where the text is written. Placeholders whose name is not `known`
@@ -296,7 +297,8 @@ class Text:
             end = match.end()
             if match["literal"]:
                 fixed += match[0][1:-1]
-            elif known(name := match["name"]):
+            elif known is None or known(match["name"]):
+                name = match["name"]
                 is_safe = escape is unescaped or (escape is for_header and name in _VISIBLE)
                 self._placeholders.append(_Placeholder(fixed.encode(), getter_of(name), None if is_safe else escape))
                 fixed = ""
@@ -336,4 +338,12 @@ def compared_text(text: str) -> Text:
 
 
 def _compared(name: str) -> Getter:
-    return (lambda values: values.head.path) if name == "path" else getter(name)
+    return bare_path if name == "path" else getter(name)
+
+
+def bare_path(values: RequestValues) -> bytes:
+    return values.head.path
+
+
+def identity_of_client(values: RequestValues) -> bytes:
+    return client_identity(values.view.address).encode("ascii")

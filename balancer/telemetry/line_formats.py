@@ -180,11 +180,15 @@ def _unsafe(safe: bytes) -> re.Pattern[bytes]:
     return re.compile(b"[^" + re.escape(safe) + b"]")
 
 
+def _as_hex(match: re.Match[bytes]) -> bytes:
+    return b"\\x%02X" % match[0][0]
+
+
 def plain_text(text: bytes, safe: bytes, limit: int) -> bytes:
     r"""Return `text`, which comes from a client, cut to `limit` bytes. Bytes that are not in `safe` become \xNN, as in
     nginx. An empty text becomes `-`.
     """
-    escaped = _unsafe(safe).sub(lambda found: b"\\x%02X" % found[0][0], text[:limit])
+    escaped = _unsafe(safe).sub(_as_hex, text[:limit])
     if len(text) <= limit and len(escaped) <= limit:
         return escaped or b"-"
     end = limit - 3

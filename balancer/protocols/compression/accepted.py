@@ -3,11 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from balancer.protocols.compression.response_fields import field
 from balancer.protocols.http1.accept_encoding import weights_of
 from balancer.protocols.http1.message import RequestHead
 
-_START: Final = b"\r\naccept-encoding:"
 # All browsers together send only a few different values. The bounds keep other clients from filling the memory.
 REMEMBERED: Final = 128
 REMEMBERED_BYTES: Final = 200
@@ -41,13 +39,9 @@ def accepted_by(request: RequestHead) -> bytes:
     Returns b"" if the client sent no such field, or if the client forbids changes (`no-transform`, RFC 9111 section
     5.2.1.6). O(head).
     """
-    lowered = request.raw.lower()
-    if lowered.find(b"no-transform") >= 0 and b"no-transform" in b",".join(request.field(b"cache-control")).lower():
+    if any(b"no-transform" in value.lower() for value in request.field(b"cache-control")):
         return b""
-    value = field(lowered, _START)
-    if lowered.count(_START) > 1:
-        value = b",".join(request.field(b"accept-encoding")).lower()
-    return value
+    return b",".join(request.field(b"accept-encoding")).lower()
 
 
 def choose(accepted: bytes, names: Sequence[bytes]) -> bytes | None:

@@ -7,9 +7,8 @@ from balancer.config import model
 from balancer.config.model.value_names import is_known
 from balancer.errors import RATE_LIMITED
 from balancer.proxy.gates.rate_limits import WAITING_MAX, Meter
-from balancer.routing.networks import client_identity
 from balancer.routing.rate_limits.shared_counts import SECOND, take
-from balancer.routing.values import RequestValues, Text, getter, unescaped
+from balancer.routing.values import RequestValues, Text, getter, identity_of_client, unescaped
 from balancer.telemetry.cells import add
 
 if TYPE_CHECKING:
@@ -57,7 +56,7 @@ class TextLimit:
 
 def key_getter(name: str) -> Callable[[RequestValues], bytes]:
     if name == "client":
-        return lambda values: client_identity(values.view.address).encode("ascii")
+        return identity_of_client
     return getter(name)
 
 

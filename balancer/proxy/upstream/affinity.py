@@ -15,8 +15,7 @@ from balancer.config import model
 from balancer.config.model.value_names import is_known
 from balancer.errors import ProtocolError
 from balancer.proxy.upstream.session_cookies import SessionCookies
-from balancer.routing.networks import client_identity
-from balancer.routing.values import Getter, RequestValues, Text, getter, unescaped
+from balancer.routing.values import Getter, RequestValues, Text, bare_path, getter, identity_of_client, unescaped
 from balancer.telemetry.registry import Registry
 
 _CLIENT: Final = "{client}"
@@ -56,7 +55,7 @@ def affinity_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Reg
 
 
 def client_key(values: Callable[[], RequestValues]) -> bytes:
-    return key_getter("client")(values())
+    return identity_of_client(values())
 
 
 def key_getter(name: str) -> Getter:
@@ -67,7 +66,7 @@ def key_getter(name: str) -> Getter:
     a path.
     """
     if name == "client":
-        return lambda values: client_identity(values.view.address).encode("ascii")
+        return identity_of_client
     if name == "path":
-        return lambda values: values.head.path
+        return bare_path
     return getter(name)

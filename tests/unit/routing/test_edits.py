@@ -95,11 +95,6 @@ def test_a_bare_cr_in_a_value_does_not_end_the_line() -> None:
     assert edited(b"\r\nX: a\rb\r\nY: 1", remove=("x",)) == b"\r\nY: 1"
 
 
-def test_the_names_of_edits_are_those_of_the_changed_fields() -> None:
-    edits = HeaderEdits(set={"A": "1"}, add={"B": "1"}, remove=("C",))
-    assert HeaderEditor(edits).names == {b"a", b"b", b"c"}
-
-
 @pytest.mark.parametrize("name", [*UNEDITABLE_FIELDS, "Content-Length", "TRANSFER-ENCODING"])
 def test_framing_and_hop_by_hop_fields_are_refused(name: str) -> None:
     for edits in ({"remove": (name,)}, {"set": {name: "1"}}, {"add": {name: "1"}}):

@@ -15,13 +15,13 @@ from balancer.routing.rewrite import normal_prefixes
         (client_identity, "10.0.{}.{}", 1024),
         (ip_number, "10.0.{}.{}", 1024),
         (lambda text: normal_prefixes(text, ""), "/{}/{}", 1024),
-        (lambda text: match._client_in((text,)), "10.0.{}.{}/32", 64),
+        (lambda text: match._networks((text,)), "10.0.{}.{}/32", 64),
         (lambda text: access_list((text,), ()), "10.0.{}.{}/32", 16),
     ],
     ids=["clients", "addresses", "prefixes", "networks", "access lists"],
 )
 def test_the_number_of_remembered_results_is_limited(remembers: Any, text: str, most: int) -> None:
-    caches = (client_identity, ip_number, normal_prefixes, match._client_in, access_list)
+    caches = (client_identity, ip_number, normal_prefixes, match._networks, access_list)
     for cache in caches:
         cache.cache_clear()
     for number in range(most + 10):

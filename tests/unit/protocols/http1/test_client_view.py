@@ -6,7 +6,7 @@ from balancer.config.model import ListenerLimits
 from balancer.protocols.http1 import client_view
 from balancer.protocols.http1.client_view import ClientView, through_proxies
 from balancer.protocols.http1.request import parse_request_head
-from balancer.protocols.http1.trusted_proxies import Address, TrustedProxies
+from balancer.protocols.http1.trusted_proxies import TrustedProxies
 
 TRUSTED = TrustedProxies(["10.0.0.0/8", "2001:db8::/32"])
 
@@ -144,7 +144,7 @@ class CountingProxies(TrustedProxies):
         super().__init__(["10.0.0.0/8"])
         self.asked = 0
 
-    def trusts_peer(self, address: Address) -> bool:
+    def trusts_peer(self, address: str) -> bool:
         self.asked += 1
         return super().trusts_peer(address)
 

@@ -250,7 +250,7 @@ def test_the_max_forwards_field_is_used_only_in_options_requests() -> None:
 def test_routes_can_read_the_fields_and_the_path_and_the_query() -> None:
     head = parse(HOST + b"X-A: 1\r\nx-a:2 \r\nX-AB: 3\r\n", b"GET /a/../%62?q=1 HTTP/1.1")
     assert head.field(b"x-a") == [b"1", b"2"]
-    assert (head.field(b"host"), head.field(b"x-ab"), head.field(b"x")) == ([b"a.example"], [b"3"], ())
+    assert (head.field(b"host"), head.field(b"x-ab"), head.field(b"x")) == ([b"a.example"], [b"3"], [])
     assert (head.path, head.path, head.query) == (b"/b", b"/b", b"q=1")
 
 

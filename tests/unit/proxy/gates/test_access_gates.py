@@ -32,8 +32,10 @@ def statuses(listener: dict[str, Any], route: dict[str, Any]) -> list[int]:
 
     found = []
     for client in (OFFICE, GUEST, BANNED):
-        downstream = SimpleNamespace(trusted=False, peer=client)
-        exchange = cast(Exchange, SimpleNamespace(head=head, downstream=downstream, refusal=refusal, log_in=len))
+        exchange = cast(
+            Exchange,
+            SimpleNamespace(head=head, client_address=lambda client=client: client, refusal=refusal, log_in=len),
+        )
         found.append(next((cast(int, answer) for gate in gates if (answer := gate.check(exchange))), 200))
     return found
 

@@ -179,7 +179,7 @@ class Request:
         self.user = b""
         self.fields = b""
         self.server = SimpleNamespace(passwords=checks)
-        self.downstream = SimpleNamespace(trusted=False, peer="192.0.2.1")
+        self.client_address = lambda: "192.0.2.1"
 
     def log_in(self, user: bytes) -> None:
         """Keep the name."""
