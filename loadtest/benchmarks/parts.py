@@ -389,7 +389,7 @@ class Part:
 
 PARTS = {
     "usual": Part(_usual, PEERS, 6, 40, 20),
-    "features": Part(_features, (), 1, 5, 110),
+    "features": Part(_features, (), 1, 5, 130),
     "cpu": Part(_cpu, PEERS, 6, 165, 68),
     "http3": Part(_http3, ("caddy", "nginx"), 6, 30, 15),
     "udp": Part(_udp, ("nginx",), 10, 10, 9),

@@ -25,7 +25,7 @@ from loadtest.proxy.instructions.counted_worker import (
     require_valgrind,
     write_configuration,
 )
-from loadtest.proxy.instructions.features import BARE, FEATURES, NEWEST_KEYS, FeatureLoad, configuration
+from loadtest.proxy.instructions.features import BARE, DAEMONS, FEATURES, NEWEST_KEYS, FeatureLoad, configuration
 from loadtest.proxy.instructions.http2_lockstep import Http2Load
 from loadtest.proxy.instructions.lockstep import GATE, SCENARIOS, Backends, ConnectingLoad, Load, Scenario
 from tests.support.logins.provider import Provider
@@ -51,10 +51,11 @@ def count(version: str, names: Sequence[str], folder: Path, *, interpreted: bool
         if chosen := [name for name in names if name in SCENARIOS and SCENARIOS[name].traced == traced]:
             place.mkdir(exist_ok=True)
             counts |= _count_in_daemon(python, source, chosen, place, traced=traced)
-    chosen = [name for name in names if name in FEATURES]
-    if chosen and all(has_key(source, key) for key in NEWEST_KEYS):
-        counts |= _count_features(python, source, chosen, folder / "features")
-    return counts
+    for features in DAEMONS:
+        chosen = [name for name in names if name in features]
+        if chosen and all(has_key(source, key) for key in NEWEST_KEYS):
+            counts |= _count_features(python, source, features, chosen, folder / features[0])
+    return {name: counts[name] for name in names if name in counts}
 
 
 def count_for_comparison(version: str, names: Sequence[str], folder: Path, *, interpreted: bool) -> Counts:
@@ -87,18 +88,19 @@ def _count_in_daemon(python: str, source: Path, names: Sequence[str], folder: Pa
         backends.close()
 
 
-def _count_features(python: str, source: Path, names: Sequence[str], folder: Path) -> Counts:
+def _count_features(python: str, source: Path, features: Sequence[str], names: Sequence[str], folder: Path) -> Counts:
     folder.mkdir()
     with closing(Backends()) as backends, closing(Provider()) as provider, ExitStack() as stack:
-        ports = {name: stack.enter_context(reserved_port()) for name in FEATURES}
+        ports = {name: stack.enter_context(reserved_port()) for name in features}
         settings = configuration(ports, backends.ports, make_certificate(folder), provider.oidc(), folder)
         (folder / "balancer.yaml").write_text(json.dumps(settings, indent=1), encoding="utf-8")
         worker = stack.enter_context(counted_worker(python, source, folder, len(ports)))
         loads = {
-            name: stack.enter_context(closing(FeatureLoad(feature, ports[name], backends, worker.pid)))
-            for name, feature in FEATURES.items()
+            name: stack.enter_context(closing(FeatureLoad(FEATURES[name], ports[name], backends, worker.pid)))
+            for name in features
         }
-        loads["oidc"].log_in()
+        if "oidc" in loads:
+            loads["oidc"].log_in()
         worker.isolate()
         for load in loads.values():
             load.run(_FIRST)

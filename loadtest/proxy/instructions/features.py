@@ -1,6 +1,6 @@
 """The common features, each alone on a bare route, and together as the usual site.
 
-Each feature has its own listener, routes and pool in one daemon. The rules of lockstep.py apply.
+Each feature has its own listener, routes and pool. The rules of lockstep.py apply.
 """
 
 import gzip
@@ -66,35 +66,39 @@ FEATURES = {
     "cors": Feature("CORS", {"cors": _ORIGIN}, fields=[("origin", _ORIGIN)]),
     "oidc": Feature("A cookie of `oidc`"),
     "log_combined": Feature("Access log, `combined`", {"access_log": {"path": "stdout", "format": "combined"}}),
-    "log_json": Feature("Access log, `json`", {"access_log": "stdout"}),
+    "log_json": Feature("Access log, `json`"),
     "page": Feature("A page of 8 KB", content=PAGE),
     "gzip": Feature("A page of 8 KB with gzip", {"compress": "gzip"}, content=PAGE),
     "usual": _usual("The usual site, HTTP/1.1"),
     "usual_gzip": _usual("The usual site, HTTP/1.1, gzip", compress="gzip"),
     "usual_http2": _usual("The usual site, HTTP/2", streams=10),
 }
+# These apply to a whole file: all routes remove the cookies of `oidc`, and the default log is that of the file.
+_ALONE = ("oidc", "log_json")
+DAEMONS = ([name for name in FEATURES if name not in _ALONE], *([name] for name in _ALONE))
 
 
 def configuration(
     listeners: Mapping[str, int], backends: Sequence[int], certificate: tuple[Path, Path], oidc: Settings, folder: Path
 ) -> Settings:
-    """The file of the daemon. `listeners` has a port for each feature."""
+    """The file of one of DAEMONS. `listeners` has a port for each of its features."""
     files = folder / "files"
     files.mkdir()
     pool = {"backends": [f"127.0.0.1:{port}" for port in backends], "keepalive": {"max_requests": _UNLIMITED}}
-    usual_routes = site.with_pool(site.routes(files), "usual")
+    usual_routes = site.with_pool(site.routes(files), "usual") if "usual" in listeners else []
     whole: Settings = {
         "workers": 1,
         "runtime_dir": str(folder / "run"),
         "admin": {"bind": "127.0.0.1:0"},
-        "log": {"access": "off"},
+        "log": {"access": "stdout" if "log_json" in listeners else "off"},
         "rate_limits": {"each": f"{site.RATE}/s"},
         "listeners": {},
         "routes": list(usual_routes),
-        "pools": {"usual": pool},
+        "pools": {"usual": pool} if usual_routes else {},
     }
-    for name, feature in FEATURES.items():
-        listener = feature.listener | {"bind": f"127.0.0.1:{listeners[name]}"}
+    for name, port in listeners.items():
+        feature = FEATURES[name]
+        listener = feature.listener | {"bind": f"127.0.0.1:{port}"}
         if feature.usual:
             routes = usual_routes
             listener |= site.listener(certificate, "stdout")
@@ -103,7 +107,8 @@ def configuration(
             whole["routes"] += routes
             whole["pools"][name] = pool | feature.pool
         whole["listeners"][name] = listener | {"routes": [route["name"] for route in routes]}
-    whole["listeners"]["oidc"]["oidc"] = oidc
+    if "oidc" in listeners:
+        whole["listeners"]["oidc"]["oidc"] = oidc
     return whole
 
 
