@@ -9,6 +9,7 @@ enum { FEW = 64 };
 typedef struct {
     nghttp2_nv few[FEW], *all;
     size_t count;
+    size_t end; /* the offset behind the last line */
 } Fields;
 
 static void free_fields(Fields *fields) {
@@ -103,33 +104,31 @@ static int read_fields(Fields *fields, const char *text, size_t from, size_t siz
             return -1;
         fields->all[fields->count++] = field;
     }
+    fields->end = (size_t)(at - text);
     return 0;
 }
 
-/* Returns where the first CR LF CR LF begins, or NULL. `memmem` would need longer to prepare than this to search. */
-static inline const char *find_empty_line(const char *at, const char *end) {
-    for (; end - at >= 4 && (at = memchr(at, '\r', (size_t)(end - at - 3))) != NULL; at++)
-        if (memcmp(at, "\r\n\r\n", 4) == 0)
-            return at;
-    return NULL;
+static inline Py_ssize_t refuse_head(void) {
+    PyErr_SetString(PyExc_ValueError, "the head of a response needs a status line and an empty line");
+    return -1;
 }
 
 /* Reads the head of a response, with `:status` as its first field. Returns its size, since content may follow, or -1. */
 static inline Py_ssize_t read_response_head(Fields *fields, PyObject *bytes, PyObject *spans) {
     const char *head = PyBytes_AS_STRING(bytes);
     size_t size = (size_t)PyBytes_GET_SIZE(bytes);
-    const char *lines = memchr(head, '\n', size), *end = find_empty_line(head, head + size);
-    if (end == NULL || lines > end + 1 || lines < head + 13 || lines[-1] != '\r' || memcmp(head, "HTTP/1.", 7) != 0
-        || head[8] != ' ') {
-        PyErr_SetString(PyExc_ValueError, "the head of a response needs a status line and an empty line");
+    const char *lines = memchr(head, '\n', size);
+    if (lines == NULL || lines - head < 13 || lines[-1] != '\r' || memcmp(head, "HTTP/1.", 7) != 0 || head[8] != ' ')
+        return refuse_head();
+    size_t from = (size_t)(lines + 1 - head);
+    if (read_fields(fields, head, from, size - from, 1, spans))
         return -1;
+    if (fields->end + 2 > size || memcmp(head + fields->end - 2, "\r\n\r\n", 4) != 0) {
+        free_fields(fields);
+        return refuse_head();
     }
-    lines++;
-    end += 4;
-    if (read_fields(fields, head, (size_t)(lines - head), (size_t)(end - lines), 1, spans))
-        return -1;
     fields->all[0] = (nghttp2_nv){.name = (uint8_t *)":status", .value = (uint8_t *)head + 9, .namelen = 7, .valuelen = 3};
-    return end - head;
+    return (Py_ssize_t)fields->end + 2;
 }
 
 static inline int is_interim(const Fields *response) { return response->all[0].value[0] == '1'; }
