@@ -26,6 +26,7 @@ from balancer.transport.sockets.layer import _layer, extension
 from balancer.transport.sockets.layer.handshake import Handshake
 from tests.fuzz.findings import check
 from tests.fuzz.numbered import Campaign
+from tests.support.network.bystanders import Bystanders
 from tests.support.network.tls_records import HANDSHAKE
 from tests.support.network.transport_link import open_sockets
 from tests.support.network.wire_peer import (
@@ -307,6 +308,7 @@ class World:
         self.errors: list[BaseException] = []
         self.poller = _layer.Poller(self.soon.append, self._failed)
         self.connections: list[Connection] = []
+        self.bystanders = Bystanders(lambda sock: self.poller.adopt(sock.detach(), socket.AF_UNIX))
         self.is_wild = True  # protocols act in their callbacks
         self.has_urgent = False
         self.depth = 0  # of the calls into transports
@@ -341,6 +343,15 @@ class World:
             raise self.errors[0]
         return bool(calls)
 
+    def busy_turn(self) -> None:
+        """In such a turn, the layer defers small writes."""
+        self.bystanders.wake(self._act_often)
+        self.turn()
+
+    def _act_often(self) -> None:
+        for _ in range(self.random.randrange(4)):
+            self.random.choice(self.connections).act()
+
     def run_until(self, is_done: Callable[[Connection], object], what: str) -> None:
         deadline, moved = time.monotonic() + PATIENCE, True
         while not all(map(is_done, self.connections)):
@@ -348,10 +359,11 @@ class World:
             moved = self.turn(0 if moved else 0.001) | bool(sum(each.pump() for each in self.connections))
 
     def play(self, stack: ExitStack) -> str:
+        stack.callback(self.bystanders.close)
         self.add(stack)
         for _ in range(self.random.choice((10, 40, 120))):
             connection = self.random.choice(self.connections)
-            self.random.choice((connection.act, connection.let_peer_act, self.turn))()
+            self.random.choice((connection.act, connection.let_peer_act, self.turn, self.busy_turn))()
             if len(self.connections) < 4 and self.random.random() < 0.03:  # it may get the descriptor of a lost one
                 self.add(stack)
         self.is_wild = False

@@ -43,6 +43,12 @@ def read_single_records(transport: asyncio.Transport, single: bool) -> None:
         switch(single)
 
 
+def take_write_delay(transport: asyncio.Transport) -> float:
+    """Return once for how many seconds the transport has deferred a write that has no answer yet."""
+    take = getattr(transport, "take_delay", None)
+    return 0.0 if take is None else float(take())
+
+
 def write_last(transport: asyncio.Transport, data: bytes) -> None:
     """Write the last data of a connection. The caller must still close it."""
     getattr(transport, "write_last", transport.write)(data)

@@ -31,11 +31,17 @@ from balancer.protocols.http1.response import announced_idle_timeout
 from balancer.proxy.upstream.connections.small_reads import SmallReads
 from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
+from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import Salvage, deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, descriptor_of, readable, unsent
 from balancer.transport.sockets.splicing import ALL, splice
-from balancer.transport.sockets.transports import allow_half_close, read_single_records, yield_to_others
+from balancer.transport.sockets.transports import (
+    allow_half_close,
+    read_single_records,
+    take_write_delay,
+    yield_to_others,
+)
 from balancer.transport.tls.contexts import hold_unread
 
 if TYPE_CHECKING:
@@ -204,7 +210,11 @@ class Upstream(BackendStream):
             self.receiver.resume_upload()
 
     def on_deadline(self, now: float) -> None:
-        if self.receiver is not None:
+        delay = take_write_delay(self.transport) if self.state == AWAITING_HEAD else 0.0
+        if delay > LATE:  # this process was blocked before the request left
+            self.deadline += delay
+            self._wheel.watch(self)
+        elif self.receiver is not None:
             super().on_deadline(now)
         elif self.closed:
             self._check_flush(now)

@@ -11,6 +11,8 @@
 /* Ends the connection when all is sent. With TLS, it also waits for the peer's close_notify or FIN: closing with unread
  * data would reset the connection, and could destroy the last response. */
 static int begin_close(Transport *self) {
+    if (send_deferred(self) < 0)
+        return -1;
     if (self->closing)
         return 0;
     self->closing = true;
@@ -132,6 +134,7 @@ static int read_encrypted(Transport *self) {
 }
 
 static int read_once(Transport *self) {
+    self->delay = 0;
     int result = self->ssl != NULL ? read_encrypted(self) : self->is_buffered ? read_into_buffer(self) : read_plain(self);
     return result == 0 && self->readable && wants_input(self) ? enqueue(self) : result;
 }

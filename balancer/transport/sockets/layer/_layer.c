@@ -8,6 +8,7 @@
  *     _state.h        the state of pollers and transports, and their queues
  *     _output.h       sending, and back-pressure
  *     _tls.h          encryption
+ *     _batch.h        small writes of a busy turn
  *     _input.h        receiving, and the end of a connection
  *     _splice.h       from socket to socket without copies
  *     _transport.h    the methods of `Transport`
@@ -23,16 +24,26 @@
 #include <structmember.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
+
+/* In a process with threads, libc makes each of these calls a cancellation point, with two atomic operations. Python
+ * cancels no thread. The sanitizer checks the buffers only of libc's functions. */
+#if defined(SYS_sendto) && defined(SYS_recvfrom) && !defined(__SANITIZE_ADDRESS__)
+#define send(fd, data, size, flags) syscall(SYS_sendto, (long)(fd), data, (size_t)(size), (long)(flags), NULL, 0L)
+#define recv(fd, data, size, flags) syscall(SYS_recvfrom, (long)(fd), data, (size_t)(size), (long)(flags), NULL, NULL)
+#endif
 
 #include "_openssl.h"
 #include "_state.h"
 #include "_output.h"
 #include "_tls.h"
+#include "_batch.h"
 #include "_input.h"
 #include "_splice.h"
 #include "_transport.h"
 
 #define EVENTS 512             /* in one turn; the kernel reports the others in the next one, before newer ones */
+#define BUSY 4                 /* ready transports from which a turn defers small writes */
 #define HIGH_WATER (64 * 1024) /* as in asyncio */
 
 static int finish_connecting(Transport *self) {
@@ -65,6 +76,8 @@ static int serve(Transport *self) {
     /* After a failed write, a writer that waits might never read. */
     if ((writable || self->write_failed) && lift_back_pressure(self) < 0)
         return -1;
+    if (send_deferred(self) < 0) /* a read can end the connection, or make TLS write */
+        return -1;
     return self->readable && wants_input(self) ? read_once(self) : 0;
 }
 
@@ -81,13 +94,15 @@ static int finish(Transport *self) {
     return result;
 }
 
-/* Applies `work` to the transports that are in `queue` now, and removes them. A failure costs only one connection. */
-static int run_queue(PyObject *queue, int (*work)(Transport *)) {
+/* Applies `work` to the transports that are in `queue` now, and removes them. */
+static int run_queue(Poller *self, PyObject *queue, int (*work)(Transport *)) {
     Py_ssize_t count = PyList_GET_SIZE(queue);
     for (Py_ssize_t at = 0; at < count; at++) {
         Transport *transport = (Transport *)PyList_GET_ITEM(queue, at);
-        if (work(transport) < 0 && lose_by_exception(transport) < 0)
-            PyErr_WriteUnraisable((PyObject *)transport);
+        if (work(transport) < 0)
+            contain_failure(transport);
+        if ((at + 1) % BATCH == 0 || at + 1 == count)
+            send_batch(self);
     }
     return count == 0 ? 0 : PyList_SetSlice(queue, 0, count, NULL);
 }
@@ -119,10 +134,12 @@ static PyObject *run_turn(Poller *self, bool asks_kernel) {
         return PyErr_Format(PyExc_RuntimeError, "the poller is running");
     self->in_turn = true;
     int result = asks_kernel ? collect_events(self) : 0;
+    self->is_busy = PyList_GET_SIZE(self->ready) >= BUSY;
     if (result == 0)
-        result = run_queue(self->ready, serve);
+        result = run_queue(self, self->ready, serve);
+    self->is_busy = false;
     while (result == 0 && PyList_GET_SIZE(self->ended) > 0)
-        result = run_queue(self->ended, finish);
+        result = run_queue(self, self->ended, finish);
     self->in_turn = false;
     return none_unless(result == 0 && PyList_GET_SIZE(self->ready) > 0 ? plan(self) : result);
 }

@@ -43,6 +43,9 @@ class Transport(asyncio.Transport):
         go on. See `splicing.py`.
         """
 
+    def take_delay(self) -> float:
+        """Return about how many seconds the last deferred write has waited. After this call or a read, that is 0."""
+
     def takes_direct_output(self) -> bool:
         """Whether the caller may write to the descriptor itself: it is open, without TLS, and nothing is queued."""
 

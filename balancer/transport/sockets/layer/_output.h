@@ -55,6 +55,7 @@ static int lift_back_pressure(Transport *self) {
 
 /* Appends `bytes` to the queue. */
 static int keep(Transport *self, PyObject *bytes) {
+    self->was_full = true;
     if (self->output == NULL) {
         PyObject *list = PyList_New(0); /* may start a garbage collection, whose finalizers can do anything */
         if (list == NULL)

@@ -61,6 +61,8 @@ static int empty_pipe(Poller *poller, Transport *target, size_t size) {
 
 /* Returns the number of bytes that `self` has given to `target`. */
 static ssize_t move_input(Transport *self, Transport *target, size_t most) {
+    if (send_deferred(target) < 0)
+        return -1;
     size_t total = 0;
     for (int count = 0; count < SPLICES && total < most && takes_direct_output(target); count++) {
         ssize_t size = fill_pipe(self, Py_MIN(most - total, READ));

@@ -3,6 +3,7 @@
  * Invariant: only the poller calls `data_received`, `eof_received` and `connection_lost`. A method of a transport only
  * puts it into a queue, so a protocol is never entered again while it closes or resumes a connection.
  */
+#define BATCH 32 /* transports that are served before their deferred writes leave; this bounds the delay */
 
 typedef union {
     struct sockaddr any;
@@ -23,6 +24,11 @@ typedef struct {
     PyObject *ended;     /* a list: transports that wait for `connection_lost` */
     PyObject *call_soon; /* of the event loop */
     PyObject *failed;    /* gets each exception that a protocol raises */
+
+    bool is_busy; /* small writes are deferred */
+    int batch_size;
+    double batch_began;
+    PyObject *batch[BATCH]; /* transports that have deferred a write; empty between two turns */
 } Poller;
 
 typedef struct {
@@ -31,6 +37,7 @@ typedef struct {
     PyObject *protocol;   /* NULL before `start` and after `connection_lost` */
     PyObject *error;      /* the argument for `connection_lost`, or NULL */
     PyObject *output;     /* a list of the bytes that the kernel has not taken, or NULL */
+    PyObject *deferred;   /* the content of a write that waits for `send_batch`, or NULL */
     PyObject *ssl_object; /* owns `ssl` */
     PyObject *early;      /* records that arrived with the end of the handshake, or NULL */
     PyObject *held;       /* a bytearray of content that OpenSSL takes only after more input, or NULL */
@@ -40,6 +47,7 @@ typedef struct {
     size_t high_water;
     uint32_t answers;     /* the bytes in `output` that TLS has answered by itself */
     uint32_t serial;      /* tells its events from late ones of an earlier socket with this descriptor */
+    float delay;          /* see `take_delay` */
     int fd;               /* -1 after `connection_lost` */
     int family;
     Address peer, own;    /* with the family AF_UNSPEC until they are known */
@@ -52,6 +60,7 @@ typedef struct {
     bool connecting : 1;
     bool queued : 1;         /* in `ready` */
     bool watches_output : 1;
+    bool was_full : 1;       /* `output` has been used */
     bool is_buffered : 1;    /* the protocol has `get_buffer` */
     bool is_bulk : 1;        /* the last read was large, so more is likely to follow */
     bool reading : 1;
@@ -105,8 +114,12 @@ static void drop_output(Transport *self) {
     Py_CLEAR(self->held);
 }
 
+static inline int send_deferred(Transport *self);
+
 /* Drops unsent data, and ends the connection because of `error`, which may be NULL. */
 static int lose(Transport *self, PyObject *error) {
+    if (send_deferred(self) < 0)
+        return -1;
     if (self->ended)
         return 0;
     if (PyList_Append(self->poller->ended, (PyObject *)self) < 0)
@@ -140,6 +153,12 @@ static int lose_by_exception(Transport *self) {
     Py_XDECREF(traceback);
     Py_XDECREF(none);
     return none == NULL ? -1 : 0;
+}
+
+/* Handles an exception in the poller, so that it costs only one connection. */
+static void contain_failure(Transport *self) {
+    if (lose_by_exception(self) < 0)
+        PyErr_WriteUnraisable((PyObject *)self);
 }
 
 /* Calls a method of the protocol, with `argument` unless that is NULL. Returns the truth of the result. */

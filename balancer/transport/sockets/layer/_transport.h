@@ -33,7 +33,7 @@ static PyObject *start_when_connected(Transport *self, PyObject *protocol) {
 
 static PyObject *start_tls(Transport *self, PyObject *arguments) {
     PyObject *ssl_object, *address, *early;
-    if (!PyArg_ParseTuple(arguments, "OOS", &ssl_object, &address, &early))
+    if (!PyArg_ParseTuple(arguments, "OOS", &ssl_object, &address, &early) || send_deferred(self) < 0)
         return NULL;
     SSL *ssl = PyLong_AsVoidPtr(address);
     if (ssl == NULL || buffers == NULL || self->ssl != NULL || self->is_buffered || PyBytes_GET_SIZE(early) > READ)
@@ -64,6 +64,8 @@ static PyObject *set_protocol(Transport *self, PyObject *protocol) {
 }
 
 static int write_bytes(Transport *self, const char *data, size_t size, PyObject *owner) {
+    if (send_deferred(self) < 0)
+        return -1;
     if (self->closing || size == 0)
         return 0;
     if (self->sends_fin || self->protocol == NULL || self->connecting) {
@@ -72,8 +74,11 @@ static int write_bytes(Transport *self, const char *data, size_t size, PyObject 
     }
     if (self->write_failed)
         return 0;
-    int result = self->ssl == NULL ? transmit(self, data, size, owner) : encrypt_and_transmit(self, data, size);
-    return result < 0 ? -1 : apply_back_pressure(self);
+    if (owner != NULL && may_defer(self, size)) {
+        defer(self, owner);
+        return 0;
+    }
+    return send_content(self, data, size, owner) < 0 ? -1 : apply_back_pressure(self);
 }
 
 static PyObject *write_data(Transport *self, PyObject *data) {
@@ -90,6 +95,8 @@ static PyObject *write_data(Transport *self, PyObject *data) {
 static PyObject *write_eof(Transport *self, PyObject *Py_UNUSED(nothing)) {
     if (!can_half_close(self))
         return PyErr_Format(PyExc_NotImplementedError, "with TLS, write_eof() needs allow_half_close()");
+    if (send_deferred(self) < 0)
+        return NULL;
     if (self->sends_fin || self->closing)
         Py_RETURN_NONE;
     self->sends_fin = true;
@@ -132,11 +139,13 @@ static PyObject *splice_to(Transport *self, PyObject *arguments) {
 }
 
 static PyObject *is_direct(Transport *self, PyObject *Py_UNUSED(nothing)) {
-    return PyBool_FromLong(takes_direct_output(self));
+    return send_deferred(self) < 0 ? NULL : PyBool_FromLong(takes_direct_output(self));
 }
 
 /* After EPOLL_CTL_MOD, the kernel also reports a socket that is writable already. */
 static PyObject *pause_until_writable(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    if (send_deferred(self) < 0)
+        return NULL;
     if (self->writing_paused || !takes_direct_output(self))
         Py_RETURN_NONE;
     self->watches_output = self->writing_paused = true;
@@ -158,7 +167,7 @@ static PyObject *resume_reading(Transport *self, PyObject *Py_UNUSED(nothing)) {
 
 static PyObject *set_write_buffer_limits(Transport *self, PyObject *high) {
     size_t size = PyLong_AsSize_t(high);
-    if (PyErr_Occurred())
+    if (PyErr_Occurred() || send_deferred(self) < 0)
         return NULL;
     self->high_water = size;
     return none_unless(apply_back_pressure(self));
@@ -169,8 +178,20 @@ static PyObject *close_now(Transport *self, PyObject *Py_UNUSED(nothing)) { retu
 static PyObject *is_closing(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->closing); }
 static PyObject *is_reading(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->reading); }
 static PyObject *may_have_ended(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyBool_FromLong(self->has_mark); }
-static PyObject *unsent(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromSize_t(buffered(self)); }
-static PyObject *descriptor(Transport *self, PyObject *Py_UNUSED(nothing)) { return PyLong_FromLong(self->fd); }
+
+static PyObject *unsent(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    return send_deferred(self) < 0 ? NULL : PyLong_FromSize_t(buffered(self));
+}
+
+static PyObject *descriptor(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    return send_deferred(self) < 0 ? NULL : PyLong_FromLong(self->fd);
+}
+
+static PyObject *take_delay(Transport *self, PyObject *Py_UNUSED(nothing)) {
+    double delay = self->delay;
+    self->delay = 0;
+    return PyFloat_FromDouble(delay);
+}
 
 /* inet_ntop would take four times as long, because it calls sprintf. */
 static PyObject *dotted(const unsigned char *bytes) {
@@ -232,6 +253,8 @@ static PyObject *set_option(Transport *self, PyObject *arguments) {
             ? !PyArg_ParseTuple(arguments, "iiy#", &level, &option, &value, &size)
             : !PyArg_ParseTuple(arguments, "iii", &level, &option, &number))
         return NULL;
+    if (send_deferred(self) < 0)
+        return NULL;
     if (self->fd >= 0 && setsockopt(self->fd, level, option, value, (socklen_t)size) < 0)
         return PyErr_SetFromErrno(PyExc_OSError);
     Py_RETURN_NONE;
@@ -291,6 +314,7 @@ static PyMethodDef transport_methods[] = {
     METHOD("start", start, METH_O),
     METHOD("start_tls", start_tls, METH_VARARGS),
     METHOD("start_when_connected", start_when_connected, METH_O),
+    METHOD("take_delay", take_delay, METH_NOARGS),
     METHOD("takes_direct_output", is_direct, METH_NOARGS),
     METHOD("write", write_data, METH_O),
     METHOD("write_eof", write_eof, METH_NOARGS),

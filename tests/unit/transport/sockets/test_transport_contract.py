@@ -12,9 +12,10 @@ import resource
 import select
 import socket
 import ssl
+import time
 import weakref
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -28,7 +29,8 @@ from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 from balancer.transport.sockets.lingering import end_after_delivery
 from balancer.transport.sockets.salvage import deliver_rest, salvage_for
 from balancer.transport.sockets.socket_state import RESET, descriptor_of
-from balancer.transport.sockets.transports import allow_half_close
+from balancer.transport.sockets.transports import allow_half_close, take_write_delay
+from tests.support.network.bystanders import Bystanders
 from tests.support.network.readable import is_readable
 from tests.support.network.tls_records import HANDSHAKE
 from tests.support.network.transport_link import PATIENCE, Case, Link, User, linked, unopened
@@ -193,6 +195,97 @@ async def test_a_protocol_with_a_buffer_can_take_over_and_give_back(case: Case) 
         link.peer.send(b"one two and the rest")
         await link.until(lambda: link.user.data)
         assert (parts, link.user.data) == ([b"one ", b"two "], b"and the rest")
+
+
+# ---- deferred writes
+
+
+async def write_in_busy_turn(link: Link, then: Callable[[], object]) -> None:
+    """Write b"first", which must be deferred, and call `then` directly afterwards."""
+    layer: Any = link.transports
+    was_sent: list[bool] = []
+
+    def act() -> None:
+        link.transport.write(b"first")
+        was_sent.append(link.peer.pump())
+        then()
+
+    await link.settle()
+    with closing(Bystanders(layer.adopt)) as bystanders:
+        bystanders.wake(act)
+        await link.until(lambda: was_sent)
+    assert was_sent == [False]
+
+
+@only_layer("", "1.3")
+@pytest.mark.parametrize("method", ["is_closing", "write_eof", "close", "abort"])
+async def test_a_deferred_write_arrives_whatever_follows_it(case: Case, method: str) -> None:
+    async with linked(case) as link:
+        allow_half_close(link.transport)
+        await write_in_busy_turn(link, getattr(link.transport, method))
+        await link.until(lambda: link.peer.received == b"first")
+
+
+@only_layer("", "1.3")
+@pytest.mark.parametrize("size", [1, 20_000])
+async def test_no_write_overtakes_a_deferred_one(case: Case, size: int) -> None:
+    async with linked(case) as link:
+        await write_in_busy_turn(link, partial(link.transport.write, LARGE[:size]))
+        await link.until(lambda: link.peer.received == b"first" + LARGE[:size])
+
+
+@only_layer("")
+@pytest.mark.parametrize("method", ["fileno", "takes_direct_output", "get_write_buffer_size"])
+async def test_a_question_about_the_output_sends_a_deferred_write(case: Case, method: str) -> None:
+    async with linked(case) as link:
+        descriptor = descriptor_of(link.transport)
+
+        def write_directly() -> None:
+            getattr(link.transport, method)()
+            os.write(descriptor, b" second")
+
+        await write_in_busy_turn(link, write_directly)
+        await link.until(lambda: link.peer.received == b"first second")
+
+
+@only_layer("")
+async def test_a_deferred_write_that_the_kernel_refuses_pauses_the_writer(case: Case, tmp_path: Path) -> None:
+    async with linked(case, address=str(tmp_path / "s")) as link:
+        link.peer.reads = False
+        link.transport.set_write_buffer_limits(1)
+        with suppress(BlockingIOError):
+            while True:
+                os.write(descriptor_of(link.transport), LARGE)
+        await write_in_busy_turn(link, lambda: None)
+        assert link.user.calls == [MADE, "pause_writing"]
+        link.peer.reads = True
+        await link.until(lambda: link.peer.received.endswith(b"first") and "resume_writing" in link.user.calls)
+
+
+@only_layer("", "1.3")
+async def test_a_deferred_write_that_fails_ends_the_connection(case: Case) -> None:
+    async with linked(case) as link:
+        await write_in_busy_turn(link, link.peer.reset)
+        await link.until(lambda: link.user.lost)
+        assert isinstance(link.user.error, ConnectionError)
+
+
+@only_layer("")
+async def test_the_delay_of_a_write_in_a_blocked_process_is_told_once(case: Case) -> None:
+    async with linked(case) as link:
+        await write_in_busy_turn(link, partial(time.sleep, 0.05))
+        assert take_write_delay(link.transport) > 0.02
+        assert take_write_delay(link.transport) == 0
+
+
+@only_layer("")
+async def test_more_writes_than_a_batch_holds_arrive(case: Case) -> None:
+    async with unopened(case) as link:
+        layer: Any = link.transports
+        with closing(Bystanders(layer.adopt, 40)) as bystanders:
+            bystanders.wake(lambda: [transport.write(b"news") for transport in bystanders.transports])
+            await link.settle()
+            assert {peer.recv(100) for peer in bystanders.peers} == {b"news"}
 
 
 # ---- pauses

@@ -60,3 +60,17 @@ def test_the_client_gets_the_output_that_is_read_with_a_fault(
         assert upstream.closed
 
     run(story)
+
+
+def test_the_time_for_which_a_request_has_not_left_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(proxy: Proxy) -> None:
+        _, upstream = await ask(proxy)
+        delays = iter([5.0, 0.0])
+        monkeypatch.setattr(type(wire_of(upstream)), "take_delay", lambda _: next(delays), raising=False)
+        deadline = upstream.deadline
+        upstream.on_deadline(deadline)
+        assert (upstream.closed, upstream.deadline) == (False, deadline + 5.0)
+        upstream.on_deadline(upstream.deadline)
+        assert upstream.closed
+
+    run(story)
