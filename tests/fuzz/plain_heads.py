@@ -32,6 +32,7 @@ _LINES: Final = (
     b"Accept: */*", b"X-Empty:", b"X-Spaces: \t ", b"X-Text:\x80\xa0\xff\t.", b"!#$%&'*+-.^_`|~09azAZ: x", b"Date: x",
     b"Cookie: a=b; c=d ", b"Connections: close", b"Connection: close", b"connection: Keep-Alive", b"CONNECTION: CLOSE",
     b"Keep-Alive: timeout=5", b"X-Request-Id: a1-b2", b"Authorization: Basic eA==",
+    b"X-Forwarded-For: 192.0.2.1, x ", b"via:",
 )  # fmt: skip
 _FRAMING: Final = (
     b"Content-Length: 0", b"Content-Length: 5", b"content-length: 123456789012345678", b"Transfer-Encoding: chunked",
@@ -133,7 +134,7 @@ def judge_head(raw: bytes, *, is_request: bool) -> bool:
     request = plain_request(raw, URI_BYTES, HEADER_COUNT)
     if request is None:
         return False
-    line_end, method, target, minor, host, _, length, _, keep_alive, _ = request
+    line_end, method, target, minor, host, _, length, _, keep_alive, _, _ = request
     heard = Heard(is_request=True)
     _check(raw, line_end, length, keep_alive, heard)
     found = heard.parser.get_method(), heard.target, heard.parser.get_http_version()  # type: ignore[union-attr]

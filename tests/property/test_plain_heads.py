@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from balancer.config.model import ListenerLimits
 from balancer.errors import ProtocolError
 from balancer.protocols.http1 import plain_heads, request, response
-from balancer.protocols.http1.message import PLAIN, TE_TRAILERS, RareFields, ResponseHead
+from balancer.protocols.http1.message import RareFields, ResponseHead
 from balancer.protocols.http1.plain_heads import head_end_twin
 from balancer.protocols.http1.target import check_host
 from tests.support.running.tiers import examples_in_ci, scaled
@@ -147,7 +148,8 @@ def check_request(raw: bytes) -> bool:
     assert plain_heads.plain_request(raw, URI_BYTES, HEADER_COUNT) == twin, raw
     if twin is None:
         return False
-    line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers = twin
+    line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers, proxied = twin
+    cuts = sorted(cuts + [line[1:3] for line in proxied or ()])
     try:
         host = check_host(host_field)
     except ProtocolError as error:
@@ -158,8 +160,9 @@ def check_request(raw: bytes) -> bool:
     assert (head.line_end, head.method, head.target, head.minor) == (line_end, method, target, minor), raw
     assert (head.host_field, head.host, head.request_id) == (host_field, host, request_id), raw
     assert (head.length, head.cuts, head.keep_alive) == (length, cuts, keep_alive), raw
-    expected = TE_TRAILERS if te_trailers else PLAIN
-    assert values(head.rare) == values(expected), raw
+    plain = request.RequestParser(ListenerLimits())._plain_head(raw, twin)
+    assert (plain.cuts, plain.rare.te_trailers) == (cuts, te_trailers), raw
+    assert values(head.rare) == values(plain.rare), raw
     return True
 
 

@@ -49,6 +49,7 @@ enum kind {
     TE,
     DATE,
     AUTHORIZATION,
+    OF_PROXY,        /* a proxy in front describes the client or itself */
     NOT_IN_REQUESTS, /* a request with such a field is not plain */
     NOT_PLAIN,       /* no head with such a field is plain */
 };
@@ -62,29 +63,29 @@ static int begins_with(Bytes name, const char *text, size_t length) {
 }
 
 /* Returns the kind of the field with this name. */
-static enum kind classify(Bytes name, size_t length) {
+static inline Py_ALWAYS_INLINE enum kind classify(Bytes name, size_t length) {
 #define IS(text) begins_with(name, text, sizeof(text) - 1)
     if (length >= sizeof("x-forwarded-") - 1 && IS("x-forwarded-"))
-        return NOT_IN_REQUESTS;
+        return OF_PROXY;
     switch (length) {
     case 2: return IS("te") ? TE : ORDINARY;
-    case 3: return IS("via") ? NOT_IN_REQUESTS : ORDINARY;
+    case 3: return IS("via") ? OF_PROXY : ORDINARY;
     case 4: return IS("host") ? HOST : IS("date") ? DATE : ORDINARY;
     case 6: return IS("expect") ? NOT_IN_REQUESTS : ORDINARY;
     case 7: return IS("upgrade") ? NOT_PLAIN : ORDINARY;
-    case 8: return IS("cdn-loop") || IS("x-scheme") ? NOT_IN_REQUESTS : ORDINARY;
-    case 9: return IS("forwarded") || IS("x-real-ip") || IS("client-ip") ? NOT_IN_REQUESTS : ORDINARY;
+    case 8: return IS("cdn-loop") || IS("x-scheme") ? OF_PROXY : ORDINARY;
+    case 9: return IS("forwarded") || IS("x-real-ip") || IS("client-ip") ? OF_PROXY : ORDINARY;
     case 10: return IS("connection") ? CONNECTION : IS("keep-alive") ? KEEP_ALIVE : IS("x-sendfile") ? NOT_PLAIN : ORDINARY;
-    case 11: return IS("x-client-ip") || IS("x-forwarded") ? NOT_IN_REQUESTS : ORDINARY;
+    case 11: return IS("x-client-ip") || IS("x-forwarded") ? OF_PROXY : ORDINARY;
     case 12: return IS("x-request-id") ? REQUEST_ID
-                    : IS("max-forwards") || IS("x-url-scheme") ? NOT_IN_REQUESTS : ORDINARY;
+                    : IS("max-forwards") ? NOT_IN_REQUESTS : IS("x-url-scheme") ? OF_PROXY : ORDINARY;
     case 13: return IS("authorization") ? AUTHORIZATION
-                    : IS("forwarded-for") || IS("x-rewrite-url") ? NOT_IN_REQUESTS : ORDINARY;
-    case 14: return IS("content-length") ? LENGTH : IS("x-original-url") || IS("true-client-ip") ? NOT_IN_REQUESTS : ORDINARY;
-    case 15: return IS("front-end-https") || IS("x-original-host") || IS("x-proxied-https") ? NOT_IN_REQUESTS : ORDINARY;
+                    : IS("forwarded-for") || IS("x-rewrite-url") ? OF_PROXY : ORDINARY;
+    case 14: return IS("content-length") ? LENGTH : IS("x-original-url") || IS("true-client-ip") ? OF_PROXY : ORDINARY;
+    case 15: return IS("front-end-https") || IS("x-original-host") || IS("x-proxied-https") ? OF_PROXY : ORDINARY;
     case 16: return IS("proxy-connection") || IS("x-accel-redirect") ? NOT_PLAIN : ORDINARY;
     case 17: return IS("transfer-encoding") ? TRANSFER_ENCODING : ORDINARY;
-    case 19: return IS("proxy-authorization") ? AUTHORIZATION : IS("x-cluster-client-ip") ? NOT_IN_REQUESTS : ORDINARY;
+    case 19: return IS("proxy-authorization") ? AUTHORIZATION : IS("x-cluster-client-ip") ? OF_PROXY : ORDINARY;
     default: return ORDINARY;
     }
 #undef IS
@@ -102,7 +103,7 @@ typedef struct {
 } Line;
 
 /* Reads the line after the CRLF at `start`, which is before `last`. Returns 0 if it is not a field line. */
-static int read_line(Bytes start, Bytes last, Line *line) {
+static inline Py_ALWAYS_INLINE int read_line(Bytes start, Bytes last, Line *line) {
     Bytes name = start + 2, at = name;
 
     while (NAME_BYTE[*at] != 0)
@@ -187,6 +188,8 @@ typedef struct {
     int keep_alive;   /* the option in Connection, or -1 if there is none */
     long long length; /* CHUNKED, or the number in Content-Length */
     int has_date;
+    int proxy_count;  /* of the lines OF_PROXY */
+    Bytes first_of_proxy;
     int cut_count;
     Cut cuts[3];      /* Connection, Keep-Alive, and one of TE and Transfer-Encoding */
 } Fields;
@@ -232,6 +235,10 @@ static int read_field(const Line *line, int is_request, Fields *fields) {
     case TE: return is_request && has_value(line, "trailers") && cut(line, fields);
     case DATE: fields->has_date = 1; return 1;
     case AUTHORIZATION: return !is_request || !is_login(line);
+    case OF_PROXY:
+        if (fields->proxy_count++ == 0)
+            fields->first_of_proxy = line->start;
+        return 1;
     case NOT_IN_REQUESTS: return !is_request;
     case NOT_PLAIN: break;
     }
@@ -318,6 +325,37 @@ static PyObject *bytes_between(Bytes start, Bytes end) {
     return PyBytes_FromStringAndSize((const char *)start, end - start);
 }
 
+static PyObject *lower_name(const Line *line) {
+    Bytes name = line->start + 2;
+    PyObject *lower = PyBytes_FromStringAndSize(NULL, line->colon - name);
+
+    for (Py_ssize_t i = 0; lower != NULL && i < line->colon - name; i++)
+        PyBytes_AS_STRING(lower)[i] = NAME_BYTE[name[i]];
+    return lower;
+}
+
+/* Returns the lines OF_PROXY of a plain request, as a list of (name, start, end, value). */
+static PyObject *proxy_lines_of(Bytes head, Bytes last, const Fields *fields) {
+    PyObject *lines = PyList_New(0);
+    Line line = {.end = fields->first_of_proxy};
+
+    while (lines != NULL && PyList_GET_SIZE(lines) < fields->proxy_count && read_line(line.end, last, &line)) {
+        if (line.kind != OF_PROXY)
+            continue;
+        PyObject *items[] = {
+            lower_name(&line),
+            PyLong_FromSsize_t(line.start - head),
+            PyLong_FromSsize_t(line.end - head),
+            bytes_between(line.value, line.value_end),
+        };
+        PyObject *entry = tuple_of(items, 4);
+        if (entry == NULL || PyList_Append(lines, entry) < 0)
+            Py_CLEAR(lines);
+        Py_XDECREF(entry);
+    }
+    return lines;
+}
+
 /* Whether the method is one of those that nearly all requests have. */
 static int is_usual_method(Bytes method, Py_ssize_t length) {
 #define IS(text) (length == sizeof(text) - 1 && memcmp(method, text, sizeof(text) - 1) == 0)
@@ -382,8 +420,9 @@ static PyObject *plain_request(PyObject *Py_UNUSED(module), PyObject *const *arg
         cuts_of(head, &fields),
         PyBool_FromLong(keep_alive),
         PyBool_FromLong(te_trailers),
+        fields.proxy_count ? proxy_lines_of(head, last, &fields) : Py_NewRef(Py_None),
     };
-    return tuple_of(items, 10);
+    return tuple_of(items, 11);
 }
 
 static PyObject *plain_response(PyObject *Py_UNUSED(module), PyObject *raw) {

@@ -1,8 +1,7 @@
 """Compiled parsers for the most common heads. request.py and response.py parse all other heads.
 
 Nearly every head is "plain". A plain head has correct grammar, a common method and one Host. At most one field
-determines where the body ends. Hop-by-hop fields, and fields that describe the client, are allowed only in their common
-forms, such as `Connection: close`.
+determines where the body ends. Hop-by-hop fields are allowed only in their common forms, such as `Connection: close`.
 
 For a plain head, `plain_request` and `plain_response` return what llhttp and the full parser would find. For any other
 head they return None. The caller still has to check the host.
@@ -19,9 +18,11 @@ parsers.
 from collections.abc import Callable
 from typing import Final
 
-PlainRequest = tuple[int, bytes, bytes, int, bytes, bytes, int, list[tuple[int, int]], bool, bool]
+ProxyLines = list[tuple[bytes, int, int, bytes]]
+"""The lines that a proxy in front has added: the name in lower case, the start, the end and the value."""
+PlainRequest = tuple[int, bytes, bytes, int, bytes, bytes, int, list[tuple[int, int]], bool, bool, ProxyLines | None]
 """These attributes of RequestHead: line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive,
-rare.te_trailers.
+rare.te_trailers. The cuts lack the lines of proxies, which come last.
 """
 PlainResponse = tuple[int, int, int, list[tuple[int, int]], bool, bool]
 """These attributes of ResponseHead: status, line_end, length, cuts, has_date, keep_alive. `length` assumes that the

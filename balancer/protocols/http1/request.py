@@ -99,7 +99,7 @@ class RequestParser:
         return self._plain_head(raw, plain)
 
     def _plain_head(self, raw: bytes, plain: PlainRequest) -> RequestHead:
-        line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers = plain
+        line_end, method, target, minor, host_field, request_id, length, cuts, keep_alive, te_trailers, proxied = plain
         if not self._keeps_id and request_id:
             return _read_head(raw, self._uri_bytes, self._header_count, False)
         if host_field != self._host_field:  # a plain head never has an empty one
@@ -111,7 +111,10 @@ class RequestParser:
         head.request_id = request_id
         head.length = length
         head.keep_alive = keep_alive
-        if te_trailers:
+        if proxied is not None:
+            RequestFields(head).read(proxied)
+            head.rare.te_trailers = te_trailers
+        elif te_trailers:
             head.rare = TE_TRAILERS
         return head
 

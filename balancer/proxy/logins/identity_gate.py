@@ -41,17 +41,22 @@ class IdentityGate:
 
     def _without_cookies(self, lines: bytes) -> bytes:
         """Only the lines with the mark are split. Each line begins with CRLF."""
+        if not self._cookies or COOKIE_MARK not in lines:
+            return lines
         pieces, done = [], 0
-        at = lines.find(COOKIE_MARK) if self._cookies else -1
+        at = lines.find(COOKIE_MARK)
         while at >= 0:
             start, end = lines.rfind(b"\r", 0, at), lines.find(b"\r", at)
             value, end = start + len(_COOKIE), len(lines) if end < 0 else end
             if lines[start:value].lower() == _COOKIE:
-                others = [pair for pair in lines[value:end].split(b";") if not pair.lstrip().startswith(self._cookies)]
+                others = [pair for pair in lines[value:end].split(b";") if not self._is_ours(pair)]
                 pieces.append(lines[done:value] + b";".join(others) if others else lines[done:start])
                 done = end
             at = lines.find(COOKIE_MARK, end)
         return b"".join(pieces) + lines[done:] if done else lines
+
+    def _is_ours(self, pair: bytes) -> bool:
+        return COOKIE_MARK in pair and pair.lstrip().startswith(self._cookies)
 
 
 class _Change:

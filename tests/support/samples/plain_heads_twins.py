@@ -24,9 +24,7 @@ _request_id = re.compile(rb"[A-Za-z0-9._:/+=\-]{1,128}").fullmatch
 _WITHOUT_BODY: Final = frozenset((204, 304))
 _OTHER_STATUS: Final = 205
 _OTHER_FIELDS: Final = frozenset((b"upgrade", b"proxy-connection", b"x-accel-redirect", b"x-sendfile"))
-_OTHER_REQUEST_FIELDS: Final = _OTHER_FIELDS | frozenset(
-    (b"transfer-encoding", b"expect", b"via", b"cdn-loop", b"max-forwards")
-)
+_OTHER_REQUEST_FIELDS: Final = _OTHER_FIELDS | frozenset((b"transfer-encoding", b"expect", b"max-forwards"))
 _LOGIN_FIELDS: Final = (b"authorization", b"proxy-authorization")
 _login_scheme = re.compile(rb"[ \t]*(?:ntlm|nego)", re.IGNORECASE).match
 _SINGLE: Final = frozenset((b"connection", b"keep-alive", b"content-length", b"transfer-encoding", b"te"))
@@ -47,10 +45,15 @@ def plain_request_twin(raw: bytes, uri_bytes: int, header_count: int) -> PlainRe
     if len(target) > uri_bytes:
         return None
     single: dict[bytes, _Line] = {}
+    proxied = []
     for line in fields:
         name = line[0].replace(b"_", b"-")  # what a CGI environment makes of it
-        if name in _OTHER_REQUEST_FIELDS or is_proxy_field(name):
+        if name in _OTHER_REQUEST_FIELDS:
             return None
+        if is_proxy_field(name) or name in (b"via", b"cdn-loop"):
+            if name != line[0]:
+                return None
+            proxied.append((name, line[2], line[3], line[1].strip(b" \t")))
         if line[0] in _LOGIN_FIELDS and _login_scheme(line[1]):
             return None
         if name in _SINGLE_IN_REQUESTS:
@@ -66,7 +69,19 @@ def plain_request_twin(raw: bytes, uri_bytes: int, header_count: int) -> PlainRe
     if b"te" in single and _usual_value(single[b"te"]) != b"trailers":
         return None
     te_trailers = b"te" in single and minor == 1
-    return len(first), method, target, minor, host, request_id, length, _cuts(single), keep_alive, te_trailers
+    return (
+        len(first),
+        method,
+        target,
+        minor,
+        host,
+        request_id,
+        length,
+        _cuts(single),
+        keep_alive,
+        te_trailers,
+        proxied or None,
+    )
 
 
 def plain_response_twin(raw: bytes) -> PlainResponse | None:

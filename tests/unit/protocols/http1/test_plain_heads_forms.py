@@ -115,11 +115,24 @@ def test_a_plain_request_is_read(read_request: ReadRequest) -> None:
         [(option, option + len(b"\r\nConnection: Keep-Alive")), (coding, coding + len(b"\r\nTE: Trailers"))],
         True,
         True,
+        None,
     )
 
 
 def test_fields_that_a_request_lacks_are_returned_as_empty_values(read_request: ReadRequest) -> None:
-    assert read_request(request_with(), 8192, 100) == (15, b"GET", b"/x", 1, b"a.example", b"", 0, [], True, False)
+    assert read_request(request_with(), 8192, 100) == (
+        15,
+        b"GET",
+        b"/x",
+        1,
+        b"a.example",
+        b"",
+        0,
+        [],
+        True,
+        False,
+        None,
+    )
 
 
 @pytest.mark.parametrize(
@@ -282,11 +295,17 @@ RARE_IN_REQUESTS = [
 BEGINNINGS = ["x-forwarded-", "x-forwarded-for", "x-forwarded-ssl", "x-forwarded-tls-client-cert-info"]
 
 
-def test_a_head_with_rare_fields_is_not_plain(read_request: ReadRequest, read_response: ReadResponse) -> None:
+def test_fields_of_proxies_are_listed_and_other_rare_ones_are_not_plain(
+    read_request: ReadRequest, read_response: ReadResponse
+) -> None:
     def check(name: str) -> None:
         for spelling in {name, name.upper(), name.title(), name.replace("-", "_"), name.replace("-", "_", 1)}:
             line = spelling.encode() + b": 1\r\n"
-            assert read_request(request_with(HOST + line), 8192, 100) is None, spelling
+            plain = read_request(request_with(HOST + line), 8192, 100)
+            if "_" in spelling or name in (*RARE_IN_BOTH, "expect", "max-forwards"):
+                assert plain is None, spelling
+            else:
+                assert [(each[0], each[3]) for each in plain[-1]] == [(name.encode(), b"1")], spelling
             rare = name in RARE_IN_BOTH and "_" not in spelling
             assert (read_response(response_with(LENGTH + line)) is None) is rare, spelling
 
