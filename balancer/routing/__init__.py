@@ -2,7 +2,8 @@
 
 - `table` finds the route, and `match` tests its conditions. `named_parts` tests fields.
 - `values` inserts values of the request into texts, and `lookup_tables` has the tables for `{map.NAME}`.
-- `edits` and `host_edits` change header fields, and `cors` decides which pages of other origins may read responses.
+- `header_editor` changes header fields. `edits`, `host_edits` and `late_edits` choose the changes of a request.
+- `cors` decides which pages of other origins may read responses.
 - `preflight_routes` finds the route of the request that a CORS preflight announces.
 - `backend_urls` translates redirects and cookies of backends.
 - `error_pages` chooses pages for errors.

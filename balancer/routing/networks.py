@@ -45,7 +45,7 @@ class AccessList:
     only if `allow` is empty. A decision is O(distinct prefix lengths), for any number of networks.
     """
 
-    __slots__ = ("_others", "_unix", "_verdicts")
+    __slots__ = ("_ipv4", "_ipv6", "_others", "_unix")
 
     def __init__(self, allow: Iterable[str], deny: Iterable[str]) -> None:
         rules = {**dict.fromkeys(deny, False), **dict.fromkeys(allow, True)}
@@ -55,7 +55,8 @@ class AccessList:
         for cidr, verdict in rules.items():
             version, shift, prefix = network_number(cidr)
             verdicts[version].setdefault(shift, {})[prefix] = verdict
-        self._verdicts = {version: sorted(found.items()) for version, found in verdicts.items()}
+        self._ipv4 = sorted(verdicts[4].items())
+        self._ipv6 = sorted(verdicts[6].items())
 
     def admits(self, client: str) -> bool:
         """Whether a client is let in. `client` is its address, "" for a Unix socket, or `unknown`."""
@@ -63,7 +64,7 @@ class AccessList:
         if number is None:
             return self._others if client else self._unix
         version, value = number
-        for shift, verdicts in self._verdicts[version]:
+        for shift, verdicts in self._ipv4 if version == 4 else self._ipv6:
             verdict = verdicts.get(value >> shift)
             if verdict is not None:
                 return verdict

@@ -88,21 +88,29 @@ class _NewPath:
             if self._must_match:
                 raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
             return target
-        path, query = b"/", b""
+        path = query = b""
         for text, name in self._path:
             path += text + self._checked(groups.get(name, b""))
         for text, name in self._query:
-            query += text + quote(self._checked(groups.get(name, b"")), safe="%/:@,").encode("ascii")
+            query += text + _for_query(self._checked(groups.get(name, b"")))
+        if not path.startswith(b"/"):
+            path = b"/" + path
+        if b"//" in path:
+            path = _SLASHES.sub(b"/", path)
         if b"." in path and _DOT_SEGMENT(path) is not None:
             raise ProtocolError(BAD_REQUEST, "the rewritten path has a segment . or ..")
         query = b"&".join([part for part in (query, own_query if self._keeps_query else b"") if part])
-        return _SLASHES.sub(b"/", path) + (b"?" + query if query else b"")
+        return path + (b"?" + query if query else b"")
 
     def _checked(self, group: bytes) -> bytes:
         is_cut = b"%" in group and _CUT_ESCAPE(group) is not None
         if is_cut or (b";" in group and not self._sees_parameters):
             raise ProtocolError(BAD_REQUEST, "a group for the rewritten path has a parameter or half an escape")
         return group
+
+
+def _for_query(group: bytes) -> bytes:
+    return group if not group or group.isalnum() else quote(group, safe="%/:@,").encode("ascii")
 
 
 def _pieces(template: str) -> list[tuple[bytes, str]]:

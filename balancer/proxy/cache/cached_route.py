@@ -77,7 +77,7 @@ class CachedRoute:
         """Answer with a complete entry."""
         head, route, response = exchange.head, exchange.route, response_of(entry)
         assert route is not None
-        same_for_all = route.varying is None and exchange.edits.edit_response is route.edit_response
+        same_for_all = route.edits.varying is None and exchange.edits.edit_response is route.edits.edit_response
         if same_for_all and response.stored.status == 200 and head.minor and not selects(head):
             ready = response.ready(exchange, entry, self._plan, self._encoding, now)
             if ready is not None:
@@ -128,7 +128,7 @@ def _with_urls(exchange: "Exchange", head: ResponseHead) -> bytes:
     """Return the field lines of a response as the backend sent them, and with the URLs that the client gets."""
     lines, route = remaining_lines(head.raw, head.line_end, head.cuts), exchange.route
     assert route is not None
-    varying = route.redirects or route.varying
+    varying = route.redirects or route.edits.varying
     if varying is None or not BackendUrls.concerns(head.raw):
         return lines
     edit = varying.for_request(exchange.values()).edit_response

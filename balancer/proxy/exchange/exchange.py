@@ -68,8 +68,7 @@ COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported c
 class Exchange(BaseExchange):
     """One request and its response. The object is then reused, possibly for another client.
 
-    - `edits` are the header changes for this request. If they are the same for all requests, `edits` is the route
-      object itself, which has the same attributes.
+    - `edits` are the header changes for this request.
     - `script` is the PHP script that the folder of the route has found.
     - `in_parts` means that the response did not arrive at once.
     """
@@ -90,7 +89,7 @@ class Exchange(BaseExchange):
         "script",
     )
 
-    edits: "RouteEdits | RoutePlan"
+    edits: "RouteEdits"
 
     def __init__(self, downstream: "ClientSide", server: "WorkerContext") -> None:
         super().__init__(downstream, server)
@@ -132,7 +131,7 @@ class Exchange(BaseExchange):
         view = downstream.view(head) if downstream.needs_view else None
         route = listener.table.find(head, downstream.peer) if view is None else self._find_route(view)
         self.route = route
-        self.edits = listener.edits if route is None else route
+        self.edits = listener.edits if route is None else route.edits
         if route is not None and route.carries_calls:
             self.call = self._find_call(now)
 
@@ -169,7 +168,7 @@ class Exchange(BaseExchange):
     def route_again(self) -> None:
         """Go on with a request whose token had to be verified before its route was known. Raises ProtocolError."""
         self.route = route = self._find_route(self.downstream.view(self.head))
-        self.edits = self.downstream.listener.edits if route is None else route
+        self.edits = self.downstream.listener.edits if route is None else route.edits
         if route is None:
             self.reply_at_once(local_replies.without_route(self))
             return
@@ -204,10 +203,10 @@ class Exchange(BaseExchange):
     def act(self, waited: bool = False) -> None:
         head, route = self.head, self.route
         assert route is not None
-        if route.varying is not None:
-            self.edits = route.varying.for_request(self.values())
+        if route.edits.varying is not None:
+            self.edits = route.edits.varying.for_request(self.values())
         if self._changes:
-            self.fill_edits(self.edits)  # type: ignore[arg-type]  # RoutePlan has the same attributes
+            self.fill_edits(self.edits)
         if route.answer is not None or head.rare.max_forwards == 0:
             self.reply_at_once(local_replies.by_route(self, route))
             return

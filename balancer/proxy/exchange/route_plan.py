@@ -7,10 +7,9 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
-from balancer.protocols.http1.forwarding import Edit, RequestEdit
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.upstream.pool_plan import Destination
-from balancer.routing.edits import RouteEdits, VaryingEdits
+from balancer.routing.edits import RouteEdits
 from balancer.routing.error_pages import ErrorPages
 from balancer.routing.late_edits import LateEdits
 from balancer.routing.route_answer import RouteAnswer
@@ -57,7 +56,6 @@ class ResponseFilter(Protocol):
 class RoutePlan:
     """A route of one listener.
 
-    - `varying` has the header changes that depend on the request. The attributes `edit_*` have only the other changes.
     - `special` means that the route does more than just forward every request to the same pool.
     - `carries_calls` means that a pool of the route speaks HTTP/2. Only then do the rules for gRPC apply. Otherwise any
       client could escape limits by its content type.
@@ -77,9 +75,7 @@ class RoutePlan:
         "chosen_log",
         "destination",
         "duration",
-        "edit_error",
-        "edit_request",
-        "edit_response",
+        "edits",
         "error_pages",
         "filter",
         "gates",
@@ -99,7 +95,6 @@ class RoutePlan:
         "special",
         "timeout",
         "translates",
-        "varying",
         "write",
     )
 
@@ -107,10 +102,7 @@ class RoutePlan:
         self.name = name
         self.requests = requests
         self.duration = duration
-        self.varying: VaryingEdits | None = edits.varying
-        self.edit_request: RequestEdit | None = edits.edit_request
-        self.edit_response: Edit | None = edits.edit_response
-        self.edit_error: Edit | None = edits.edit_error
+        self.edits = edits
         self.special = self.translates = self.carries_calls = False
         self.timeout: float | None = None
         self.max_body: int | None = None

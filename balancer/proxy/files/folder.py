@@ -42,6 +42,11 @@ def _below_root(exchange: "Exchange") -> bytes:
     return unquote_to_bytes(path)
 
 
+def _has_route_edits(exchange: "Exchange") -> bool:
+    """Whether the header changes are the same as for all other requests of the route."""
+    return exchange.route is not None and exchange.edits is exchange.route.edits
+
+
 def _name(exchange: "Exchange", path: bytes) -> bytes:
     """Return what to look up for a request with this path."""
     assert exchange.route is not None
@@ -97,7 +102,7 @@ class Folder:
         # The cache key of a file is its normalised path. In nearly all requests, the target is exactly this path,
         # without a query. If a gate has changed the headers for this request, skip the prepared responses, which do not
         # contain the gate's changes.
-        entry = self._entries.get(head.target) if exchange.edits is exchange.route else None
+        entry = self._entries.get(head.target) if _has_route_edits(exchange) else None
         if entry is not None and entry.ready is not None and entry.is_fresh(exchange.started):
             reply = entry.ready.reply(head)
             if reply is not None:
@@ -118,7 +123,7 @@ class Folder:
     def _send_stub(self, exchange: "Exchange", path: bytes) -> bool:
         """Answer without a lookup, if the file has a stub."""
         files = exchange.server.files
-        if not files.passes_over() or exchange.edits is not exchange.route or not takes_ready(exchange.head):
+        if not files.passes_over() or not _has_route_edits(exchange) or not takes_ready(exchange.head):
             return False
         parts = files.stubs.read(self._lookup.mount, path, files.private)
         if parts is not None:
@@ -224,10 +229,10 @@ class Folder:
         if is_first:
             route = exchange.route
             assert route is not None
-            varies, is_filtered = route.varying is not None, route.filter is not None
-            entry.keep(ReadyForms(found, route.edit_response, varies=varies, is_filtered=is_filtered))
+            varies, is_filtered = route.edits.varying is not None, route.filter is not None
+            entry.keep(ReadyForms(found, route.edits.edit_response, varies=varies, is_filtered=is_filtered))
         # `begin` did not find this entry, because the target has a query or escapes.
-        reply = entry.ready.reply(head) if exchange.edits is exchange.route else None
+        reply = entry.ready.reply(head) if _has_route_edits(exchange) else None
         if reply is not None:
             if is_first and entry.key != FALLBACK:
                 exchange.server.files.stubs.add(self._lookup.mount, entry.key, entry.facts, reply.before_date)

@@ -127,7 +127,9 @@ class RoutePlanner:
         only_forwards = plan.destination is not None and plan.answer is None and plan.handler is None
         if route.mirror and plan.answer is None:
             plan.mirrors = [MirrorPlan(each, self._pools[each.pool], route.name, registry) for each in route.mirror]
-        only_forwards = only_forwards and plan.mirrors is None and (plan.varying is None or plan.varying.late)
+        only_forwards = (
+            only_forwards and plan.mirrors is None and (plan.edits.varying is None or plan.edits.varying.late)
+        )
         plan.special = bool(plan.gates) or not only_forwards
         plan.only_forwards = only_forwards
         return plan

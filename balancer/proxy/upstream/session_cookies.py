@@ -49,6 +49,7 @@ class SessionCookies:
         "_application",
         "_attributes",
         "_codes",
+        "_head",
         "_homes",
         "_members",
         "_name",
@@ -56,6 +57,7 @@ class SessionCookies:
         "_registry",
         "_results",
         "_secrets",
+        "_sent",
         "_state",
     )
 
@@ -76,6 +78,8 @@ class SessionCookies:
         self._members: Sequence[BackendState] = ()
         self._codes: dict[BackendState, bytes] = {}
         self._homes: dict[bytes, BackendState] = {}
+        self._head: RequestHead | None = None
+        self._sent: list[bytes] = []
         self._registry = registry
         self._results: dict[tuple[BackendState, str], Cells] = {}
 
@@ -87,7 +91,10 @@ class SessionCookies:
         """
         if self._members is not self._state.backends:
             self._learn()
-        return [(code, self._homes[code]) for code in _values(head, self._name) if code in self._homes]
+        if head is not self._head:  # each request is asked about twice
+            self._head = head
+            self._sent = _values(head, self._name)
+        return [(code, self._homes[code]) for code in self._sent if code in self._homes]
 
     def code_for(self, head: RequestHead, backend: BackendState) -> bytes:
         """Return the code in a request that names `backend`, or else its first valid code, or b""."""

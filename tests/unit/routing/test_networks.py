@@ -37,7 +37,7 @@ def test_many_networks_with_the_same_prefix_length_need_one_lookup() -> None:
     rng = random.Random(1)
     networks = {f"10.{rng.randrange(256)}.{rng.randrange(256)}.{rng.randrange(256)}/32" for _ in range(10_000)}
     clients = AccessList([], networks)
-    assert [len(of_version) for of_version in clients._verdicts.values()] == [1, 0]  # one look-up for all of them
+    assert [len(clients._ipv4), len(clients._ipv6)] == [1, 0]  # one look-up for all of them
     assert not clients.admits(min(networks).partition("/")[0])
 
 

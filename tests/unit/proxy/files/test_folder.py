@@ -18,6 +18,7 @@ from balancer.proxy.files.disk.disks import Disk
 from balancer.proxy.files.disk.file_cache import FileCache
 from balancer.proxy.files.disk.threads import THREADS_PER_GROUP
 from balancer.proxy.files.folder import Folder
+from balancer.routing.edits import RouteEdits
 from balancer.routing.rewrite import rewrite_target
 from tests.support.running.kernel_cache import KERNEL_CACHE, found_without_thread
 
@@ -43,8 +44,8 @@ class Exchange:
         self.server = SimpleNamespace(files=FileCache(asyncio.get_running_loop()), rng=Random(1), wheel=None)
         rewritten = None if rewrite is None else lambda head: rewrite_target(rewrite, head.target)
         edit = lambda lines, ours: (lines + b"\r\nX: 1", ours)  # noqa: E731
-        edits = {"edit_request": edit, "edit_response": None, "edit_error": None, "varying": None, "filter": None}
-        self.route = self.edits = SimpleNamespace(rewrite=rewritten, **edits)
+        self.edits = RouteEdits(edit, None, None)
+        self.route = SimpleNamespace(rewrite=rewritten, edits=self.edits, filter=None)
         self.done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.script = ""
 
@@ -69,7 +70,7 @@ class Exchange:
             self.script += f" :path-info: {script.path_info.decode()}"
 
     def hand_over(self, destination: str) -> None:
-        assert self.edits is self.route
+        assert self.edits is self.route.edits
         self.done.set_result(destination + self.script)
 
 

@@ -49,7 +49,8 @@ class Exchange:
         self.head = parse_request_head(f"{line} HTTP/1.1\r\nHost: a\r\n{fields}\r\n".encode(), ListenerLimits())
         self.started = monotonic()
         self.server = SimpleNamespace(files=site.files, rng=Random(1), wheel=None)
-        self.route = self.edits = SimpleNamespace(rewrite=site.rewrite, edit_response=None, varying=None, filter=None)
+        self.edits = SimpleNamespace(edit_response=None, varying=None)
+        self.route = SimpleNamespace(rewrite=site.rewrite, edits=self.edits, filter=None)
         self.done: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
     def prepare(self, step: Awaitable[Callable[[], None]]) -> None:
