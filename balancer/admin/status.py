@@ -23,6 +23,7 @@ DRAINING = "draining"
 REMOVED = "removed"  # the source of a backend that the configuration no longer has, but that still has work
 UNRESOLVED = "unresolved"  # the host name of the backend has no address
 PARTLY = "partly"  # some addresses of the backend are in use, and others are not
+_DRAIN_STATES = ("draining", "drained")
 MIXED = "mixed"  # no address of the backend is in use, and the addresses have different reasons for this
 OUTAGES_WITHIN = 300.0  # `Faults.outages` counts the outages within this many seconds
 MEDIAN_OF = 20  # a median needs this many requests; with fewer, one slow route can dominate it by chance
@@ -117,6 +118,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     - `drained`: whether an operator drains the backend. `state` may show a problem instead.
     - `weight_by`, `drained_by`: whether the live weight or the drain was set for this balancer alone, or for the whole
       cluster.
+    - `drained_addresses`: the drained addresses of a host name, each with its number of requests in flight.
     - `keeps_sessions`: whether the backend is drained, but still gets the requests of clients with a session there.
     - `in_flight_elsewhere`: for each other balancer, its number of requests in flight at the backend, or null if the
       number is not known yet. This is only set if the backend is drained in the whole cluster.
@@ -141,6 +143,7 @@ class BackendStatus(msgspec.Struct, frozen=True, kw_only=True):
     share: float = 1.0
     drained: bool = False
     drained_by: tuple[str, ...] = ()
+    drained_addresses: dict[str, int] = {}
     keeps_sessions: bool = False
     backup: bool = False
     terminating: bool = False
@@ -350,17 +353,23 @@ def _backend_status(
         return int(aggregate.values(metrics.UPSTREAM_CONNECTIONS, (*labels, state))[0])
 
     conditions = facts.conditions(*labels)
+    draining = [one for one in resolved if one.slot in conditions and conditions[one.slot].state in _DRAIN_STATES]
+    # A server is drained in order to be stopped, so its faults say nothing about the other addresses.
+    judged = [one for one in resolved if one not in draining] or resolved
     if resolved:
-        together = _together([(address_text(*one.address), conditions.get(one.slot, Condition())) for one in resolved])
+        together = _together([(address_text(*one.address), conditions.get(one.slot, Condition())) for one in judged])
     else:
         together = Condition(state=UNRESOLVED, evidence=facts.why_unresolved(backend))
     live, drained, source = operator.weight(*labels), operator.drained(*labels), operator.source(*labels)
+    if drained and len(resolved) == 1:
+        draining = []
+    drained = drained or 0 < len(draining) == len(resolved)
     is_pod = source == "cluster" and pool.backends_from is not None and pool.backends_from.kubernetes is not None
     recent = facts.recent(*labels)
-    faults = max((facts.faults(one.slot) for one in resolved), default=NO_FAULTS)
+    faults = max((facts.faults(one.slot) for one in judged), default=NO_FAULTS)
     state = DRAINING if drained and together.state in (UP, PARTLY, MIXED) else together.state
-    health, evidence = _health(resolved, facts) if state == UP else (state, "")
-    checks = [check for one in resolved if (check := facts.last_check(one.slot)) is not None]
+    health, evidence = _health(judged, facts) if state == UP else (state, "")
+    checks = [check for one in judged if (check := facts.last_check(one.slot)) is not None]
     return BackendStatus(
         name=backend.name,
         address=address_of(backend),
@@ -376,6 +385,7 @@ def _backend_status(
         share=together.share,
         drained=drained,
         drained_by=operator.drained_by(*labels),
+        drained_addresses={address_text(*one.address): facts.in_flight(one.slot) for one in draining},
         keeps_sessions=together.keeps_sessions,
         backup=backend.backup,
         terminating=backend.terminating,

@@ -151,7 +151,7 @@ class BackendState:
         self.doubtful = False  # ejected, or eligible only because too few backends are usable
         self.fails_checks = False
         self.backup = False
-        self.reserve = False  # a usable backup that is not needed while other backends serve
+        self.reserve = False  # a usable backup or terminating backend that is not needed while other backends serve
         self.keeps_sessions = False  # not eligible, but existing sessions may continue
         self.releases_sessions = False  # a backend that answers in its place takes over the session
         # The backend has stopped answering this worker (see health.silence), so it gets only trials.
@@ -216,6 +216,19 @@ class BackendState:
     def is_in_grace(self) -> bool:
         """Whether the backend is ejected, but still serves its sessions."""
         return self.keeps_sessions and self.doubtful
+
+    def is_terminating(self) -> bool:
+        """Whether the backend is about to end, and serves its sessions until then."""
+        return self.keeps_sessions and self.reserve
+
+    def placeholder(self) -> "BackendState":
+        """Return a backend that has the same identity, and gets no requests."""
+        other = BackendState(pool=self.pool, name=self.name, address=self.address, slot=self.slot, host=self.host)
+        other.eligible = False
+        return other
+
+    def release_sessions(self) -> None:
+        self.releases_sessions = True
 
     def note_asked(self, number: int) -> None:
         if not self.unanswered:

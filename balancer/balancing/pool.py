@@ -114,6 +114,7 @@ class PoolState:
 
     - `limiter`: finds a limit while the pool is overloaded. `is_limited` says whether this limit is on. Backends are
       then full when their places are taken, and the caller takes the place.
+    - `absent`: placeholders for backends that have just left, and whose cookies stay valid in case they return.
     - `counts_attempts`: whether the strategy needs calls of `strategy.started` and `strategy.finished`.
     - `trials`: backends that wait for a trial request, each with the time from which any request may be the trial.
     - `overloaded`: the backends have no room for further traffic, so no protection moves traffic (see `headroom`).
@@ -132,6 +133,7 @@ class PoolState:
         "_pick",
         "_room",
         "_silent",
+        "absent",
         "backends",
         "backoff_until",
         "counts_attempts",
@@ -164,6 +166,7 @@ class PoolState:
         self.name = name
         self.strategy = strategy
         self.backends = tuple(backends)
+        self.absent: list[BackendState] = []
         self.loads = loads
         self.counts_attempts = strategy.counts_attempts
         self.down = False
@@ -188,6 +191,16 @@ class PoolState:
         self.trials = {backend: time for backend, time in self.trials.items() if backend in members}
         self.recent_failures.keep(members)
         self.rebuild()
+
+    def begin_absence(self, backend: BackendState) -> BackendState:
+        """Call this right after `replace` has removed `backend`. Returns the argument for `end_absence`."""
+        placeholder = backend.placeholder()
+        self.absent.append(placeholder)
+        return placeholder
+
+    def end_absence(self, placeholder: BackendState) -> None:
+        self.absent.remove(placeholder)
+        placeholder.release_sessions()
 
     def rebuild(self) -> None:
         """Determine the eligible backends and their weights. Call this when the standing, weight, limit, silence or
@@ -270,7 +283,8 @@ class PoolState:
         # Silent backends and backends paused by Retry-After keep their sessions. Silence is usual with long polling.
         if isinstance(self.strategy, ConsistentHash) and not self.strategy.spreads:
             in_grace = [each for each in self.backends if each.is_in_grace() and not self.is_in_use(each)]
-            return (*usable, *in_grace)
+            terminating = [each for each in self.backends if each.is_terminating()]
+            return (*usable, *in_grace, *terminating)
         if self.overloaded:
             return awake
         return tuple(backend for backend in awake if not backend.silent) or awake
@@ -322,6 +336,8 @@ class PoolState:
         """Whether a client whose cookie names `home` stays at `backend`, which has answered it. A backup that
         only helps out takes no session, because it would keep it for good.
         """
+        if backend.is_terminating():
+            return home is backend
         return not backend.reserve and (home is None or home is backend or self.sessions_may_move(home))
 
     def sessions_may_move(self, home: BackendState) -> bool:

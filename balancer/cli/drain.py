@@ -29,6 +29,7 @@ class _Backend(msgspec.Struct):
     in_flight: int = 0
     in_flight_elsewhere: dict[str, int | None] = {}
     drained: bool = False
+    drained_addresses: dict[str, int] = {}
     keeps_sessions: bool = False
 
 
@@ -85,9 +86,12 @@ def command(
     """Send no new work to BACKEND of POOL. Work in flight finishes. Clients with a sticky session there move to other
     backends with their next request, unless --keep-sessions lets them stay.
 
-    The backend stays drained after reloads, until `undrain`, or until its entry in the configuration file changes. With
-    --cluster, only `undrain --cluster` ends it. Exit status: 0 done, 1 refused or, with --wait, not empty in time, 2 no
-    daemon reached.
+    BACKEND can also be one address of a host name, as IP:PORT.
+
+    The backend stays drained after reloads, until `undrain`, until its entry in the configuration file changes, or
+    until it has been absent from its source for an hour. With --cluster, only `undrain --cluster` ends it.
+
+    Exit status: 0 done, 1 refused or, with --wait, not empty in time, 2 no daemon reached.
     """
     if timeout is not None and not wait:
         raise click.UsageError("--timeout needs --wait")
@@ -173,7 +177,8 @@ def in_all_pools(pools: Sequence[_Pool], server: str) -> Sequence[tuple[str, str
 
     If `server` is the address or the name of a backend, the result has all backends that share this backend's address.
     Otherwise, `server` may be a host, or an IP address that a DNS lookup has returned. Then the result has all backends
-    at this host or IP address, with any port.
+    at this host or IP address, with any port. If a host name has further addresses, the result has IP:PORT in place of
+    its name. These come last, because the daemon refuses some options for them.
 
     Raises RefusedError if there is no such backend, or if `server` is the name of several backends with different
     addresses.
@@ -182,14 +187,24 @@ def in_all_pools(pools: Sequence[_Pool], server: str) -> Sequence[tuple[str, str
     addresses = {each.address: name for name, each in every if server in (each.name, each.address)}
     if server in addresses:
         addresses = {server: addresses[server]}
-    if not addresses and (there := [(name, each.name) for name, each in every if _is_at(each, server)]):
-        return there
+    single = list(dict.fromkeys((name, one) for name, each in every for one in _single_addresses(each, server)))
+    whole = [(name, each.name) for name, each in every if _is_at(each, server) and not _single_addresses(each, server)]
+    if not addresses and (whole or single):
+        return whole + single
     if not addresses:
         raise RefusedError(f"no pool has a backend {server}; `balancer status` shows all backends")
     if len(addresses) > 1:
         several = ", ".join(f"{address} in pool {name}" for address, name in addresses.items())
         raise RefusedError(f"{server} is {several}; give the address")
-    return [(name, each.name) for name, each in every if each.address in addresses]
+    return [(name, each.name) for name, each in every if each.address in addresses] + single
+
+
+def _single_addresses(backend: _Backend, server: str) -> list[str]:
+    """Return the addresses of a host name that `server` selects, unless it selects the whole backend."""
+    host = server.removeprefix("[").removesuffix("]")
+    if len(backend.addresses) < 2 and not backend.drained_addresses:
+        return []
+    return [one for one in backend.addresses if server == one or host == _host(one)]
 
 
 def _is_at(backend: _Backend, server: str) -> bool:
@@ -225,8 +240,20 @@ class RemainingWork:
         """
         now = _pools_of(self._daemon)
         found = [each for pool in now.pools for each in pool.backends if (pool.name, each.name) in self._backends]
-        removed = [each for pool, some in now.removed.items() for each in some if (pool, each.name) in self._backends]
+        removed = [
+            each
+            for pool, some in now.removed.items()
+            for each in some
+            if (pool, each.name) in self._backends or (pool, each.address) in self._backends
+        ]
         self._here = sum(each.in_flight + each.keeps_sessions for each in found + removed)
+        self._here += sum(
+            in_flight
+            for pool in now.pools
+            for each in pool.backends
+            for address, in_flight in each.drained_addresses.items()
+            if (pool.name, address) in self._backends
+        )
         if self._everywhere and not all(each.drained for each in found):
             raise RefusedError("another command has ended the drain")
         before, self._elsewhere = self._elsewhere, {}

@@ -93,12 +93,13 @@ class Wanted:
     have several addresses.
     """
 
-    __slots__ = ("drained", "entry", "keeps_sessions", "sessions_ended", "slots", "weight")
+    __slots__ = ("drained", "drained_addresses", "entry", "keeps_sessions", "sessions_ended", "slots", "weight")
 
     def __init__(self, entry: model.Backend) -> None:
         self.entry = entry
         self.weight = entry.weight
         self.drained = False
+        self.drained_addresses: frozenset[Address] = frozenset()  # also those that its host name lacks now
         self.keeps_sessions = False  # during a drain, existing sessions may continue until they end
         self.sessions_ended = False  # whether all sessions from before the drain have ended
         self.slots: list[int] = []
@@ -180,12 +181,16 @@ class KnownBackend:
         return self.wanted.entry.backup
 
     @property
+    def drained(self) -> bool:
+        return self.wanted.drained or self.address in self.wanted.drained_addresses
+
+    @property
     def health(self) -> Health | None:
         return None if self.tracker is None else self.tracker.state
 
     def enter(self, *, ejected: bool, half_open: bool, now: float) -> None:
         """Determine the state that operators see. `since` changes only with the state."""
-        if self.wanted.drained:
+        if self.drained:
             state = State.DRAINING
         elif self.wanted.weight <= 0:
             state = State.DISABLED

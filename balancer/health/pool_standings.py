@@ -15,12 +15,12 @@ from balancer.config import model
 from balancer.health.checks import Health, HealthTracker
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
 from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of, while_terminating
-from balancer.health.known_backend import BackendFacts, EventKind, HealthEvent, History, KnownBackend, State, Wanted
+from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History, KnownBackend, State, Wanted
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
 from balancer.health.retry import UNREACHABLE, RetryRule
 from balancer.health.slow_start import SlowStart
-from balancer.health.standing import TRIAL_PATIENCE, Standing
+from balancer.health.standing import SESSION_GRACE, TRIAL_PATIENCE, Standing
 from balancer.health.trials import TrialKind
 from balancer.health.urgent_checks import UrgentChecks
 
@@ -33,9 +33,6 @@ _MARGIN = 1.0  # ticks continue for this many seconds after the last change is e
 # A backend is busy if it has answered a request within the timeout of a check plus these seconds. Workers report their
 # successes only once per second.
 _ANSWERED_WITHIN = 3.0
-# Seconds for which a failing backend keeps its sessions. Many troubles are shorter, and a session that moves loses its
-# login and crowds another backend for good.
-SESSION_GRACE = 5.0
 _FAULTS_APART = 120.0  # seconds between two separate faults; an idle backend cannot show that it worked in between
 # After so many failures in a row, a usable backend no longer counts as working. One failed connection is enough, but a
 # proxy in front of a stopped application, such as that of Docker, still accepts connections.
@@ -368,6 +365,10 @@ class PoolStandings:
         wanted.sessions_ended = False
         return self._wished(name, now)
 
+    def set_drained_addresses(self, name: str, addresses: frozenset[Address], now: float) -> list[HealthEvent]:
+        self._wanted[name].drained_addresses = addresses
+        return self._wished(name, now)
+
     def end_sessions(self, name: str, now: float) -> list[HealthEvent]:
         self._wanted[name].sessions_ended = True
         return self._wished(name, now)
@@ -471,13 +472,14 @@ class PoolStandings:
         return reason.startswith("status_") or (reason == "connect_failed" and self._gets_early_trials(known.slot))
 
     def _is_backup(self, slot: int) -> bool:
-        return self._known[slot].backup
+        known = self._known[slot]
+        return known.backup or known.wanted.entry.terminating
 
     def _weight_of(self, slot: int) -> int:
         return self._known[slot].wanted.weight if self._uses_weights else 1
 
     def _is_usable(self, slot: int) -> bool:
-        return self._known[slot].use is Use.USABLE
+        return self._known[slot].use in (Use.USABLE, Use.TERMINATING)
 
     def _gets_early_trials(self, slot: int) -> bool:
         """Trials cost the clients nothing if a retry hides their failure."""
@@ -505,7 +507,7 @@ class PoolStandings:
             known.proven = True
         use = use_of(
             weight=wanted.weight,
-            drained=wanted.drained,
+            drained=known.drained,
             health=health,
             ejected=ejected and not (self._role is not None and health is Health.CHECKING),
             half_open=half_open,
@@ -546,11 +548,12 @@ class PoolStandings:
             eligible = ruling.admits(known.use, backup=known.backup)
             overflow = not eligible and self._takes_overflow(known)
             doubtful = known.use is Use.EJECTED or (eligible and known.use in (Use.UNHEALTHY, Use.BUSY))
-            reserve = known.backup and not eligible and known.use is Use.USABLE
-            keeps = known.wanted.has_sessions and known.wanted.weight > 0 and known.up
-            keeps = keeps or (known.use is Use.EJECTED and self._serves_sessions_while_ejected(known))
             is_leaving = known.use is Use.TERMINATING and not eligible
-            keeps = keeps or (is_leaving and self._sticky is not None and self._sticky.by == "cookie")
+            reserve = is_leaving or (known.backup and not eligible and known.use is Use.USABLE)
+            keeps = known.wanted.has_sessions and known.wanted.weight > 0 and known.up
+            keeps = keeps and known.address not in known.wanted.drained_addresses
+            keeps = keeps or (known.use is Use.EJECTED and self._serves_sessions_while_ejected(known))
+            keeps = keeps or (is_leaving and self._sticky is not None)
             releases = known.past_grace or ((known.use is Use.BARRED or is_leaving) and not keeps)
             standing = Standing(
                 slot,

@@ -3,6 +3,9 @@
 import msgspec
 
 TRIAL_PATIENCE = 1.0
+# Seconds for which a failing or absent backend keeps its sessions. Many troubles are shorter, and a session that moves
+# loses its login and crowds another backend for good.
+SESSION_GRACE = 5.0
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
@@ -18,8 +21,8 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `starting`: the backend is in slow start.
     - `doubtful`: the backend is ejected, or eligible only because too few backends are usable. Retries prefer other
       backends. If the backend is not eligible, it gets only requests that have failed at all other backends.
-    - `reserve`: the backend is a usable backup, but other backends serve. It gets only requests that have failed at all
-      of these backends.
+    - `reserve`: the backend is a usable backup or is terminating, and other backends serve. It gets only requests that
+      have failed at all of these backends.
     - `keeps_sessions`: the backend is drained or was just ejected, but clients with a session there may still use it.
     - `releases_sessions`: the backend is drained, or has failed for longer than the grace period. Another backend that
       answers one of its clients takes over the session.

@@ -124,10 +124,12 @@ class Aggregate:
                     del by_pool[pool]
                 yield
 
-    def forget_backends(self, backends: Collection[tuple[str, str]]) -> None:
+    def forget_backends(self, backends: Collection[tuple[str, str]], *, only_gauges: bool = False) -> None:
         """Remove the series of these backends, each given as pool and name. O(series of their pools)."""
         for pool in {pool for pool, _ in backends}:
             for family in BACKEND_FAMILIES:
+                if only_gauges and FAMILIES[family].kind is not Kind.GAUGE:
+                    continue
                 by_labels = self._series[family].get(pool, {})
                 for labels in [labels for labels in by_labels if labels[:2] in backends]:
                     del by_labels[labels]

@@ -56,6 +56,7 @@ class Backend(Struct, frozen=True, kw_only=True):
     backup: bool = False  # used only if no other backend of the pool is usable
     check_port: int | None = None  # the port for health checks; None means the port in `health_check`
     terminating: bool = False  # it keeps its sessions, and gets other requests only if no other backend is usable
+    uid: str = ""  # of its pod or container, whose successor can have the same name and address; "" if unknown
 
     @property
     def looked_up(self) -> str:
@@ -64,7 +65,10 @@ class Backend(Struct, frozen=True, kw_only=True):
 
     def differs_only_in_name(self, other: "Backend") -> bool:
         """Whether all settings except the name are equal. The names may be equal, too. `terminating` is no setting."""
-        return other == self or other == msgspec.structs.replace(self, name=other.name, terminating=other.terminating)
+        if other == self:
+            return True
+        uid = self.uid if self.uid and other.uid else other.uid
+        return other == msgspec.structs.replace(self, name=other.name, terminating=other.terminating, uid=uid)
 
 
 # The classes of the strategies lie in a higher layer. `balancing.pool` checks that they agree with these names.

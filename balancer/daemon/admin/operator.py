@@ -41,6 +41,13 @@ ON_ITS_OWN = (
 )
 
 
+def _only_plain_drain(address: str) -> RefusedChangeError:
+    return RefusedChangeError(
+        f"{address} is one address of a host name; it can be drained, but a weight, --keep-sessions and --cluster "
+        "need the name of the backend"
+    )
+
+
 class Operator:
     """Implements the `SupervisorChanges` of the admin API.
 
@@ -95,12 +102,29 @@ class Operator:
             try:
                 self._live.entry(pool, name)
             except UnknownBackendError:
+                if self._live.changes.is_absent(pool, name):
+                    self._refuse_overruled(pool, name, weight, drained)
+                    self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
+                    return ["it is absent now, so this applies when it returns"]
+                if self._live.names_at(pool, name):
+                    if drained is None or weight is not None or keep_sessions:
+                        raise _only_plain_drain(name) from None
+                    self._change_address(pool, name, drained=drained)
+                    return []
                 if drained and weight is None and self.removed.slots(pool, name):
                     return ["it was removed, so it drains already"]
                 raise
             self._refuse_overruled(pool, name, weight, drained)
             self._live.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
             return self._less_work(pool, name) if expects_work else []
+
+    def _change_address(self, pool: str, text: str, *, drained: bool) -> None:
+        names = self._live.names_at(pool, text)
+        for name in names:
+            if not drained and self.values.drained(pool, name):
+                raise RefusedChangeError(f"all addresses of {shown(name)} are drained; undrain it by this name")
+        for name, address in names.items():
+            self._live.change_address(pool, name, address, drained=drained)
 
     def _less_work(self, pool: str, name: str) -> list[str]:
         """Describe why a backend gets less than its weight promises."""
@@ -121,6 +145,8 @@ class Operator:
         try:
             slots += [facts.slot for facts in self._standings.facts(pool, name)]
         except UnknownBackendError:
+            for owner, address in self._live.names_at(pool, name).items():
+                slots += [facts.slot for facts in self._standings.facts(pool, owner) if facts.address == address]
             if not slots:
                 raise
         self._end_tunnels(frozenset(slots))
@@ -239,6 +265,8 @@ class Operator:
         only_ends = weight in (None, "file") and not drained
         # An operator can remove a cluster-wide setting even if its backend no longer exists.
         if not (only_ends and everywhere.origin_of(pool, name)):
+            if not self._standings.has(pool, name) and self._live.names_at(pool, name):
+                raise _only_plain_drain(name)
             self._live.entry(pool, name)
         await everywhere.change(pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions)
 

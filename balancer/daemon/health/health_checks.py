@@ -9,6 +9,7 @@ import msgspec
 
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
+from balancer.daemon.health.leaving_checks import LeavingChecks
 from balancer.daemon.health.standings import Standings
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -24,6 +25,7 @@ class HealthChecks:
     def __init__(self, states: Standings, rng: Random) -> None:
         self._states = states
         self._rng = rng
+        self._leaving = LeavingChecks(states)
         self._schedule = self._new_schedule()
         self._checks: dict[int, Check] = {}
         self._keys: dict[str, dict[str, ClientKey]] = {}  # by pool and protocol
@@ -31,7 +33,13 @@ class HealthChecks:
         self._unable_logged = False
 
     def _new_schedule(self) -> HealthSchedule:
-        return HealthSchedule(result=self._states.checked, unable=self._unable, rng=self._rng)
+        return HealthSchedule(result=self._checked, unable=self._unable, rng=self._rng, ends=self._leaving.end_if_idle)
+
+    def _checked(self, slot: int, passed: bool, evidence: str, unanswered: bool, seconds: float) -> None:
+        if slot in self._leaving.checks:
+            self._leaving.checked(slot, passed, unanswered=unanswered)
+        else:
+            self._states.checked(slot, passed, evidence, unanswered, seconds)
 
     async def make_ready(self, config: Config, files: Mapping[str, bytes]) -> None:
         """Create the TLS contexts that `configure` needs for `config`. Creating a context takes 100 ms. So a thread
@@ -50,18 +58,20 @@ class HealthChecks:
         digests = Digests(files)
         keys = self._keys = {pool.name: _context_keys(pool, digests) for pool in config.pools if pool.health_check}
         self._contexts = {key: self._contexts[key] for of_pool in keys.values() for key in of_pool.values()}
+        self._leaving.update(self._checks.values(), {backend.slot for backend in backends})
         self._checks = self._checks_of(config, backends)
-        self._schedule.configure(self._checks)
+        self._schedule.configure(self._checks | self._leaving.checks)
 
     def update_pools(
         self, part: Config, backends: Sequence[ResolvedBackend], before: Sequence[ResolvedBackend]
     ) -> None:
         """Like `configure`, for pools that have `backends` in place of `before`."""
         checks = self._checks_of(part, backends)
-        for backend in before:
-            self._checks.pop(backend.slot, None)
+        slots = {backend.slot for backend in backends}
+        replaced = [self._checks.pop(backend.slot) for backend in before if backend.slot in self._checks]
+        self._leaving.update(replaced, slots)
         self._checks |= checks
-        self._schedule.update(checks, [backend.slot for backend in before])
+        self._schedule.update(checks, slots)
 
     def _checks_of(self, config: Config, backends: Sequence[ResolvedBackend]) -> dict[int, Check]:
         trackers = self._states.checks()
@@ -104,7 +114,8 @@ class HealthChecks:
         After an upgrade, the old daemon may still have connections for hours. A connection must end when its backend
         loses its role.
         """
-        for_roles = {slot: check for slot, check in self._checks.items() if check.health_check.role is not None}
+        checks = self._checks | self._leaving.checks
+        for_roles = {slot: check for slot, check in checks.items() if check.health_check.role is not None}
         if for_roles:
             self._schedule = self._new_schedule()  # the old schedule may still be ending its probes
             self._schedule.configure(for_roles)

@@ -65,7 +65,7 @@ class HealthSchedule:
     `result(slot, passed, evidence, unanswered, seconds)` gets each result. Then the slot's tracker decides how long
     to wait until the next probe. If this machine could not probe, for example because it has no free file descriptors,
     `unable(slot, evidence)` is called instead of `result`. `now()` returns the time. It must run as fast as the event
-    loop's clock.
+    loop's clock. If `ends(slot)` is true when a probe is due, the slot is dropped.
     """
 
     def __init__(
@@ -77,7 +77,9 @@ class HealthSchedule:
         now: Callable[[], float] = monotonic,
         probe: Probe = probe,
         at_once: int = AT_ONCE,
+        ends: Callable[[int], bool] = lambda slot: False,
     ) -> None:
+        self._ends = ends
         self._result = result
         self._unable = unable
         self._rng = rng
@@ -167,6 +169,9 @@ class HealthSchedule:
             entry = heapq.heappop(heap)[2]
             check = entry.check
             if self._entries.get(check.slot) is not entry:
+                continue
+            if self._ends(check.slot):
+                del self._entries[check.slot]
                 continue
             entry.task = loop.create_task(self._probe(check.target, check.health_check, check.tls))
             running[check.slot] = entry

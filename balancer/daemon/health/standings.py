@@ -18,7 +18,7 @@ from zlib import crc32
 import msgspec
 
 from balancer.admin.changes import UnknownBackendError
-from balancer.admin.status import Faults, LastCheck
+from balancer.admin.status import Faults, LastCheck, address_text
 from balancer.clock import wall
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.config.renames import Renames, find_renames
@@ -168,7 +168,7 @@ class Standings:
             names, slots, trials = set(standings.names), set(standings.slots), set(standings.trials)
             self._configure_pool(pool, grouped[pool.name], self._now(), starting=False)
             for name in names.difference(standings.names):
-                self._forget_backend_metrics(pool.name, name)
+                self._counted.remove(metrics.BACKEND_UP, (pool.name, name))  # `RetiringSlots` removes the counters
             for name in standings.names:
                 self._set_up(standings, name)
             for slot in slots.symmetric_difference(standings.slots):
@@ -316,6 +316,24 @@ class Standings:
                 self._records.results(facts.slot).valid_from = now
         self._send()
 
+    def set_drained_addresses(self, pool: str, name: str, addresses: frozenset[Address]) -> None:
+        """Drain only these addresses of a backend. Raises UnknownBackendError."""
+        standings = self._pool_with(pool, name)
+        before = standings.wanted(name).drained_addresses
+        if addresses == before:
+            return
+        now = self._now()
+        for address in sorted(addresses - before):
+            log.info(events.BACKEND_DRAIN_BEGAN, pool=pool, backend=address_text(*address))
+        for address in sorted(before - addresses):
+            log.info(events.BACKEND_DRAIN_ENDED, pool=pool, backend=address_text(*address))
+        self._happened(standings, standings.set_drained_addresses(name, addresses, now))
+        for facts in standings.facts(name):
+            self._settle_trial(facts.slot)
+            if facts.address in before - addresses:
+                self._records.results(facts.slot).valid_from = now
+        self._send()
+
     def _end_sessions(self, now: float) -> None:
         """Find the drained backends whose sessions have all ended. Log each of them, and send it no more requests."""
         kept = []
@@ -441,10 +459,16 @@ class Standings:
     def has(self, pool: str, name: str) -> bool:
         return pool in self._pools and name in self._pools[pool].names
 
+    def has_work(self, slot: int) -> bool:
+        return self._in_flight(slot) > 0
+
     def serves(self, slot: int) -> bool:
         """Whether `slot` has a backend that is not drained and has a weight above 0."""
         place = self._places.get(slot)
-        return place is not None and place.pool.wanted(place.name).in_use > 0
+        if place is None:
+            return False
+        wanted = place.pool.wanted(place.name)
+        return wanted.in_use > 0 and place.address not in wanted.drained_addresses
 
     def faults(self, slot: int) -> Faults:
         """Return what went wrong lately at the address with this slot."""
@@ -471,7 +495,7 @@ class Standings:
             (pool.name, name)
             for pool in (self._pools.values() if pools is None else [self._pools[name] for name in pools])
             for name in pool.names
-            if (wanted := pool.wanted(name)).drained or wanted.weight != wanted.entry.weight
+            if (wanted := pool.wanted(name)).drained or wanted.drained_addresses or wanted.weight != wanted.entry.weight
         ]
 
     def _pool_with(self, pool: str, name: str) -> PoolStandings:
@@ -510,6 +534,12 @@ class Standings:
                     worker, BackendStates(self._epoch, self._for_worker(worker, [*changes, *of_trials]), down)
                 )
 
+    def send_for_removed(self, standing: Standing) -> None:
+        """Tell the workers about a removed backend that still has work."""
+        if standing.slot not in self._places:
+            for worker in self._workers():
+                self._send_to(worker, BackendStates(self._epoch, (standing,), self._down_sent))
+
     def _standings_of(self, slots: Iterable[int]) -> list[Standing]:
         return [self._places[slot].pool.standing(slot) for slot in sorted(slots) if slot in self._places]
 
@@ -541,7 +571,7 @@ class Standings:
                 self._count_event(place, event)
                 other_role = pool.role is not None and event.kind is EventKind.BECAME_UNHEALTHY
                 wanted = pool.wanted(place.name)
-                expected = other_role or not wanted.in_use or wanted.entry.terminating
+                expected = other_role or not self.serves(event.slot) or wanted.entry.terminating
                 self._records.happened(event.slot, event, self._now(), expected=expected)
                 _log_backend(place, event)
 

@@ -17,6 +17,8 @@ from typing import Protocol
 import msgspec
 
 from balancer.admin.changes import LiveWeight, UnknownBackendError
+from balancer.admin.status import address_text
+from balancer.clock import wall
 from balancer.config.model import Backend, Config
 from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
 from balancer.daemon.health.standings import Standings
@@ -24,6 +26,7 @@ from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES
 from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.live_changes import Everywhere, Layers, LiveChanges
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
+from balancer.daemon.workers.backend_slots import Address, is_name
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -143,7 +146,8 @@ class AppliedLiveChanges:
     def plan_pools(self, part: Config, edit: Edit | None) -> LivePlan:
         """Like `plan`, but the other pools stay as they are. Call `update_pools` in place of `use`."""
         extended = part if self._registrations is None else self._registrations.extend(part)
-        kept, ended = (self.changes if edit is None else edit(self.changes, extended)).carried_to_pools(extended)
+        edited = self.changes if edit is None else edit(self.changes, extended)
+        kept, ended = edited.carried_to_pools(extended, wall())
         registered = _further(part, extended)
         return LivePlan(extended, kept.apply(extended), self.changes, kept, (*ended,), registered, False, NO_RENAMES)
 
@@ -152,12 +156,13 @@ class AppliedLiveChanges:
         assert self._file is not None, "the first configuration is in use"
         kept, ended = plan.kept, list(plan.ended)
         if self.changes is not plan.before:
-            kept, ended = self.changes.carried_to_pools(plan.file)
+            kept, ended = self.changes.carried_to_pools(plan.file, wall())
         for words in ended:
             log.info(events.LIVE_CHANGE_ENDED, change=words)
         if kept is not self.changes:
             self._keep(kept)
         layers, changed = self.values, set(self._standings.changed_live(pool.name for pool in part.pools))
+        changed.update(kept.changed())
         for pool in part.pools:
             self.registered -= {(pool.name, entry.name) for entry in self._file.pools[pool.name].backends}
             self.backends()[pool.name] = {entry.name: entry for entry in pool.backends}
@@ -183,7 +188,7 @@ class AppliedLiveChanges:
         if discard:
             kept, ended = LiveChanges(), [f"{words}: discarded" for words in changes.words()]
         else:
-            kept, ended = changes.carried_to(file, renames)
+            kept, ended = changes.carried_to(file, renames, wall())
         if self.everywhere is not None and renames.backends:
             kept, copied = kept.with_copies(self.everywhere, file, renames)
             ended += copied
@@ -211,7 +216,31 @@ class AppliedLiveChanges:
         """
         assert self._file is not None, "the first configuration is in use"
         changes = self.changes.with_change(
-            self._file.config, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions
+            self._file.config, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions, registered=(pool, name) in self.registered
+        )
+        if not self.changes.is_absent(pool, name):
+            self._apply(pool, self.entry(pool, name), changes)
+        self._keep(changes)
+
+    def names_at(self, pool: str, text: str) -> dict[str, Address]:
+        """Return the backends whose host names have the address `text`, or had it when its drain began."""
+        names = {}
+        for name, entry in self.backends().get(pool, {}).items():
+            if is_name(entry) and self._standings.has(pool, name):
+                present = {facts.address for facts in self._standings.facts(pool, name)}
+                for address in present | self.changes.drained_addresses(pool, name):
+                    if address_text(*address) == text:
+                        names[name] = address
+        return names
+
+    def change_address(self, pool: str, name: str, address: Address, *, drained: bool) -> None:
+        """Begin or end the drain of an address from `names_at`."""
+        assert self._file is not None, "the first configuration is in use"
+        before = self.changes.drained_addresses(pool, name)
+        addresses = before | {address} if drained else before - {address}
+        registered = (pool, name) in self.registered
+        changes = self.changes.with_change(
+            self._file.config, pool, name, weight=None, drained=None, addresses=addresses, registered=registered
         )
         self._apply(pool, self.entry(pool, name), changes)
         self._keep(changes)
@@ -229,6 +258,7 @@ class AppliedLiveChanges:
         weight, drained = layers.in_use(pool, entry)
         keeps = drained and layers.keeps_sessions(pool, entry)
         self._standings.set_live(pool, entry.name, weight=weight, drained=drained, keeps_sessions=keeps)
+        self._standings.set_drained_addresses(pool, entry.name, changes.drained_addresses(pool, entry.name))
 
     # ---- what is in use
 
@@ -255,7 +285,7 @@ class AppliedLiveChanges:
     def words(self) -> list[str]:
         """Return one line of text for each backend with a live setting, for this balancer or for the whole cluster."""
         wide = () if self.everywhere is None else self.everywhere.words(self.backends())
-        return [*self.changes.words(), *wide]
+        return [*self.changes.words(wall()), *wide]
 
     # ---- the file
 

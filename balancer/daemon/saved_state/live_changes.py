@@ -1,6 +1,7 @@
 """Live changes: the weights, drains and added backends that operators set at this balancer while it runs.
 
-A live weight or drain ends when more than the name changes in the backend's entry in the file. An added backend stays
+A live weight or drain ends when more than the name changes in the backend's entry in the file, or when an operator
+removes the backend. If its source removes it, they wait ABSENCE_MAX for its return. An added backend stays
 until one of these events:
 
 - An operator deletes it.
@@ -16,7 +17,7 @@ from typing import Annotated, Literal, Protocol
 import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX, LiveWeight, RefusedChangeError, UnknownBackendError
-from balancer.admin.status import address_text
+from balancer.admin.status import address_text, time_text
 from balancer.config import model
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES, Address, Renames, address_of, servers_of
@@ -24,6 +25,7 @@ from balancer.config.schema.scalars import shown
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION = 1
+ABSENCE_MAX = 3600.0  # seconds; enough to restart or repair a server
 
 _Key = tuple[str, str]  # pool and name of a backend
 
@@ -38,6 +40,12 @@ class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] | None = None
     drained: bool = False
     keep_sessions: bool = False  # during the drain, sticky sessions stay at this backend until they end
+    drained_addresses: frozenset[tuple[str, int, str]] = frozenset()  # single addresses of its host name
+    written: bool = False  # the backend does not come from the `backends_from` that its pool has
+    expires: float | None = None  # a Unix time, while the backend is absent
+
+    def has_expired(self, now: float) -> bool:
+        return self.expires is not None and now >= self.expires
 
 
 class AddedBackend(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,6 +88,15 @@ class LiveChanges:
         change = self._changes.get((pool, name))
         return change is not None and change.keep_sessions
 
+    def drained_addresses(self, pool: str, name: str) -> frozenset[tuple[str, int, str]]:
+        change = self._changes.get((pool, name))
+        return frozenset() if change is None else change.drained_addresses
+
+    def is_absent(self, pool: str, name: str) -> bool:
+        """Whether a change waits for the return of this backend."""
+        change = self._changes.get((pool, name))
+        return change is not None and change.expires is not None
+
     def weight_by(self, pool: str, name: str) -> Literal["balancer"] | None:
         return None if self.weight(pool, name) is None else "balancer"
 
@@ -111,24 +128,33 @@ class LiveChanges:
         weight: LiveWeight | None,
         drained: bool | None,
         keep_sessions: bool = False,
+        addresses: frozenset[tuple[str, int, str]] | None = None,
+        registered: bool = False,
     ) -> "LiveChanges":
         """Set the live weight of a backend, or begin or end its drain. If `weight` or `drained` is None, its present
         value stays. `keep_sessions` is only used if `drained` is True. O(backends). Raises UnknownBackendError.
 
-        The live weight is removed if `weight` is "file", or if it equals the weight in the backend's entry.
+        The live weight is removed if `weight` is "file", or if it equals the weight in the backend's entry. `addresses`
+        replaces the drained addresses. `registered` means that the backend comes from `backends_from`.
         """
-        entry = self._entry(file, pool, name)
+        if self.is_absent(pool, name):
+            base = self._changes[pool, name]
+        else:
+            written = not registered and _pool_of(file, pool).backends_from is not None
+            base = LiveChange(pool=pool, entry=self._entry(file, pool, name), written=written)
+        if addresses is None:
+            addresses = frozenset() if drained is False else self.drained_addresses(pool, name)
         if weight is None:
             weight = self.weight(pool, name)
-        change = LiveChange(
-            pool=pool,
-            entry=entry,
-            weight=None if isinstance(weight, str) or weight == entry.weight else weight,
+        change = msgspec.structs.replace(
+            base,
+            drained_addresses=addresses,
+            weight=None if isinstance(weight, str) or weight == base.entry.weight else weight,
             drained=self.drained(pool, name) if drained is None else drained,
             keep_sessions=self.keeps_sessions(pool, name) if drained is None else drained and keep_sessions,
         )
         others = [other for key, other in self._changes.items() if key != (pool, name)]
-        kept = [change] if change.drained or change.weight is not None else []
+        kept = [change] if change.drained or addresses or change.weight is not None else []
         return LiveChanges([*others, *kept], self._added.values())
 
     def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> "LiveChanges":
@@ -151,8 +177,11 @@ class LiveChanges:
 
     # ---- reloads
 
-    def carried_to(self, file: model.Config, renames: Renames = NO_RENAMES) -> "tuple[LiveChanges, list[str]]":
-        """Return the changes that stay in effect with `file`, and a text for each change that ends. O(backends)."""
+    def carried_to(self, file: model.Config, renames: Renames = NO_RENAMES, now: float = 0.0) -> "tuple[LiveChanges, list[str]]":
+        """Return the changes that stay in effect with `file`, and a text for each change that ends. O(backends).
+
+        `now` is the Unix time.
+        """
         entries = {(pool.name, backend.name): backend for pool in file.pools for backend in pool.backends}
         pools = {pool.name: pool for pool in file.pools}
         ended: list[str] = []
@@ -168,15 +197,15 @@ class LiveChanges:
             else:
                 added[pool, one.entry.name] = AddedBackend(pool=pool, entry=one.entry)
                 entries[pool, one.entry.name] = one.entry
-        changes, changes_ended = self._changes_for(entries, renames)
+        changes, changes_ended = self._changes_for(pools, entries, renames, now)
         return LiveChanges(changes, added.values()), ended + changes_ended
 
-    def carried_to_pools(self, part: model.Config) -> "tuple[LiveChanges, list[str]]":
+    def carried_to_pools(self, part: model.Config, now: float) -> "tuple[LiveChanges, list[str]]":
         """Like `carried_to`, but the changes of other pools stay. Returns this object if all changes stay."""
         pools = {pool.name for pool in part.pools}
         changes, added = self._changes.values(), self._added.values()
         own = LiveChanges((one for one in changes if one.pool in pools), (one for one in added if one.pool in pools))
-        kept, ended = own.carried_to(part)
+        kept, ended = own.carried_to(part, now=now)
         if (kept._changes, kept._added) == (own._changes, own._added):
             return self, ended
         return LiveChanges(
@@ -184,26 +213,35 @@ class LiveChanges:
             [*(one for one in added if one.pool not in pools), *kept._added.values()],
         ), ended
 
-    def _changes_for(self, entries: dict[_Key, model.Backend], renames: Renames) -> tuple[list[LiveChange], list[str]]:
+    def _changes_for(self, pools: dict[str, model.Pool], entries: dict[_Key, model.Backend], renames: Renames, now: float) -> tuple[list[LiveChange], list[str]]:
         """If a server has lost its name, its change goes to its new name and to every added backend with its address.
         So a drain also holds in all parts of a split pool.
         """
         added: dict[Address, list[_Key]] = {}
         for key in sorted(renames.added & entries.keys()):
             added.setdefault(address_of(entries[key]), []).append(key)
-        kept = {key: change for key, change in self._changes.items() if entries.get(key) == change.entry}
+        present = {key: change for key, change in self._changes.items() if change.expires is None}
+        kept = {key: change for key, change in present.items() if entries.get(key) == change.entry}
         lost = [(key, change) for key, change in self._changes.items() if key not in kept]
         ended = []
         for key, change in sorted(lost, key=lambda each: not each[1].drained):  # a drain wins over a weight
+            if change.has_expired(now):
+                ended.append(f"{_named(key)}: it was absent for too long, so this setting ends: {_described(change)}")
+                continue
+            pool = renames.pools.get(key[0], key[0])
             address = address_of(change.entry)
-            heirs = [renames.backends.get(key, (renames.pools.get(key[0], key[0]), key[1]))]
-            if key not in entries or address_of(entries[key]) != address:
+            heirs = [renames.backends.get(key, (pool, key[1]))]
+            if key in present and (key not in entries or address_of(entries[key]) != address):
                 heirs += added.get(address, ())
             heirs = [heir for heir in heirs if heir in entries]
             alike = [heir for heir in heirs if entries[heir].differs_only_in_name(change.entry)]
             for heir in alike:
-                kept.setdefault(heir, msgspec.structs.replace(change, pool=heir[0], entry=entries[heir]))
-            if not alike and (heirs or key not in self._added):
+                kept.setdefault(heir, msgspec.structs.replace(change, pool=heir[0], entry=entries[heir], expires=None))
+            is_absent = not alike and (pool, key[1]) not in entries
+            if is_absent and key not in self._added and _may_return(change, pools.get(pool)):
+                expires = change.expires or now + ABSENCE_MAX
+                kept[pool, key[1]] = msgspec.structs.replace(change, pool=pool, expires=expires)
+            elif not alike and (heirs or key not in self._added):
                 reason = "its entry changed" if heirs else "it was removed"
                 ended.append(f"{_named(key)}: {reason}, so this setting ends: {_described(change)}")
         return list(kept.values()), ended
@@ -244,6 +282,7 @@ class LiveChanges:
                     weight=self.weight(*now) if weight is None else weight,
                     drained=drained or self.drained(*now),
                     keep_sessions=bool(drains) and all(drains),
+                    drained_addresses=self.drained_addresses(*now),
                 )
                 texts.append(
                     f"{_named(now)}: the cluster knows only its old name, so this is now a setting of this balancer: "
@@ -264,13 +303,16 @@ class LiveChanges:
         pools = tuple(_extended(pool, by_pool.get(pool.name, [])) for pool in file.pools)
         return msgspec.structs.replace(file, pools=pools)
 
-    def words(self) -> Iterator[str]:
+    def words(self, now: float = 0.0) -> Iterator[str]:
         """Yield one line of text for each live change. The line describes the difference from the file."""
         for key, one in self._added.items():
             entry = one.entry
             yield f"{_named(key)}: added, {address_text(entry.host, entry.port, entry.path)}, weight {entry.weight}"
         for key, change in self._changes.items():
-            yield f"{_named(key)}: {_described(change)}"
+            if change.expires is None:
+                yield f"{_named(key)}: {_described(change)}"
+            elif not change.has_expired(now):
+                yield f"{_named(key)}: {_described(change)}, if it returns before {time_text(change.expires)}"
 
     # ---- the saved form
 
@@ -375,6 +417,17 @@ def _pool_of(file: model.Config, name: str) -> model.Pool:
     raise UnknownBackendError(name, None, [pool.name for pool in file.pools])
 
 
+def _may_return(change: LiveChange, pool: model.Pool | None) -> bool:
+    """Whether the backend came from a source that its pool still has."""
+    if change.pool.endswith(SUFFIX):  # such a pool leaves with its last container
+        return True
+    if pool is None:
+        return False
+    if change.entry.service:
+        return any(backend.service == change.entry.service for backend in pool.backends)
+    return pool.backends_from is not None and not change.written
+
+
 def _unfit(entry: model.Backend, pool: model.Pool) -> str:
     """Return why `pool` cannot have this backend, or "". Backends of the file must meet the same conditions."""
     if entry.path and pool.host == "backend":
@@ -398,4 +451,5 @@ def _named(key: _Key) -> str:
 def _described(change: LiveChange) -> str:
     weight = [] if change.weight is None else [f"live weight {change.weight} instead of {change.entry.weight}"]
     drained = ["drained, but sessions stay"] if change.keep_sessions else ["drained"] if change.drained else []
-    return ", ".join([*weight, *drained])
+    addresses = [f"{address_text(*address)} drained" for address in sorted(change.drained_addresses)]
+    return ", ".join([*weight, *drained, *addresses])

@@ -3,7 +3,7 @@
 Invariant: a column gets a new owner (a backend or a listener) when two conditions are met: all workers have left the
 generations that contain the previous owner, and the column counts no more requests or connections. When a column has
 become free, the metrics of its previous owner are deleted, too. For a change of some pools, `retiring_slots` has the
-first condition.
+first condition, and keeps the counters longer.
 """
 
 import asyncio
@@ -195,6 +195,7 @@ class SharedMemorySlots:
             self._series_due = True
             return
         known = self._known = Known(current()[1], [(pool, name) for pool, name, _ in self._backends.names()])
+        known.add(self._retiring.last_counts)
         for _ in self._counted.forget(known):
             await asyncio.sleep(0)
             if self._known is not known:

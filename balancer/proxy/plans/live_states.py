@@ -7,6 +7,7 @@ its plans get this state.
 
 import mmap
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import TypeVar
 
 import msgspec
@@ -18,7 +19,7 @@ from balancer.clock import monotonic
 from balancer.config import model
 from balancer.health.recent_failures import ANY_URL
 from balancer.health.retry_budget import RetryBudget
-from balancer.health.standing import Standing
+from balancer.health.standing import SESSION_GRACE, Standing
 from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.upstream.backoffs import Backoffs
 from balancer.proxy.upstream.pool_plan import PoolPlan
@@ -80,6 +81,7 @@ class LiveStates:
         for backend in removed:
             del self._backends[backend.slot]
             self._standings.pop(backend.slot, None)
+            self._hold_sessions(backend)
         backends = {backend.slot: backend for backend in part.backends.values()}
         self._backends |= backends
         for pool in part.config.pools:
@@ -90,6 +92,15 @@ class LiveStates:
             self._backoffs.update_pool(plan)
             if (queue := self._queues.get(name)) is not None and len(queue):
                 queue.wake(monotonic())
+
+    def _hold_sessions(self, removed: BackendState) -> None:
+        """A source also removes a backend that only restarts. One that was drained or terminating has left for good."""
+        sticky = self.settings[removed.pool].sticky
+        was_leaving = removed.releases_sessions or (removed.keeps_sessions and not removed.is_in_grace())
+        if sticky is not None and sticky.by == "cookie" and not was_leaving:
+            state = self._plans[removed.pool].state
+            placeholder = state.begin_absence(removed)
+            self._deadlines.at(monotonic() + SESSION_GRACE, partial(state.end_absence, placeholder))
 
     def _attach(self, pool: model.Pool, workers: int) -> None:
         plan = self._plans[pool.name]

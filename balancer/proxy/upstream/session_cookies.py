@@ -110,9 +110,9 @@ class SessionCookies:
         members = self._members = self._state.backends
         codes = self._codes
         self._codes = {backend: codes.get(backend) or self._code(backend, self._secrets[0]) for backend in members}
-        self._homes = {
-            self._code(backend, secret): backend for secret in reversed(self._secrets[1:]) for backend in members
-        }
+        self._homes = {self._code(each, secret): each for secret in self._secrets for each in self._state.absent}
+        for secret in reversed(self._secrets[1:]):
+            self._homes.update({self._code(backend, secret): backend for backend in members})
         self._homes.update((code, backend) for backend, code in self._codes.items())
         self._results = {key: cells for key, cells in self._results.items() if key[0] in self._codes}
 
