@@ -295,6 +295,7 @@ class ProxyServer(ConnectionServer):
         for pool, length in self.live.queue_lengths().items():
             self.registry.cells(metrics.QUEUE_LENGTH, pool)[0] = length
         backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
+        totals: dict[tuple[str, str, str], int] = {}  # the addresses of a name share their series
         for number, backend in enumerate(backends, start=1):
             if number % BACKENDS_PER_PAUSE == 0:
                 yield
@@ -302,7 +303,9 @@ class ProxyServer(ConnectionServer):
             if connections is None:  # the backend was removed during a pause
                 continue
             for state, value in zip(("active", "idle"), connections.counts(), strict=True):
-                self.registry.cells(metrics.UPSTREAM_CONNECTIONS, backend.pool, backend.name, state)[0] = value
+                labels = (backend.pool, backend.name, state)
+                totals[labels] = totals.get(labels, 0) + value
+                self.registry.cells(metrics.UPSTREAM_CONNECTIONS, *labels)[0] = totals[labels]
             for direction, count in zip(("in", "out"), connections.take_bytes(), strict=True):
                 if count:
                     self.registry.cells(metrics.BACKEND_BYTES, backend.pool, backend.name, direction)[0] += count

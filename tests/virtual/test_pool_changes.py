@@ -16,8 +16,9 @@ from balancer.config import convert
 from balancer.config.model import Backend, BackendsFrom, Pool
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state import live_changes
 from balancer.daemon.saved_state.applied_live_changes import Edit
-from balancer.daemon.workers import shared_memory, shared_memory_slots, two_phase_commit
+from balancer.daemon.workers import retiring_slots, shared_memory, shared_memory_slots, two_phase_commit
 from balancer.daemon.workers.worker_main import Worker
 from balancer.proxy.server import ProxyServer
 from balancer.telemetry.registry import BACKEND_FAMILIES
@@ -158,6 +159,8 @@ def _states(folder: Path, seed: int) -> Iterator[dict[str, object]]:
 def test_random_changes_leave_the_state_of_full_reloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
+    monkeypatch.setattr(retiring_slots, "COUNTS_STAY", 0.0)
+    monkeypatch.setattr(live_changes, "time_text", lambda _: "")  # the two runs have different dates
     by_pools = list(_states(tmp_path / "pools", seed))
     monkeypatch.setattr(Reloader, "_change_pools", _by_full_reload)
     for found, expected in zip(by_pools, list(_states(tmp_path / "full", seed)), strict=True):
@@ -212,6 +215,7 @@ def test_endless_changes_reuse_slots_and_memory_beside_an_endless_request(
 ) -> None:
     monkeypatch.setattr(shared_memory, "BACKEND_COLUMNS_MIN", 24)
     monkeypatch.setattr(shared_memory_slots, "REGISTERED_MAX", 0)
+    monkeypatch.setattr(retiring_slots, "COUNTS_MAX", 0)
     virtual.backend("10.0.0.2:80").reply = Reply(after=3000.0)
     virtual.start(TWO_POOLS)
     endless = virtual.begin("/slow")
@@ -220,7 +224,9 @@ def test_endless_changes_reuse_slots_and_memory_beside_an_endless_request(
         find(virtual, app=[pod(number)])
         assert served_by(virtual) == {f"pod{number}"}
         virtual.advance(0.2)
-    virtual.advance(TIDY)
+    virtual.advance(2 * TIDY)
+    find(virtual, app=[pod(159, weight=2)])  # the table of cookies drops expired placeholders at its next change
+    assert served_by(virtual) == {"pod159"}
     assert not endless.done
     assert {name for _, name in with_metrics(virtual) if name.startswith("pod")} == {"pod159"}
     assert len(virtual.components._slots._backends.names()) == 3
@@ -321,7 +327,7 @@ def test_a_removed_backend_keeps_its_slot_and_metrics_until_its_request_ends(vir
     assert virtual.components.operator.removed.slots("app", "pod1")
     assert ("app", "pod1") in with_metrics(virtual)
     assert call.wait().status == 200
-    virtual.advance(TIDY)
+    virtual.advance(TIDY + retiring_slots.COUNTS_STAY)
     assert ("app", "pod1") not in with_metrics(virtual)
 
 
@@ -348,6 +354,30 @@ def test_a_terminating_backend_keeps_its_sessions_and_serves_others_only_alone(v
     assert [one.terminating for one in virtual.run(virtual.components.view.pools())[0].backends] == [False, True, False]
     find(virtual, app=[pod(1, terminating=True)])
     assert served_by(virtual) == {"pod1"}
+
+
+@pytest.mark.parametrize("fault", ["refuses", "fails"])
+def test_a_terminating_backend_is_a_reserve(virtual: VirtualDaemon, fault: str) -> None:
+    virtual.start(TWO_POOLS)
+    virtual.backend("10.1.0.2:80").connects = "refuse" if fault == "refuses" else "accept"
+    virtual.backend("10.1.0.2:80").reply = Reply(503)
+    find(virtual, app=[pod(1, terminating=True), pod(2)])
+    assert {call.wait().status for call in virtual.traffic(5, 4)} == {200}
+    assert virtual.events("backend.ejected", backend="pod2")
+
+
+def test_a_terminating_backend_keeps_the_clients_of_its_addresses(virtual: VirtualDaemon) -> None:
+    def homes() -> list[str]:
+        assert {virtual.ask(source=f"198.51.100.{number}").status for number in range(12)} == {200}
+        return [line["backend"] for line in virtual.log()[-12:]]
+
+    virtual.start(TWO_POOLS.replace("strategy: weighted, sticky: cookie", "sticky: address"))
+    find(virtual, app=[pod(1), pod(2)])
+    before = homes()
+    find(virtual, app=[pod(1, terminating=True), pod(2)])
+    assert (homes(), set(before)) == (before, {"pod1", "pod2"})
+    virtual.backend("10.1.0.1:80").crash()
+    assert set(homes()) == {"pod2"}
 
 
 def test_terminating_backends_that_fail_their_checks_cause_no_panic(virtual: VirtualDaemon) -> None:

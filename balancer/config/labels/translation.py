@@ -453,5 +453,7 @@ def _filled(
             continue
         if problem:
             problems.append(LabelProblem(container.name, f"service {name}", problem))
-        backends[container.name] = model.Backend(name=container.name, host=host, port=port, weight=weight)
+        backends[container.name] = model.Backend(
+            name=container.name, host=host, port=port, weight=weight, uid=container.id
+        )
     return msgspec.structs.replace(pool, backends=tuple(backends.values()))

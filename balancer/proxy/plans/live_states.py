@@ -7,7 +7,6 @@ its plans get this state.
 
 import mmap
 from collections.abc import Iterable, Mapping
-from functools import partial
 from typing import TypeVar
 
 import msgspec
@@ -100,7 +99,7 @@ class LiveStates:
         if sticky is not None and sticky.by == "cookie" and not was_leaving:
             state = self._plans[removed.pool].state
             placeholder = state.begin_absence(removed)
-            self._deadlines.at(monotonic() + SESSION_GRACE, partial(state.end_absence, placeholder))
+            self._deadlines.at(monotonic() + SESSION_GRACE, state.end_absence, placeholder)
 
     def _attach(self, pool: model.Pool, workers: int) -> None:
         plan = self._plans[pool.name]
