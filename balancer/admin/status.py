@@ -345,13 +345,6 @@ def _backend_status(
     labels = (pool.name, backend.name)
     aggregate, operator = facts.aggregate, facts.operator
     codes = aggregate.values(metrics.BACKEND_REQUESTS, labels)
-
-    def connects(result: str) -> int:
-        return int(aggregate.values(metrics.UPSTREAM_CONNECTS, (*labels, result))[0])
-
-    def connections(state: str) -> int:
-        return int(aggregate.values(metrics.UPSTREAM_CONNECTIONS, (*labels, state))[0])
-
     conditions = facts.conditions(*labels)
     draining = [one for one in resolved if one.slot in conditions and conditions[one.slot].state in _DRAIN_STATES]
     # A server is drained in order to be stopped, so its faults say nothing about the other addresses.
@@ -400,12 +393,22 @@ def _backend_status(
         kept_in_use=together.kept,
         faults=confirmed(faults, facts.newest(*labels)) if faults.slow_ms else faults,
         last_check=max(checks, key=lambda check: (not check.ok, check.time), default=None),
-        connections=Connections(
-            active=connections("active"),
-            idle=connections("idle"),
-            opened=connects("ok"),
-            failed=connects("failed") + connects("timeout"),
-        ),
+        connections=_connections(aggregate, labels),
+    )
+
+
+def _connections(aggregate: Aggregate, labels: tuple[str, str]) -> Connections:
+    def connects(result: str) -> int:
+        return int(aggregate.values(metrics.UPSTREAM_CONNECTS, (*labels, result))[0])
+
+    def connections(state: str) -> int:
+        return int(aggregate.values(metrics.UPSTREAM_CONNECTIONS, (*labels, state))[0])
+
+    return Connections(
+        active=connections("active"),
+        idle=connections("idle"),
+        opened=connects("ok"),
+        failed=connects("failed") + connects("timeout"),
     )
 
 

@@ -24,7 +24,7 @@ from balancer.config.schema.pools import Backend, BackendsFrom, Pool
 from balancer.config.schema.rate_limits import plain_limits
 from balancer.config.schema.routes import Rewrite, Route
 from balancer.config.schema.tables import plain_table
-from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools
+from balancer.config.schema.tcp_pools import http_pools, pools_of, tcp_pools, udp_pools
 from balancer.config.schema.tokens import plain_jwt, plain_oidc
 
 
@@ -34,6 +34,11 @@ def plain_bind(form: BindForm, base: str, mode: int = 0o666, *, udp: bool = Fals
         return model.Bind(path=located(form.path, base), mode=mode if form.mode is None else form.mode)
     host, port = addresses.bind_address(form.address or "")
     return model.Bind(host=host, port=port, udp=udp)
+
+
+def _admin(file: File, base: str) -> model.Admin:
+    first, *further = (plain_bind(form, base, 0o600) for form in file.admin.bind)
+    return same(file.admin, model.Admin, base, bind=first, further_binds=tuple(further))
 
 
 def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> model.Listener:
@@ -184,6 +189,17 @@ def _pool(name: str, pool: Pool, base: str) -> model.Pool:
     return made
 
 
+def _pools(file: File, base: str) -> list[model.Pool]:
+    pools = {name: _pool(name, pool, base) for name, pool in file.pools.items()}
+    for name in udp_pools(file) & pools.keys():
+        source = pools[name].backends_from
+        if source is not None and source.kubernetes is not None:
+            protocols = ("TCP", "UDP") if name in tcp_pools(file) | http_pools(file) else ("UDP",)
+            service = msgspec.structs.replace(source.kubernetes, protocols=protocols)
+            pools[name] = msgspec.structs.replace(pools[name], backends_from=model.BackendsFrom(kubernetes=service))
+    return list(pools.values())
+
+
 def _only_for_tcp(pool: model.Pool) -> model.Pool:
     """Return the pool for TCP connections. Its TLS handshakes do not announce HTTP to the backends."""
     return (
@@ -237,7 +253,7 @@ def convert(file: File, cores: int, base: str) -> model.Config:
         base,
         workers=_workers(file, cores),
         log=same(file.log, model.Log, access=log_path(file.log.access, base)),
-        admin=same(file.admin, model.Admin, base, bind=plain_bind(file.admin.bind, base, 0o600)),
+        admin=_admin(file, base),
         tracing=same(file.tracing, model.Tracing, base),
         include=tuple(located(pattern, base) for pattern in file.include),
         cache=plain_store(file.cache),
@@ -248,10 +264,7 @@ def convert(file: File, cores: int, base: str) -> model.Config:
             for each in (_listener(name, file, routes, base) for name in file.listeners)
         ),
         routes=tuple(_route(route, file, base) for route in enabled),
-        pools=tuple(
-            _only_for_tcp(each) if each.name in streams else each
-            for each in (_pool(name, pool, base) for name, pool in file.pools.items())
-        ),
+        pools=tuple(_only_for_tcp(each) if each.name in streams else each for each in _pools(file, base)),
     )
 
 

@@ -77,7 +77,7 @@ class Supervisor:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._watching: asyncio.Task[None] | None = None
         self._member_task: asyncio.Task[None] | None = None
-        ((_, self._admin_url),) = opened.admin.announced
+        _, self._admin_url = opened.admin.announced[0]
         self._components = Components(
             config,
             config_path,
@@ -123,8 +123,8 @@ class Supervisor:
         self._admin_bindings.own()
         self._runtime.own()
         self._keeper.own_sockets()
-        (listening, *_) = self._admin_bindings.of_slot(0)
-        await self._admin.start(listening.sock)
+        for listening in self._admin_bindings.of_slot(0):
+            await self._admin.start(listening.sock)
         self._runtime.write(runtime_dir.ADMIN_URL, f"{self._admin_url}\n")
         self._is_sole_daemon.set()
 

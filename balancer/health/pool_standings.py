@@ -15,7 +15,16 @@ from balancer.config import model
 from balancer.health.checks import Health, HealthTracker
 from balancer.health.ejection import OTHERS_FAIL, Decision, Verdict
 from balancer.health.eligibility import EMPTY, Tally, Use, rule, rule_by_role, use_of, while_terminating
-from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History, KnownBackend, State, Wanted
+from balancer.health.known_backend import (
+    Address,
+    BackendFacts,
+    EventKind,
+    HealthEvent,
+    History,
+    KnownBackend,
+    State,
+    Wanted,
+)
 from balancer.health.latency_outliers import AnswerTimes
 from balancer.health.outliers import OutlierDetector
 from balancer.health.retry import UNREACHABLE, RetryRule

@@ -105,7 +105,7 @@ class Srv(HostName):
         self.virtual.names.update({f"{host}.test.": [host] for host in self.hosts})
 
 
-class Cluster(Source):
+class Registered(Source):
     def prepare(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(convert, "_backends_from", lambda *_: BackendsFrom(prefix="/"))
 
@@ -114,7 +114,7 @@ class Cluster(Source):
         self.virtual.components._found.replace("app", backends)
 
 
-class Kubernetes(Cluster):
+class Kubernetes(Registered):
     def publish(self) -> None:
         conditions = {"ready": OURS in self.hosts}
         pod = {"addresses": [OURS], "conditions": conditions, "targetRef": {"name": "ours", "uid": self.uid}}
@@ -143,7 +143,7 @@ class Docker(Source):
         self.virtual.run(self.virtual.components.operator.update_containers())
 
 
-@pytest.mark.parametrize("kind", [File, Api, HostName, Srv, Cluster, Kubernetes, Docker])
+@pytest.mark.parametrize("kind", [File, Api, HostName, Srv, Registered, Kubernetes, Docker])
 def test_the_life_of_a_backend(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, kind: type[Source]) -> None:
     monkeypatch.setattr(retiring_slots, "COUNTS_STAY", COUNTS_STAY)
     source = kind(virtual, monkeypatch)

@@ -84,14 +84,16 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
 def _whole(file: File, source: Source) -> Iterator[Problem]:
     if not _is_only_member(file, source):
         yield from _traffic(file, source)
-    bind = file.admin.bind
+    if not file.admin.bind:
+        yield source.problem(("admin", "bind"), "needs an address, such as 127.0.0.1:9901")
     if file.admin.read_token_file is not None and not source.given(("admin", "token_file")):
         yield source.problem(
             ("admin", "read_token_file"), "needs token_file as well, with another token for commands that make changes"
         )
-    elif bind.address is not None and not source.given(("admin", "token_file")):
-        host = addresses.bind_address(bind.address)[0]
-        if not ipaddress.ip_address(host).is_loopback:
+    elif not source.given(("admin", "token_file")):
+        for bind in file.admin.bind:
+            if bind.address is None or ipaddress.ip_address(addresses.bind_address(bind.address)[0]).is_loopback:
+                continue
             yield source.problem(
                 ("admin", "bind"),
                 f"{bind.address} can be reached from other machines, so token_file is required; add it, "
@@ -161,7 +163,7 @@ def _binds(file: File, source: Source, base: str) -> Iterator[Problem]:
         for form in listener.bind
         if listener.http3 is not None and listener.is_http and form.address is not None
     ]
-    forms.append((file.admin.bind, _Claim("the admin API", ("admin", "bind"))))
+    forms += [(form, _Claim("the admin API", ("admin", "bind"))) for form in file.admin.bind]
     for address, what, path in member_binds(file.coordination):
         forms.append((BindForm(address=address), _Claim(what, path)))
     by_protocol: dict[bool, dict[_Mark, _Claim]] = {False: {}, True: {}}

@@ -33,10 +33,15 @@ class Dns(Struct, frozen=True, kw_only=True):
 class Admin(Struct, frozen=True, kw_only=True):
     """The admin API. `token_file` is required if the API listens on an address that is not loopback."""
 
-    bind: Bind = Bind(host="127.0.0.1", port=9901)
+    bind: Bind = Bind(host="127.0.0.1", port=9901)  # the one that commands use
+    further_binds: tuple[Bind, ...] = ()
     token_file: str | None = None
     read_token_file: str | None = None
     hosts: tuple[str, ...] = ()  # additional values of the Host field that the admin API accepts
+
+    @property
+    def binds(self) -> tuple[Bind, ...]:
+        return (self.bind, *self.further_binds)
 
 
 class Config(Struct, frozen=True, kw_only=True):

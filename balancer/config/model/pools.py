@@ -100,6 +100,7 @@ class KubernetesService(Struct, frozen=True, kw_only=True):
     kubeconfig: str | None = None  # None means the service account of the pod
     context: str | None = None
     max_connections: int | None = None  # of each pod
+    protocols: tuple[str, ...] = ("TCP",)  # those that the pool gets; ports with other protocols do not count
 
 
 class BackendsFrom(Struct, frozen=True, kw_only=True):

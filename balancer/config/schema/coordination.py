@@ -20,6 +20,7 @@ def _member_address(text: str) -> str:
 
 
 def _bind(text: str) -> str:
+    text = re.sub(r"^\[([0-9.]+)\]:", r"\1:", text)  # so that [${POD_IP}]:7001 works with both families
     addresses.bind_address(text)
     return text
 

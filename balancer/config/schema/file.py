@@ -80,10 +80,10 @@ class Log(Base):
 class Admin(Base):
     """The admin API, which serves metrics, readiness and state."""
 
-    bind: BindForm = key(
+    bind: Annotated[list[BindForm], OneOrMany()] = key(
         "127.0.0.1:9901",
-        description="Address to listen on: host:port, [v6]:port, unix:/path, or {path, mode}. 127.0.0.1:9901: only "
-        "programs on this machine can reach metrics and controls. A Unix socket gets mode 0600.",
+        description="Address or list of addresses: host:port, [v6]:port, unix:/path, or {path, mode}. 127.0.0.1:9901: "
+        "only programs on this machine can reach metrics and controls. A Unix socket gets mode 0600.",
     )
     token_file: FilePath | None = key(
         None,

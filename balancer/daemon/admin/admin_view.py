@@ -263,7 +263,8 @@ class AdminView:
         return self._operator.removed.statuses()
 
     async def listed_problems(self, own: Sequence[Problem], pools: Sequence[PoolStatus]) -> list[Problem]:
-        return self._udp.reworded(await self.problem_view.listed(own, pools))
+        listed = self._udp.reworded(await self.problem_view.listed(own, pools))
+        return [self._kubernetes.reworded(problem) for problem in listed]
 
     async def survey(self) -> list[Problem]:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""

@@ -39,6 +39,8 @@ class LastBackends:
 
     def get(self, source: KubernetesService) -> tuple[Backend, ...] | None:
         known = self._known.get(_key(source))
+        if known is None:  # files of older versions have no protocols
+            known = self._known.get(_key(replace(source, protocols=("TCP",))))
         return None if known is None else tuple(replace(one, max_connections=source.max_connections) for one in known)
 
     def put(self, source: KubernetesService, backends: tuple[Backend, ...]) -> None:

@@ -12,13 +12,15 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+import msgspec
+
 from balancer.admin import problem_kinds
 from balancer.admin.problem_kinds import Problem
 from balancer.config.model import Config, KubernetesService
 from balancer.daemon.kubernetes.api import Scope
 from balancer.daemon.kubernetes.last_backends import LastBackends
 from balancer.daemon.kubernetes.slice_watch import SliceWatch
-from balancer.daemon.kubernetes.slices import Selection, Slice, select
+from balancer.daemon.kubernetes.slices import Selection, Slice, select, why_empty
 from balancer.daemon.privileges.runtime_dir import KNOWN_PODS
 from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.telemetry import events
@@ -29,6 +31,9 @@ log = get_logger()
 FIRST_LIST = 3.0  # seconds for which a start or a reload waits for the pods of new pools
 BATCH: Final = 0.02  # seconds between two selections, each of which reads all slices of a Service
 DETAILS_MAX: Final = 5
+_NO_PODS_REMEDY: Final = (
+    "See `kubectl describe pod` for why pods are not ready, and compare their labels with the Service's selector."
+)
 
 
 class ServiceBackends:
@@ -136,6 +141,18 @@ class ServiceBackends:
     def readiness(self) -> str | None:
         """Return why a new daemon is not ready yet. Once this is None, it stays None."""
         return f"Kubernetes has not listed the pods of pool {min(self._awaited)} yet" if self._awaited else None
+
+    def reworded(self, problem: Problem) -> Problem:
+        """If `problem` is that a Service leaves its pool empty, name the Service and its pods."""
+        source = self._sources.get(problem.pool or "")
+        if source is None or problem.kind != problem_kinds.POOL_EMPTY.name or self._last.get(source):
+            return problem
+        for scope, watch in self._watches.items():
+            is_own = problem.pool in self._pools.get(scope, {}).get(source.service, ())
+            if is_own and (slices := watch.slices(source.service)):
+                text = f"{problem.text}: the Service {watch.namespace}/{source.service} {why_empty(slices)}"
+                return msgspec.structs.replace(problem, text=text, remedy=_NO_PODS_REMEDY)
+        return problem
 
     def problems(self) -> list[Problem]:
         found = [problem_kinds.KUBERNETES_SERVICE.problem(text, pool=pool) for pool, text in self._faults.items()]

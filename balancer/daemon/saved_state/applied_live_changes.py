@@ -216,7 +216,13 @@ class AppliedLiveChanges:
         """
         assert self._file is not None, "the first configuration is in use"
         changes = self.changes.with_change(
-            self._file.config, pool, name, weight=weight, drained=drained, keep_sessions=keep_sessions, registered=(pool, name) in self.registered
+            self._file.config,
+            pool,
+            name,
+            weight=weight,
+            drained=drained,
+            keep_sessions=keep_sessions,
+            registered=(pool, name) in self.registered,
         )
         if not self.changes.is_absent(pool, name):
             self._apply(pool, self.entry(pool, name), changes)

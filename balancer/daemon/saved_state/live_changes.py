@@ -177,7 +177,9 @@ class LiveChanges:
 
     # ---- reloads
 
-    def carried_to(self, file: model.Config, renames: Renames = NO_RENAMES, now: float = 0.0) -> "tuple[LiveChanges, list[str]]":
+    def carried_to(
+        self, file: model.Config, renames: Renames = NO_RENAMES, now: float = 0.0
+    ) -> "tuple[LiveChanges, list[str]]":
         """Return the changes that stay in effect with `file`, and a text for each change that ends. O(backends).
 
         `now` is the Unix time.
@@ -213,7 +215,9 @@ class LiveChanges:
             [*(one for one in added if one.pool not in pools), *kept._added.values()],
         ), ended
 
-    def _changes_for(self, pools: dict[str, model.Pool], entries: dict[_Key, model.Backend], renames: Renames, now: float) -> tuple[list[LiveChange], list[str]]:
+    def _changes_for(
+        self, pools: dict[str, model.Pool], entries: dict[_Key, model.Backend], renames: Renames, now: float
+    ) -> tuple[list[LiveChange], list[str]]:
         """If a server has lost its name, its change goes to its new name and to every added backend with its address.
         So a drain also holds in all parts of a split pool.
         """

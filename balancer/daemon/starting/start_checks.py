@@ -60,9 +60,12 @@ class StartChecks:
     def _of_addresses(self, config: model.Config) -> Iterator[Finding]:
         if len(config.listeners) >= CONNECTION_COLUMNS:
             yield ("listeners",), f"at most {CONNECTION_COLUMNS - 1} can be counted", False
-        places = [(("listeners", each.name, "bind"), bind) for each in config.listeners for bind in each.bind]
+        places: list[tuple[tuple[str, ...], model.Bind]] = [
+            (("listeners", each.name, "bind"), bind) for each in config.listeners for bind in each.bind
+        ]
+        places += [(("admin", "bind"), bind) for bind in config.admin.binds]
         closed = []
-        for place, bind in (*places, (("admin", "bind"), config.admin.bind)):
+        for place, bind in places:
             code, why = bind_problem(bind)
             if code == errno.EACCES:
                 closed.append(bind.text)

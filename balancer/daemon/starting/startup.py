@@ -174,5 +174,5 @@ def _token_in(path: str | None) -> str | None:
 
 def _only_admin(config: Config) -> Config:
     """Return a configuration that has only the admin address. The code for listeners can then bind this address."""
-    admin = Listener(name="admin", bind=(config.admin.bind,))
+    admin = Listener(name="admin", bind=config.admin.binds)
     return Config(listeners=(admin,), routes=(), pools=())

@@ -101,7 +101,7 @@ class HttpServer:
         self._connections: set[Connection] = set()
         # Connections that are refused because there are too many. There are at most `_connections_max` of them.
         self._refused: set[Connection] = set()
-        self._server: asyncio.Server | TlsServer | None = None
+        self._servers: list[asyncio.Server | TlsServer] = []
         self._emptied: asyncio.Event | None = None  # created by `close`, and set when no connection is left
 
     async def start(self, sock: socket.socket, tls: ServerTls | None = None) -> None:
@@ -116,10 +116,10 @@ class HttpServer:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
         if tls is not None:
             sock.listen(BACKLOG)
-            self._server = TlsServer(sock, lambda: Connection(self, loop), tls)
+            self._servers.append(TlsServer(sock, lambda: Connection(self, loop), tls))
             return
         create = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
-        self._server = await create(lambda: Connection(self, loop), sock=sock, backlog=BACKLOG)
+        self._servers.append(await create(lambda: Connection(self, loop), sock=sock, backlog=BACKLOG))
 
     async def attach(self, sock: socket.socket) -> None:
         """Serve a connection that is already open. From now on, the server owns `sock`."""
@@ -127,10 +127,9 @@ class HttpServer:
         await loop.connect_accepted_socket(lambda: Connection(self, loop), sock)
 
     def stop_accepting(self) -> None:
-        """Close the listening socket of this process. Open connections are still served."""
-        if self._server is not None:
-            self._server.close()
-            self._server = None
+        """Close the listening sockets of this process. Open connections are still served."""
+        while self._servers:
+            self._servers.pop().close()
 
     async def drain(self, open_ended: Callable[[Request], bool]) -> None:
         """Stop accepting, send clients away, and wait for the running requests that are not `open_ended`.

@@ -10,6 +10,7 @@ from typing import Any
 from tests.support.containers.kubernetes_api import ScriptedApi, pod, scripted_api, slice_of
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import PATIENCE, configuration, get
+from tests.support.network.ports import free_ports
 
 
 def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> None:
@@ -27,12 +28,17 @@ def follow(api: ScriptedApi, loop: asyncio.AbstractEventLoop, folder: Path) -> N
     api.slices, api.answers["list"] = [slice_of(pod("a", "192.0.2.1"))], (403, b"")
     pool = {"backends_from": {"kubernetes": {"service": "shop", "kubeconfig": str(api.kubeconfig)}}}
     file = configuration(workers=1) | {"routes": [{"name": "all", "pool": "shop"}], "pools": {"shop": pool}}
+    [port] = free_ports(1)
+    file["admin"] = {"bind": ["127.0.0.1:0", f"127.0.0.2:{port}"]}  # the manifests have two as well
     with Daemon(file, folder) as daemon:
+        assert get(("127.0.0.2", port), "/livez")[0] == 200
         assert wait_until(lambda: problems() & {"kubernetes_api", "pool_empty"} == {"kubernetes_api"}, PATIENCE)
         assert get(daemon.admin_address, "/readyz")[0] == 503
         api.answers = {}
         assert wait_until(lambda: get(daemon.admin_address, "/readyz")[0] == 200 and api.watches, PATIENCE)
         assert pods() == ["a"]
+        loop.call_soon_threadsafe(api.send, "MODIFIED", slice_of(pod("a", "192.0.2.1", ready=False)))
+        assert wait_until(lambda: "prod/shop has no ready pod (not ready: a)" in str(admin("status")), PATIENCE)
         api.slices = [slice_of(pod("b", "192.0.2.2"))]
         loop.call_soon_threadsafe(api.send, "MODIFIED", api.slices[0])
         assert wait_until(lambda: pods() == ["b"], PATIENCE)

@@ -25,6 +25,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import configuration, get
 from tests.support.network.certificates import issued
 
+READ_TOKEN = "--from-literal=read-token=" + "0f1e2d3c4b5a6978" * 4
 MANIFESTS = Path(__file__).parents[3] / "config" / "kubernetes"
 SECRET = "0123456789abcdef" * 4
 SHOP = f"""
@@ -99,7 +100,7 @@ def install(scene: Scene) -> list[Pod]:
     scene.kubectl("expose", "deployment/shop", "--port=80", "--target-port=web")
     scene.kubectl("label", "namespace/default", "pod-security.kubernetes.io/warn=restricted")
     scene.kubectl("apply", "--namespace=default", "--dry-run=server", "--validate=strict", f"-f{MANIFESTS}")
-    scene.kubectl("create", "secret", "generic", "balancer", f"--from-literal=admin-token={SECRET}")
+    scene.kubectl("create", "secret", "generic", "balancer", f"--from-literal=admin-token={SECRET}", READ_TOKEN)
     scene.kubectl("apply", f"-f{MANIFESTS}/rights.yaml", f"-f{MANIFESTS}/deployment.yaml")
     scene.kubectl("delete", "rolebinding/balancer")
     scene.ready("shop", 2)
@@ -184,7 +185,7 @@ def stop(scene: Scene, balancer: Pod) -> None:
 
 def run_three_members(scene: Scene) -> None:
     secrets = (f"--from-literal={name}={SECRET}" for name in ("admin-token", "peer-secret"))
-    scene.kubectl("create", "secret", "generic", "balancers", *secrets)
+    scene.kubectl("create", "secret", "generic", "balancers", *secrets, READ_TOKEN)
     scene.kubectl("apply", f"-f{MANIFESTS}/statefulset.yaml")
     first = scene.ready("balancers", 3)[0]
     check(first)

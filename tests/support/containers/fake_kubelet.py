@@ -62,7 +62,9 @@ class Pod:
         """A command that runs `argv` inside the pod."""
         variables = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": PORT}
         variables |= {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
-        variables |= {one["name"]: one.get("value", self.name) for one in self.container.get("env", ())}
+        fields = {"metadata.name": self.name, "status.podIP": self.address}
+        for one in self.container.get("env", ()):
+            variables[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
         steps = [f"hostname {self.name}", f"mount --bind {self.folder.parent}/etc /etc"]
         steps += [f"mount -t tmpfs none {path}" for path in ("/run", "/var/lib")]
         for mount in self.container["volumeMounts"]:

@@ -78,13 +78,14 @@ def test_a_host_selects_the_backends_at_all_its_ports() -> None:
     assert drained == [("web", "a"), ("api", "a")]
 
 
-def test_an_address_selects_a_backend_whose_host_name_has_only_this_address() -> None:
+def test_an_address_selects_a_whole_backend_only_if_its_host_name_has_no_other() -> None:
     pools = [
         drain._Pool("web", [drain._Backend("app:80", "app:80", ["10.0.0.7:80"])]),
         drain._Pool("many", [drain._Backend("all:80", "all:80", ["10.0.0.7:80", "10.0.0.8:80"])]),
     ]
-    for server in ("10.0.0.7:80", "10.0.0.7", "app"):
-        assert drain.in_all_pools(pools, server) == [("web", "app:80")]
+    for server in ("10.0.0.7:80", "10.0.0.7"):
+        assert drain.in_all_pools(pools, server) == [("web", "app:80"), ("many", "10.0.0.7:80")]
+    assert drain.in_all_pools(pools, "app") == [("web", "app:80")]
 
 
 def test_a_drain_is_refused_if_the_name_stands_for_different_servers(tmp_path: Path) -> None:
@@ -145,7 +146,7 @@ def test_an_interrupted_wait_names_the_command_that_ends_the_drain(here: Here, m
 
 def test_a_drain_at_all_balancers_waits_for_each_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
     looks: list[dict[str, int | None]] = []
-    backend = SimpleNamespace(name="a", in_flight=0, keeps_sessions=False, drained=True)
+    backend = SimpleNamespace(name="a", in_flight=0, keeps_sessions=False, drained=True, drained_addresses={})
 
     def pools(_: object) -> SimpleNamespace:
         backend.in_flight_elsewhere = looks.pop(0)

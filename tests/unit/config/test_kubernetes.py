@@ -57,10 +57,29 @@ def test_mistakes(source: str, message: str) -> None:
         pool(source)
 
 
+@pytest.mark.parametrize(
+    ("other", "protocols"), [("", ("UDP",)), ("tcp: {bind: 127.0.0.1:53, tcp: a}", ("TCP", "UDP"))]
+)
+def test_the_listeners_decide_the_protocols(other: str, protocols: tuple[str, ...]) -> None:
+    text = "listeners: {udp: {bind: 127.0.0.1:53, udp: a}, %s}\npools: {a: {backends_from: {kubernetes: dns}}}"
+    source = load((text % other).encode(), "f.yaml", {}).config.pools[0].backends_from
+    assert source == BackendsFrom(kubernetes=KubernetesService(service="dns", protocols=protocols))
+
+
+@pytest.mark.parametrize(("binds", "message"), [("", "needs an address"), ('127.0.0.1:1, "[::]:1"', "token_file")])
+def test_each_admin_address_is_checked(binds: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        load(f"{HEAD}pools: {{a: {{backends: [a:1]}}}}\nadmin: {{bind: [{binds}]}}".encode(), "f.yaml", {})
+
+
 @pytest.mark.parametrize("name", ["deployment", "statefulset"])
-def test_the_file_of_a_manifest_fits_its_pod(project: Path, name: str) -> None:
+@pytest.mark.parametrize("address", ["10.0.0.1", "fd00::1"])
+def test_the_file_of_a_manifest_fits_its_pod(project: Path, name: str, address: str) -> None:
     files, workload, *_ = yaml.safe_load_all((project / f"config/kubernetes/{name}.yaml").read_text())
-    config = load(files["data"]["balancer.yaml"].encode(), name, {"POD_NAME": "balancers-2"}).config
+    config = load(files["data"]["balancer.yaml"].encode(), name, {"POD_NAME": "balancers-2", "POD_IP": address}).config
+    for binds in (config.admin.binds, config.listeners[0].bind):
+        assert [bind.host for bind in binds] == ["0.0.0.0", "::"]
+    assert config.admin.read_token_file
     spec = workload["spec"]["template"]["spec"]
     assert spec["terminationGracePeriodSeconds"] > longest(config)
     assert {"name": "admin", "containerPort": config.admin.bind.port} in spec["containers"][0]["ports"]

@@ -14,7 +14,7 @@ def test_a_container_without_further_labels_has_a_route_for_its_name() -> None:
     made = Made(container("shop"))
     assert made.routes["shop"].match.hosts == ("shop",)
     assert made.routes["shop"].action == PoolAction(pool="shop@docker")
-    assert made.pools["shop"].backends == (Backend(name="shop", host="10.0.0.1", port=80),)
+    assert made.pools["shop"].backends == (Backend(name="shop", host="10.0.0.1", port=80, uid="id-shop"),)
     assert made.problems == []
 
 

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from balancer.config.model import Backend, KubernetesService
-from balancer.daemon.kubernetes.slices import Selection, Slice, select
+from balancer.daemon.kubernetes.slices import Selection, Slice, select, why_empty
 from tests.support.containers.kubernetes_api import Json, pod, slice_of
 
 A, B = pod("a", "10.0.0.1"), pod("b", "10.0.0.2")
@@ -75,6 +75,36 @@ def test_each_slice_has_its_own_number_for_a_port() -> None:
     slices = slice_of(A, ports=TWO_PORTS), slice_of(B, ports=[{"name": "http", "port": 81}])
     assert [one.port for one in selected(*slices, port="http").backends] == [8080, 81]
     assert selected(*slices, port=9090) == Selection((Backend(name="a", host="10.0.0.1", port=9090),))
+
+
+@pytest.mark.parametrize(
+    ("ipv4", "hosts"),
+    [([pod("a", "10.0.0.1", terminating=True)], ["10.0.0.1"]), ([pod("a", "10.0.0.1", ready=False)], []), ([], [])],
+)
+def test_a_pod_does_not_switch_to_ipv6_while_that_slice_is_late(ipv4: list[Json], hosts: list[str]) -> None:
+    slices = msgspec.convert([slice_of(*ipv4, addressType="IPv4"), slice_of(pod("a", "fd00::1"))], list[Slice])
+    source, last = KubernetesService(service="shop"), selected(slice_of(A)).backends
+    assert [one.host for one in select(slices, source, last).backends] == hosts
+    assert [one.host for one in select(slices[1:], source, last).backends] == ["fd00::1"]
+
+
+@pytest.mark.parametrize("protocol", ["TCP", "UDP"])
+def test_a_pod_without_the_port_gets_no_other_one(protocol: str) -> None:
+    other = {"name": "stats", "port": 8125, "protocol": protocol}
+    slices = msgspec.convert([slice_of(A, ports=[TWO_PORTS[0], other]), slice_of(B, ports=[other])], list[Slice])
+    last = selected(slice_of(A)).backends
+    assert select(slices, KubernetesService(service="shop"), last).backends == last
+
+
+def test_only_ports_with_the_protocol_of_the_pool_count() -> None:
+    udp = {"name": "dns", "port": 53, "protocol": "UDP"}
+    assert selected(slice_of(A, ports=[udp]), port=53) == Selection((), problem="has no port with the protocol TCP")
+    slices = msgspec.convert([slice_of(A, ports=[*TWO_PORTS, udp])], list[Slice])
+    assert select(slices, KubernetesService(service="shop", protocols=("UDP",))).backends[0].port == 53
+
+
+def test_a_service_without_pods_points_to_its_selector() -> None:
+    assert "selector" in why_empty([msgspec.convert(slice_of(), Slice)])
 
 
 def test_a_problem_says_which_ports_there_are() -> None:
