@@ -64,9 +64,9 @@ from balancer.proxy.upstream.buffered_upload import BufferedUpload
 from balancer.proxy.upstream.connections.pool import BackendConnections, ConnectError
 from balancer.proxy.upstream.connections.upstream import CUT_HEAD
 from balancer.proxy.upstream.context import UpstreamContext
-from balancer.proxy.upstream.pool_plan import LOCAL, AttemptTimeouts, Destination, PoolPlan
+from balancer.proxy.upstream.pool_plan import LOCAL, AttemptTimeouts, Destination, PoolPlan, needs_buffer
 from balancer.proxy.upstream.queue_keys import client_number, client_of, priority_in
-from balancer.proxy.upstream.request import LARGE_HEAD, BackendRequest, ScriptClient, needs_buffer
+from balancer.proxy.upstream.request import LARGE_HEAD, BackendRequest, ScriptClient
 from balancer.proxy.upstream.stream import NO_OWNER, BackendStream, ResponseReceiver, deadline_after
 from balancer.proxy.upstream.wait_queue import RETRIES, WaitQueue
 from balancer.telemetry import metrics

@@ -17,8 +17,10 @@ from balancer.config import model
 from balancer.errors import ATTEMPT_TIMEOUT, FIRST_BYTE_TIMEOUT, Outcome
 from balancer.health.retry_budget import RetryBudget
 from balancer.protocols.http1.forwarding import OF_BACKEND
+from balancer.protocols.http1.message import CHUNKED
 from balancer.proxy.upstream.affinity import Affinity
 from balancer.proxy.upstream.queue_keys import key_text
+from balancer.proxy.upstream.request import BackendRequest
 from balancer.telemetry.cells import Cells
 
 if TYPE_CHECKING:
@@ -198,3 +200,12 @@ class Destination:
             repeatable=self.repeatable,
             priority=self.priority,
         )
+
+
+def needs_buffer(pool: PoolPlan, request: BackendRequest, is_call: bool) -> bool:
+    """Whether the body must be complete before a backend of `pool` gets it. A call of gRPC may never complete it."""
+    if is_call and pool.is_http2:
+        return False
+    if request.length == CHUNKED:
+        return pool.stores_bodies
+    return not request.ended and request.length <= pool.buffer_max

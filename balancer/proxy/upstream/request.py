@@ -4,12 +4,11 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from balancer.protocols.http1.forwarding import OF_BACKEND, RequestEdit, remaining_lines, replace_host
-from balancer.protocols.http1.message import CHUNKED, NO_BODY, PLAIN, RequestHead
+from balancer.protocols.http1.message import NO_BODY, PLAIN, RequestHead
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from balancer.proxy.upstream.pool_plan import PoolPlan
     from balancer.routing.values import RequestValues
 
 # Servers that announce no limit may end a connection for a head of more bytes. nginx and Tomcat allow 8 KiB, and our
@@ -174,12 +173,3 @@ def tcp_request(name: bytes) -> BackendRequest:
     request = BackendRequest(b"TCP", name)
     request.is_tcp = True
     return request
-
-
-def needs_buffer(pool: "PoolPlan", request: BackendRequest, is_call: bool) -> bool:
-    """Whether the body must be complete before a backend of `pool` gets it. A call of gRPC may never complete it."""
-    if is_call and pool.is_http2:
-        return False
-    if request.length == CHUNKED:
-        return pool.stores_bodies
-    return not request.ended and request.length <= pool.buffer_max
