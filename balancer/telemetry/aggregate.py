@@ -26,13 +26,14 @@ class Exemplar(NamedTuple):
 class Series:
     """One series. `values` has its totals. A gauge has no totals, but a value for each worker in `by_worker`."""
 
-    __slots__ = ("by_worker", "exemplars", "labels", "values")
+    __slots__ = ("by_worker", "exemplars", "label_texts", "labels", "values")
 
     def __init__(self, labels: tuple[str, ...], values: list[float]) -> None:
         self.labels = labels
         self.values = values
         self.by_worker: dict[int, float] = {}
         self.exemplars: dict[int, Exemplar] | None = None  # the latest for each bucket that /metrics shows
+        self.label_texts: tuple[str, ...] = ()  # `telemetry.sample_lines` fills this at the first scrape
 
     def current(self) -> list[float]:
         """Return the values that /metrics shows: the totals, or for a gauge the sum over all workers."""

@@ -1,18 +1,22 @@
-"""The pieces that prometheus-client writes are read back with its parsers."""
+"""The pieces are compared with prometheus-client's own output, and read back with its parsers."""
 
 import re
+from collections.abc import Iterator
 from datetime import timedelta
+from itertools import chain, cycle, islice
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from prometheus_client import Metric, exposition, samples
+from prometheus_client.openmetrics import exposition as openmetrics_exposition
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from balancer.telemetry import metrics
-from balancer.telemetry.aggregate import Aggregate
+from balancer.telemetry.aggregate import Aggregate, Exemplar, Series
 from balancer.telemetry.exemplars import add_exemplars
 from balancer.telemetry.exposition import DURATIONS_MAX, OPENMETRICS, SAMPLES_PER_PIECE, TEXT, Selection, pieces
 from balancer.telemetry.metrics import BOUNDS, CODES, FAMILIES, SHOWN_BOUNDS, Kind
@@ -40,6 +44,56 @@ def of_every_family() -> Aggregate:
         labels = tuple(f"a {label}" for label in family.labels)
         aggregate.add(0, [Sample(name, labels, [float(cell + 1) for cell in range(CELL_COUNTS[family.kind])])])
     return aggregate
+
+
+class WholeCollector:
+    """Hands every sample to the library."""
+
+    def __init__(self, aggregate: Aggregate) -> None:
+        self._aggregate = aggregate
+
+    def collect(self) -> Iterator[Metric]:
+        for name, family in FAMILIES.items():
+            kind = "counter" if family.kind is Kind.CODES else family.kind.value
+            metric = Metric(name.removesuffix("_total") if kind == "counter" else name, family.help, kind)
+            for series in chain.from_iterable(self._aggregate.series(name)):
+                labels = dict(zip(family.labels, series.labels, strict=True))
+                if family.kind is Kind.HISTOGRAM:
+                    add_histogram(metric, labels, series)
+                elif family.kind is Kind.CODES:
+                    for code, count in zip(CODES, series.values, strict=True):
+                        metric.add_sample(name, labels | {"code": code}, count)
+                else:
+                    metric.add_sample(name, labels, series.current()[0])
+            yield metric
+
+
+def add_histogram(metric: Metric, labels: dict[str, str], series: Series) -> None:
+    *counts, total = series.values
+    buckets = {str(bound): sum(counts[: BOUNDS.index(bound) + 1]) for bound in SHOWN_BOUNDS} | {"+Inf": sum(counts)}
+    for bucket, (bound, count) in enumerate(buckets.items()):
+        kept = (series.exemplars or {}).get(bucket)
+        exemplar = None if kept is None else samples.Exemplar({"trace_id": kept.trace_id}, kept.seconds, kept.time)
+        metric.add_sample(f"{metric.name}_bucket", labels | {"le": bound}, count, exemplar=exemplar)
+    metric.add_sample(f"{metric.name}_sum", labels, total)
+    metric.add_sample(f"{metric.name}_count", labels, sum(counts))
+
+
+@pytest.mark.parametrize("formats", [(TEXT, OPENMETRICS), (OPENMETRICS, TEXT)], ids=["text first", "text second"])
+def test_each_scrape_equals_the_whole_output_of_the_library(formats: tuple[str, str]) -> None:
+    writers: dict[str, Any] = {TEXT: exposition.generate_latest, OPENMETRICS: openmetrics_exposition.generate_latest}
+    numbers = cycle((1.0, 0.125, 999_999.0, 1e6, 12_345_678_901.0, 3.0, 7.5))
+    aggregate = Aggregate()
+    for scrape, content_type in enumerate(formats):
+        for text in ("", ',le="",code=""', "{le=", "\\ # %s {}\n\r\u2028ü", f"new in scrape {scrape}"):
+            for name, family in FAMILIES.items():
+                labels = (text,) * len(family.labels)
+                aggregate.add(scrape, [Sample(name, labels, list(islice(numbers, CELL_COUNTS[family.kind])))])
+            for seconds in (1e4, 0.02):
+                aggregate.keep_exemplar(metrics.REQUEST_DURATION, (text,), Exemplar(scrape, seconds, str(scrape) * 32))
+        aggregate.set(metrics.LOOP_LAG, ("0",), float("inf"))
+        expected = writers[content_type](WholeCollector(aggregate))
+        assert b"".join(pieces(aggregate, Selection(), content_type)).split(b"\n") == expected.split(b"\n")
 
 
 def test_every_family_is_read_back_with_its_type_and_help() -> None:
