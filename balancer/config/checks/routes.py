@@ -33,7 +33,7 @@ _OWN_ANSWER_FIELDS = {"content-type": "write content_type instead", "date": "the
 
 
 def check_routes(file: File, source: Source) -> Iterator[Problem]:
-    pools: list[str] | None = source.names(("pools",))
+    pools: Collection[str] | None = dict.fromkeys(source.names(("pools",)))  # ordered, and quick to search
     if not pools and set(source.names(())) - set(File.model_fields):
         pools = None  # the key `pools` is probably misspelled; do not repeat that error for each route
     first: dict[str, int] = {}
@@ -64,9 +64,10 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
 
 
 def _action(
-    route: Route, place: Path, pools: list[str] | None, source: Source, groups: Collection[str]
+    route: Route, place: Path, pools: Collection[str] | None, source: Source, groups: Collection[str]
 ) -> Iterator[Problem]:
-    given = [key for key in ACTIONS if source.given((*place, key))]
+    keys = source.names(place)
+    given = [key for key in ACTIONS if key in keys]
     if "files" in given and "pool" in given:
         given.remove("pool")  # `pool` is allowed beside `files`: the pool gets the requests for which there is no file
     if not given and not source.damaged(place):
@@ -138,12 +139,12 @@ def _no_longer(limit: float, pool: Pool, place: Path, source: Source) -> Iterato
         )
 
 
-def _pool_name(name: str, place: Path, pools: list[str] | None, source: Source) -> Iterator[Problem]:
+def _pool_name(name: str, place: Path, pools: Collection[str] | None, source: Source) -> Iterator[Problem]:
     if pools is not None and name not in pools:
         yield source.problem(place, no_such_pool(name, pools))
 
 
-def _fallback(route: Route, place: Path, pools: list[str] | None, source: Source) -> Iterator[Problem]:
+def _fallback(route: Route, place: Path, pools: Collection[str] | None, source: Source) -> Iterator[Problem]:
     """Report a fallback that is the route's own pool. With `split`, either pool is allowed as the fallback."""
     name = route.fallback or ""
     yield from _pool_name(name, (*place, "fallback"), pools, source)
@@ -154,7 +155,7 @@ def _fallback(route: Route, place: Path, pools: list[str] | None, source: Source
         )
 
 
-def _mirrors(route: Route, place: Path, pools: list[str] | None, source: Source) -> Iterator[Problem]:
+def _mirrors(route: Route, place: Path, pools: Collection[str] | None, source: Source) -> Iterator[Problem]:
     own = pools_of(route)
     for index, mirror in enumerate(route.mirror):
         spot = (*place, index, "pool")

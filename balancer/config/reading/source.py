@@ -37,11 +37,14 @@ class Source:
         self._damaged: set[Path] = set()  # the paths of dropped parts, and the paths of all parts around them
         # For each list with dropped items: the remaining items, as indexes in the file.
         self._kept: dict[Path, list[int]] = {}
+        self._content: object = None  # the result of `data`, until a part is dropped
 
     def data(self) -> object:
-        """Return the file as mappings, lists and text, without dropped parts. O(n)."""
-        self._kept.clear()
-        return self._data(self._root, ())
+        """Return the file as mappings, lists and text, without dropped parts. Callers must not change it."""
+        if self._content is None:
+            self._kept.clear()
+            self._content = self._data(self._root, ())
+        return self._content
 
     def _data(self, node: Node, path: Path) -> object:
         if isinstance(node, Mapping):
@@ -109,12 +112,13 @@ class Source:
         self._drop(self._locate(path)[0])
 
     def _drop(self, found: Path) -> None:
+        self._content = None
         self._dropped.add(found)
         self._damaged.update(found[:length] for length in range(len(found) + 1))
 
     def damaged(self, path: Path) -> bool:
         """Whether the part at `path`, or something inside it, was dropped. Its data is then incomplete."""
-        return self._locate(path)[0] in self._damaged
+        return bool(self._damaged) and self._locate(path)[0] in self._damaged
 
     def given(self, path: Path) -> bool:
         """Whether the file has a value at `path`, even an invalid one."""

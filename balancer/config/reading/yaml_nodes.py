@@ -124,7 +124,7 @@ class _Composer:
         self._aliased = 0  # the number of nodes that come from aliases
         self._path: list[str | int] = []
         self._problems: list[Problem] = []
-        self._events: Iterator[yaml.Event] = yaml.parse(text, Loader=yaml.CSafeLoader)
+        self._events: Iterator[yaml.Event] = iter(yaml.CSafeLoader(text).get_event, None)
 
     def document(self) -> Document:
         next(self._events)  # the start of the stream

@@ -12,6 +12,8 @@ from balancer.config.hints.near_networks import network_advice
 from balancer.config.schema.scalars import shown
 
 UNIX_PATH_MAX = 107  # sun_path has 108 bytes, and the last one is a NUL
+_OCTET = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+_IPV4 = re.compile(rf"(?:{_OCTET}\.){{3}}{_OCTET}")  # the normal form; `ipaddress` takes many times as long
 _LABEL = re.compile(r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?", re.ASCII)
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
 _NAME = re.compile(r"[A-Za-z0-9_\[][A-Za-z0-9_.:@/\[\]-]*", re.ASCII)
@@ -133,6 +135,8 @@ def backend_address(text: str) -> tuple[str, int]:
             f'{{address: "{address}", weight: 1, max_connections: 100, backup: true}}, with the keys that you need'
         )
     host, port = split_port(text, "127.0.0.1:9001", zero=False)
+    if _IPV4.fullmatch(host):
+        return host, port
     try:
         return str(ipaddress.ip_address(host)), port
     except ValueError:
@@ -213,13 +217,11 @@ def host_pattern(text: str) -> str:
     rest = text[2:] if wildcard else text
     if "*" in rest:
         raise ValueError(f"{shown(text)}: a * stands only as the whole first label, such as *.example.com")
-    try:
-        address = str(ipaddress.IPv4Address(rest))
-    except ValueError:
+    if not _IPV4.fullmatch(rest):
         return ("*." if wildcard else "") + _host_name(rest)
     if wildcard:
         raise ValueError(f"{shown(text)}: an IP address has no names below it; remove the *.")
-    return address
+    return rest
 
 
 def server_name(text: str) -> str:

@@ -2,6 +2,7 @@
 and a section may have a short form.
 """
 
+from functools import cache, partial
 from types import UnionType
 from typing import Any, ClassVar, TypeVar, Union, get_args, get_origin, overload
 
@@ -96,9 +97,16 @@ def key(default: Any = ..., *, description: str, example: str | None = None) -> 
     """
     examples = None if example is None else [example]
     if isinstance(default, type):
+        factory = partial(_default_section, default) if issubclass(default, Base) else default
         # pydantic inspects the signature of each factory, which is slow for a class.
-        return Field(default_factory=lambda: default(), description=description, examples=examples)
+        return Field(default_factory=lambda: factory(), description=description, examples=examples)
     return Field(default, description=description, examples=examples)
+
+
+@cache
+def _default_section(section: type[Base]) -> Base:
+    """Sections are frozen, so all pools and routes can share those that the file leaves out."""
+    return section()
 
 
 def element(annotation: Any) -> tuple[str, Any]:

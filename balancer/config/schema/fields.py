@@ -8,6 +8,7 @@ import posixpath
 import re
 from collections.abc import Callable, Collection
 from difflib import get_close_matches
+from functools import lru_cache
 from typing import Annotated, Any
 
 import msgspec
@@ -70,6 +71,7 @@ def _within(
 
     right = f"{'off, or ' if off_ok else ''}{least} to {most}"
 
+    @lru_cache(maxsize=16)  # most pools and routes have the same value, often the default
     def bounded(text: str) -> Any:
         if scalars.is_off(text):
             if off_ok:
