@@ -31,10 +31,3 @@ COMPILED_PARTS = {
     "kernel_cache": find_spec("balancer.proxy.files.disk._kernel_cache") is not None,
     "quic": find_spec("balancer.transport.quic._quic") is not None,
 }
-
-
-def in_words(parts: dict[str, bool]) -> str:
-    """Return a short text for `balancer --version`, for example `interpreted, without http2`."""
-    form = "compiled" if parts.get("data_path") else "interpreted"
-    missing = [name for name, used in parts.items() if not used and name != "data_path"]
-    return f"{form}, without {', '.join(missing)}" if missing else form

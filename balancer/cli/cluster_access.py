@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from balancer.client import TIMEOUT, Coordination
 from balancer.client.addresses import DEFAULT, ENDPOINTS
+from balancer.client.coordination import TIMEOUT, Coordination
 from balancer.client.tls import Tls
 from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.tls.x509 import read_certificates

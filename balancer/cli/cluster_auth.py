@@ -7,7 +7,7 @@ import click
 from balancer.cli.cluster_access import credentials_of
 from balancer.cli.cluster_client import with_client
 from balancer.cli.cluster_way_back import noting_lost_releases
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.errors import RefusedError, UnsupportedError
 from balancer.client.login import WITHOUT_USER
 from balancer.client.users import ROOT

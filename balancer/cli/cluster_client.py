@@ -18,8 +18,8 @@ from balancer.cli.cluster_access import (
     endpoints_option,
     given_endpoints,
 )
-from balancer.client import Coordination
 from balancer.client.addresses import ENDPOINTS
+from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError, OutcomeUnknownError
 from balancer.client.login import WITHOUT_USER
 from balancer.cluster.store.errors import CoordinationError

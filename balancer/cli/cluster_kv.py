@@ -9,7 +9,7 @@ import click
 
 from balancer.cli.cluster_client import as_json, shown, with_client
 from balancer.cli.job.job import KEY_VARIABLE, TOKEN_VARIABLE
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.kv import Operation, created_at, delete, delete_prefix, prefix_range
 from balancer.client.kv import put as put_request
 from balancer.cluster.store.requests import RangeRequest

@@ -14,13 +14,15 @@ from balancer.cli.cluster_access import variables_of
 from balancer.cli.cluster_client import Seconds, shown, updating_members, with_client, without_leader
 from balancer.cli.job.job import FAILED, GRACE, KEY_VARIABLE, Job
 from balancer.cli.job.signals import SignalRelay
-from balancer.client import Coordination, Holder, KeyValue
 from balancer.client.acquire import Acquisition
 from balancer.client.claim import Grant
+from balancer.client.coordination import Coordination
 from balancer.client.errors import LockLostError, NotAcquiredError, NotReachedError
+from balancer.client.holder import Holder
 from balancer.client.lease import MARGIN_LEAST, MARGIN_SHARE
 from balancer.client.once import Once
 from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.responses import KeyValue
 
 # Exit statuses. Where timeout(1) and env(1) have a status with the same meaning, we use their number.
 LOST = 123

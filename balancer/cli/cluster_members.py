@@ -11,7 +11,7 @@ from balancer.cli.cluster_access import access_options, endpoints_option
 from balancer.cli.cluster_client import with_client
 from balancer.cli.member_health import named
 from balancer.cli.terminal import table_console
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Member
 

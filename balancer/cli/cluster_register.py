@@ -9,7 +9,7 @@ from balancer.cli.cluster_access import variables_of
 from balancer.cli.cluster_client import Seconds, updating_members, with_client
 from balancer.cli.job.job import Job
 from balancer.cli.job.signals import SignalRelay
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.daemon.cluster.registrations import backend_of
 
 

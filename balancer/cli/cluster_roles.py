@@ -8,7 +8,7 @@ import click
 
 from balancer.cli.cluster_client import shown, with_client
 from balancer.cli.cluster_way_back import noting_lost_releases
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.kv import prefix_range
 from balancer.client.users import Permission, PermissionType
 

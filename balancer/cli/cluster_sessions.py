@@ -9,7 +9,7 @@ import msgspec
 
 from balancer.cli.cluster_client import with_client
 from balancer.cli.terminal import printable
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.errors import RefusedError
 from balancer.cluster.api.tree_survey import sequence_of
 from balancer.cluster.reports import TreeSession, TreeSessionsResponse

@@ -11,7 +11,7 @@ import msgspec
 
 from balancer.cli.cluster_client import with_client
 from balancer.cli.replaced_file import replacing
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.cluster.member.backups import Survivor, backup_of, count_nodes, read_survivor
 from balancer.cluster.member.bootstrap_rules import decode_members

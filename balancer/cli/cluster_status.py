@@ -12,7 +12,7 @@ from rich.table import Table
 from balancer.cli.cluster_client import NOT_REACHED, REFUSED, in_words, with_client
 from balancer.cli.member_health import local_only, outdated, problems, unasked
 from balancer.cli.terminal import printable, table_console
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.endpoints import LEARNER_REFUSES
 from balancer.client.errors import OutcomeUnknownError, RefusedError
 from balancer.client.etcd_versions import Program

@@ -10,7 +10,7 @@ import click
 from balancer.cli.cluster_access import password_in
 from balancer.cli.cluster_client import shown, with_client
 from balancer.cli.cluster_way_back import noting_lost_releases
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.users import ROOT
 
 F = TypeVar("F", bound=Callable[..., Any])

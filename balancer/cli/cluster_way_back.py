@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 
 import click
 
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.errors import CoordinationError, RefusedError, UnsupportedError
 from balancer.cluster.engine.log_entry import EntryKind
 from balancer.cluster.member.way_back import lost_releases

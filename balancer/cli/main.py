@@ -3,7 +3,6 @@
 import io
 import sys
 from contextlib import nullcontext
-from difflib import get_close_matches
 from importlib import import_module
 from typing import Any
 
@@ -81,9 +80,11 @@ class LazyGroup(click.Group):
         """For an unknown command, the error message suggests the command with the most similar name."""
         if args[0].endswith((".yaml", ".yml")):
             ctx.fail(f"No such command {args[0]!r}. Write: balancer run {args[0]}")
-        close = [] if args[0] in _COMMANDS else get_close_matches(args[0], _COMMANDS, n=1)
-        if close:
-            ctx.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
+        if args[0] not in _COMMANDS:
+            from difflib import get_close_matches
+
+            if close := get_close_matches(args[0], _COMMANDS, n=1):
+                ctx.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
         return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -104,7 +105,8 @@ def _print_version(context: click.Context, _option: click.Parameter, wanted: boo
         if not IS_LINUX:
             click.echo(f"balancer, version {__version__} (outside Linux, it has only {', '.join(_PORTABLE)})")
             context.exit()
-        from balancer.admin.compiled_parts import COMPILED_PARTS, in_words
+        from balancer.admin.compiled_parts import COMPILED_PARTS
+        from balancer.cli.build_summary import in_words
         from balancer.protocols.http2 import client_session, session
         from balancer.transport.sockets.layer.extension import MISSING, TLS_MISSING
 

@@ -12,7 +12,6 @@ from rich.table import Table
 
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
-from balancer.admin.compiled_parts import in_words
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
@@ -28,6 +27,7 @@ from balancer.admin.status import (
     PoolStatus,
 )
 from balancer.admin.udp_listeners import UdpStatus
+from balancer.cli.build_summary import in_words
 from balancer.cli.pool_lines import failures, milliseconds, pool_lines, rate
 from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
 from balancer.cli.terminal import printable, table_console

@@ -17,118 +17,26 @@ The client gives these guarantees. docs/reference/client.md explains them.
   data.
 """
 
-from balancer.client import blocking
-from balancer.client.claim import Grant
-from balancer.client.coordination import TIMEOUT, Coordination
-from balancer.client.election import Campaign, Election, Leadership, Observation
-from balancer.client.errors import (
-    ClosedError,
-    Code,
-    CompactedError,
-    CoordinationError,
-    LeaseLostError,
-    LockLostError,
-    NotAcquiredError,
-    NotReachedError,
-    OutcomeUnknownError,
-    RefusedError,
-    RestoredError,
-    UnsupportedError,
-)
-from balancer.client.holder import Holder
-from balancer.client.kv import (
-    Operation,
-    Text,
-    created_at,
-    delete,
-    delete_prefix,
-    exists,
-    get,
-    get_prefix,
-    missing,
-    modified_at,
-    prefix_range,
-    put,
-    to_bytes,
-    transaction,
-    value_is,
-    version_is,
-)
-from balancer.client.lease import Lease
-from balancer.client.lock import Lock
-from balancer.client.registration import Registration
-from balancer.client.tls import Tls
-from balancer.client.users import Permission, PermissionType
-from balancer.client.watch import IDLE, Watch
-from balancer.cluster.store.requests import Compare, RangeRequest, SortOrder, SortTarget, WatchFilter
-from balancer.cluster.store.responses import (
-    DeleteRangeResponse,
-    Event,
-    EventType,
-    KeyValue,
-    Member,
-    PutResponse,
-    RangeResponse,
-    TxnResponse,
-)
+from typing import TYPE_CHECKING
 
-__all__ = [
-    "IDLE",
-    "TIMEOUT",
-    "Campaign",
-    "ClosedError",
-    "Code",
-    "CompactedError",
-    "Compare",
-    "Coordination",
-    "CoordinationError",
-    "DeleteRangeResponse",
-    "Election",
-    "Event",
-    "EventType",
-    "Grant",
-    "Holder",
-    "KeyValue",
-    "Leadership",
-    "Lease",
-    "LeaseLostError",
-    "Lock",
-    "LockLostError",
-    "Member",
-    "NotAcquiredError",
-    "NotReachedError",
-    "Observation",
-    "Operation",
-    "OutcomeUnknownError",
-    "Permission",
-    "PermissionType",
-    "PutResponse",
-    "RangeRequest",
-    "RangeResponse",
-    "RefusedError",
-    "Registration",
-    "RestoredError",
-    "SortOrder",
-    "SortTarget",
-    "Text",
-    "Tls",
-    "TxnResponse",
-    "UnsupportedError",
-    "Watch",
-    "WatchFilter",
-    "blocking",
-    "created_at",
-    "delete",
-    "delete_prefix",
-    "exists",
-    "get",
-    "get_prefix",
-    "missing",
-    "modified_at",
-    "prefix_range",
-    "put",
-    "to_bytes",
-    "transaction",
-    "value_is",
-    "version_is",
-]
+if TYPE_CHECKING:
+    from balancer.client.exports import *  # noqa: F403
+else:
+
+    def _load_exports() -> None:
+        """Load the whole client when the first name is used. The daemon and most commands need only its HTTP part."""
+        import balancer.client.exports as exports  # `from` would call `__getattr__`
+
+        globals().update({name: getattr(exports, name) for name in ("__all__", *exports.__all__)})
+
+    def __getattr__(name: str) -> object:
+        # Tools such as `inspect` ask all modules for special names.
+        if name == "__all__" or not name.startswith("__"):
+            _load_exports()
+        if name not in globals():
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return globals()[name]
+
+    def __dir__() -> list[str]:
+        _load_exports()
+        return list(globals())

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from balancer.client import Coordination
 from balancer.client.claim import Grant, queue_name
+from balancer.client.coordination import Coordination
 from balancer.client.kv import Text, put
 
 SUFFIX: Final = b".done"

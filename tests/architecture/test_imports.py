@@ -43,9 +43,11 @@ def test_an_import_that_breaks_a_contract_is_reported(project: Path, tmp_path: P
 
 CHECKING = ("pydantic", "yaml", "balancer.config.schema.file", "balancer.config.load")
 SUPERVISING = ("asyncio", "uvloop", "structlog", "balancer.daemon.supervisor", "balancer.proxy.exchange")
+SERVING = ("balancer.proxy", "balancer.protocols.http2", "balancer.transport.sockets.layer")
 UNUSED_AT_FIRST = ("click", "prometheus_client", "balancer.cluster.peers", "balancer.cluster.member", "ctypes")
 FOR_SOME_USERS = (
     "acme",
+    "balancer.client.blocking",
     "bcrypt",
     "boto3",
     "brotli",
@@ -69,7 +71,7 @@ FOR_SOME_USERS = (
         ("balancer.daemon.loading.loader_main", (*SUPERVISING, *UNUSED_AT_FIRST)),
         ("balancer.daemon.starting.startup", (*UNUSED_AT_FIRST, "balancer.proxy.exchange")),
         ("balancer.daemon.handover.keeper", (*CHECKING, *SUPERVISING, *UNUSED_AT_FIRST, "msgspec")),
-        ("balancer.cli.status", (*CHECKING, "uvloop", "structlog", "prometheus_client", "balancer.proxy.exchange")),
+        ("balancer.cli.status", (*CHECKING, "uvloop", "structlog", "prometheus_client", *SERVING)),
         ("balancer.daemon.cluster.member_main", CHECKING),
     ],
     ids=["worker", "loader", "supervisor", "keeper", "status", "member"],

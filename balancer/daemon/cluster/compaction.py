@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.errors import LockLostError, RefusedError
 from balancer.client.kv import delete, get, put
 from balancer.cluster.store.errors import Code

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import groupby
 from pathlib import Path
 
-from balancer.client import Coordination
+from balancer.client.coordination import Coordination
 from balancer.client.errors import CompactedError, NotReachedError
 from balancer.client.tls import Tls
 from balancer.cluster.store.errors import CoordinationError
