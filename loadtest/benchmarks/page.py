@@ -17,6 +17,7 @@ from loadtest.benchmarks.parts import PARTS
 from loadtest.benchmarks.plots import plot
 from loadtest.benchmarks.records import Record, read_record
 from loadtest.benchmarks.rows import PRODUCTS, compared, product_of
+from loadtest.daemon import large_site
 from loadtest.harness.processes import RunError
 from loadtest.harness.proxies import NAMES, OURS
 from loadtest.harness.report import shown
@@ -32,7 +33,7 @@ OTHER_LOAD_MAX = 0.25  # cores; an idle machine needs a few hundredths
 DISTURBED_MAX = 0.1  # of the runs
 _MARKS = re.compile(r"(?<=<!-- benchmarks -->\n).*?(?=<!-- /benchmarks -->)", re.DOTALL)
 _PLOTTED = ("get64", "tls", "connect", "http2_tls", "get1m", "get1m buffers")
-_OPTIONAL = ("usual", "features")  # the page can be written without their records
+_OPTIONAL = ("usual", "features", "large")  # the page can be written without their records
 
 Records = Mapping[str, Record]
 
@@ -66,7 +67,7 @@ def with_headlines(readme: str, records: Records) -> str:
 
 def page(records: Records) -> str:
     """The text of docs/benchmarks.md."""
-    cpu, uneven, scrape = records["cpu"], records["uneven"], records["scrape"].samples.rows
+    cpu, uneven = records["cpu"], records["uneven"]
     http3, change = compared(records["http3"], rows.HTTP3), records["changes"].samples.rows["change"]
     values = {
         "in_short": _bullets(statements(records).values()) + _warning(records),
@@ -91,8 +92,7 @@ def page(records: Records) -> str:
         "change_few": number(median(change["few"])),
         "change_many": number(median(change["many"])),
         "change_ratio": shown(ratio(change["many"], change["few"]), 2),
-        "scrape_total": number(median(scrape["total"][OURS])),
-        "scrape_longest": number(max(scrape["longest turn"][OURS])),
+        "large": _large(records["large"]) if "large" in records else "Not measured.",
     }
     values |= {f"{name}_run": f"`python -m loadtest benchmarks --part {name}`" for name in _OPTIONAL}
     for name, record in records.items():
@@ -179,6 +179,14 @@ def _features(record: Record) -> str:
     counts = {name: median(row[OURS]) / 1000 for name, row in record.samples.rows.items()}
     lines = [[FEATURES[name].what, number(count), f"{count / counts[BARE]:.2f}"] for name, count in counts.items()]
     return _markdown(["Per request", "1,000 instructions", "÷ bare route"], lines)
+
+
+def _large(record: Record) -> str:
+    lines = []
+    for key, one in compared(record, rows.LARGE).items():
+        factor = "-" if key in large_site.SHARE_LIMITS else number(one.ratio().value)
+        lines.append([one.measure.title, *_medians(one, (OURS, "haproxy")), factor])
+    return _markdown([f"{number(record.samples.facts['pools'])} pools", "balancer", "HAProxy", "Ratio"], lines)
 
 
 def _idle(record: Record) -> str:

@@ -16,9 +16,6 @@ from typing import TypeVar
 
 import click
 
-from balancer.admin.scrape import compressed
-from balancer.daemon.processes.process_setup import settle_memory
-from balancer.telemetry import exposition
 from loadtest.balancing import predictions
 from loadtest.balancing.uneven import runs as uneven_runs
 from loadtest.balancing.uneven.contestants import CONTESTANTS
@@ -29,12 +26,11 @@ from loadtest.balancing.uneven.workloads import load_of
 from loadtest.benchmarks.records import Samples
 from loadtest.cluster import coordination, engines, grpc_puts, zookeeper
 from loadtest.cluster.trio import GET, PUT, etcd, load
-from loadtest.daemon import changes
+from loadtest.daemon import changes, large_site
 from loadtest.harness.processes import RunError, come_first
 from loadtest.harness.proxies import NAMES, OURS, PEERS, Site
 from loadtest.harness.sites import running_site
 from loadtest.harness.statistics import in_turn
-from loadtest.micro import scrape
 from loadtest.proxy import cache, files, http3, latency, udp, workers
 from loadtest.proxy.cpu.rounds import Plan, Row, measure_waits, valid_rows
 from loadtest.proxy.cpu.workloads import HEADLINES, IDLE_WORKLOADS, WORKLOADS, Workload
@@ -358,21 +354,13 @@ def _changes(order: Order) -> Samples:
     return samples
 
 
-_SCRAPED_BACKENDS = 2000
-
-
-def _scrape(order: Order) -> Samples:
-    """Runs the code of the checkout. An installation does not compile this code either."""
-    settle_memory()
-    exposition.import_library()
-    aggregate = scrape.busy_balancer(_SCRAPED_BACKENDS, pools=1)
-    samples = Samples(facts={"backends": _SCRAPED_BACKENDS})
-    for _ in range(order.rounds):
-        total, longest, _ = scrape.measure(
-            compressed(exposition.pieces(aggregate, exposition.Selection(), exposition.OPENMETRICS))
-        )
-        samples.add("total", OURS, total)
-        samples.add("longest turn", OURS, longest)
+def _large(order: Order) -> Samples:
+    pools = 10 if order.quick else large_site.POOLS
+    period = 1.0 if order.quick else large_site.PERIOD
+    samples = Samples(facts={"pools": pools})
+    for name, row in large_site.measure(order.balancer, order.programs["haproxy"], pools, order.rounds, period).items():
+        for proxy, values in row.items():
+            samples.add(name, proxy, *values)
     return samples
 
 
@@ -402,5 +390,5 @@ PARTS = {
     "overload": Part(_overload, (*PEERS, "envoy"), 3, 5, _OVERLOAD_ROUND_SECONDS),
     "cluster": Part(_cluster, ("etcd", "zookeeper"), 5, 60, 59),
     "changes": Part(_changes, (), 4, 45, 15),
-    "scrape": Part(_scrape, (), 5, 6, 1),
+    "large": Part(_large, ("haproxy",), 3, 25, 48),
 }

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from loadtest.balancing.uneven.contestants import CONTESTANTS
 from loadtest.benchmarks.comparisons import Comparison, Measure
 from loadtest.benchmarks.records import Record
+from loadtest.daemon import large_site
 from loadtest.harness.bursts import BUSY_CLIENTS, NEW_CLIENTS
 from loadtest.harness.proxies import OURS
 from loadtest.harness.statistics import Estimate, ratio
@@ -155,6 +156,7 @@ ZOOKEEPER = {
         "Handovers of our blocking lock, beside kazoo at ZooKeeper", "per s", more_is_better=True
     ),
 }
+LARGE = {key: Measure(title, "") for key, title in large_site.ROWS.items()}
 
 
 def product_of(contestant: str) -> str:

@@ -171,12 +171,15 @@ def cpu_seconds_by_process(root: int) -> dict[int, float]:
     return found
 
 
-def resident_bytes(root: int) -> int:
-    """Resident memory of `root` and its descendants, exact (smaps_rollup; VmRSS lags behind on new kernels)."""
+def resident_bytes(root: int, field: str = "Rss") -> int:
+    """Resident memory of `root` and its descendants, exact (smaps_rollup; VmRSS lags behind on new kernels).
+
+    With the `field` "Pss", a shared page is divided among its processes.
+    """
     total = 0
     for pid in tree(root):
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines():
-            if line.startswith("Rss:"):
+            if line.startswith(f"{field}:"):
                 total += int(line.split()[1]) * 1024
     return total
 

@@ -22,6 +22,7 @@ from tests.integration.faults.scenarios import SCENARIOS
 TIME, RATE, FAILED = Measure("", "ms"), Measure("", "per s", more_is_better=True), Measure("", "%", margin=0.5)
 INVENTED = {
     "usual": Samples({key: {"balancer": [90], "nginx": [100], "haproxy": [120]} for key in rows.USUAL}),
+    "large": Samples({key: {"balancer": [1] * 3, "haproxy": [0.25] * 3} for key in rows.LARGE}, {"pools": 1000}),
     "features": Samples({"bare": {"balancer": [40_000]}, "cors": {"balancer": [50_000]}}),
 }
 
@@ -175,6 +176,16 @@ def test_changes_are_limited_in_their_cost_and_may_fail_no_request() -> None:
     assert set(rulings(records)) >= {
         (False, "A change with many pools: 4.00 [4.00 - 4.00], limit 3: UNMET"),
         (False, "Changes: 1 failed requests, 0 MB more: UNMET"),
+    }
+
+
+def test_a_large_site_has_limits_for_its_ratios_and_for_its_idle_share() -> None:
+    records = {name: reliable(name) for name in PARTS}
+    assert "| A scrape (ms) | 1 | 0.25 | 4 |" in page(records)
+    assert "| Idle (% of a core) | 1 | 0.25 | - |" in page(records)
+    assert set(rulings(records)) >= {
+        (False, "A scrape (ms): 4.00 [4.00 - 4.00], limit 3: UNMET"),
+        (True, "Idle (% of a core): 1.00 [1.00 - 1.00], limit 2: met"),
     }
 
 
