@@ -2,14 +2,15 @@
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from itertools import accumulate
+from itertools import compress
 
 import msgspec
 
 from balancer.telemetry.metrics import BOUNDS
 
 _LOW = (0.0, *BOUNDS)
-_WIDTH = tuple(high - low for low, high in zip(_LOW, BOUNDS, strict=False))
+_WIDTH = (*(high - low for low, high in zip(_LOW, BOUNDS, strict=False)), 0.0)
+_PLACES = range(len(_LOW))
 
 
 class Latency(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,23 +30,29 @@ def latency_of(cells: Sequence[float]) -> Latency:
     choose this position so that the sum is correct. With this method, the percentiles are exact if all requests take
     equally long.
     """
-    *counts, total = cells
-    filled = [(place, count) for place, count in enumerate(counts) if count > 0]
+    total = cells[-1]
+    filled = []
+    reached = []
+    number = floor = room = 0.0
+    for place in compress(_PLACES, cells):  # most buckets are empty
+        count = cells[place]
+        if count > 0:
+            number += count
+            floor += count * _LOW[place]
+            room += count * _WIDTH[place]
+            filled.append(place)
+            reached.append(number)
     if not filled:
         return Latency()
-    number = sum(count for _, count in filled)
-    floor = sum(count * _LOW[place] for place, count in filled)
-    room = sum(count * _WIDTH[place] for place, count in filled if place < len(_WIDTH))
     # The last bucket has no upper bound. If it contains values, we assume that all other values lie in the middle of
     # their buckets. The known sum then shows how far the values in the last bucket are above its lower bound.
-    above = counts[-1]
+    above = cells[-2]
     share = 0.5 if above else min(max((total - floor) / room, 0.0), 1.0)
     beyond = max(total - floor - room * share, 0.0) / above if above else 0.0
-    reached = list(accumulate(count for _, count in filled))
 
     def percentile(part: float) -> float:
-        place = filled[bisect_left(reached, part * number)][0]
-        inside = beyond if place == len(_WIDTH) else _WIDTH[place] * share
+        place = filled[bisect_left(reached, part * number)]
+        inside = beyond if place == len(BOUNDS) else _WIDTH[place] * share
         return round((_LOW[place] + inside) * 1000, 3)
 
     return Latency(
