@@ -354,3 +354,15 @@ def test_the_error_for_a_backend_with_https_shows_its_port_and_the_key_for_tls()
     ):
         with pytest.raises(ValueError, match=re.escape(f"such as {address}, and give the pool `tls: {{}}`")):
             Backend.model_validate({"address": url})
+
+
+@pytest.mark.parametrize("form", ["{}.0.0.1", "10.0.0.{}"])
+def test_the_parts_of_an_ipv4_address_go_to_255_without_leading_zeros(form: str) -> None:
+    for host in map(form.format, range(256)):
+        assert addresses.backend_address(f"{host}:80") == (host, 80)
+        assert addresses.host_pattern(host) == host
+    for host in map(form.format, ("256", "260", "300", "1000", "00", "01", "010", "1.1")):
+        with pytest.raises(ValueError, match="0 to 255"):
+            addresses.backend_address(f"{host}:80")
+        with pytest.raises(ValueError, match="0 to 255"):
+            addresses.host_pattern(host)
