@@ -78,6 +78,7 @@ class MemberSettings:
     election: float = 0.3
     progress_interval: float | None = None
     secret: bytes = b""
+    secret_file: str | None = None
     tls: ClusterTls | None = None
     insecure: bool = False
     zookeeper: ZooKeeper | None = None
@@ -177,7 +178,7 @@ class RunningMember:
             self._identity(origin, origin.cluster_id if origin.begun else 0),
             on_frame=lambda _sender, _frame: None,
             on_ask=lambda _: answer_of(Own(origin, self._listed(), settings.join)),
-            security=Security(settings.secret, self._tls),
+            security=Security(settings.secret, self._tls, settings.secret_file),
         )
         peers.start(self._peer_socket)
         try:

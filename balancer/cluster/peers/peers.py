@@ -10,6 +10,7 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 
 from balancer.cluster.engine.log_entry import NodeId
@@ -28,12 +29,16 @@ from balancer.cluster.peers.frames import (
 from balancer.cluster.peers.hello import NONCE_SIZE, Handshake, PeerIdentity, Purpose, check_secret
 from balancer.cluster.peers.link import Dialing, PeerCounters, PeerLink, dial
 from balancer.cluster.peers.listener import PeerListener
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.member_tls import MemberTls
+
+log = get_logger()
 
 _decode_answer = decoder(Answer)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Security:
     """How members prove their identity to each other: a shared secret, TLS with certificates on both sides, or both.
 
@@ -42,10 +47,24 @@ class Security:
 
     secret: bytes = b""
     tls: MemberTls | None = None
+    secret_file: str | None = None
+    _problem: str = ""
 
     def __post_init__(self) -> None:
         if self.secret:
             check_secret(self.secret)
+
+    def current_secret(self) -> bytes:
+        """Read the file again. Open connections have keys of their own, so they outlast a change of the secret."""
+        if self.secret_file is not None:
+            try:
+                self.secret = check_secret(Path(self.secret_file).read_bytes())
+                self._problem = ""
+            except (OSError, ValueError) as error:
+                if str(error) != self._problem:
+                    log.warning(events.FILES_NOT_REPLACED, problem=f"peer_secret_file: {error}; the last secret stays")
+                self._problem = str(error)
+        return self.secret
 
 
 class Peers:
@@ -237,7 +256,7 @@ class Peers:
         return Handshake(
             self.identity,
             os.urandom(NONCE_SIZE),
-            self._security.secret,
+            self._security.current_secret(),
             known=self.members,
             expected=expected,
             purpose=purpose,

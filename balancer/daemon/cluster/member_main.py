@@ -65,6 +65,7 @@ class MemberProgram:
             election=cluster.election,
             progress_interval=cluster.progress_interval,
             secret=secret,
+            secret_file=cluster.peer_secret_file,
             tls=cluster.tls,
             insecure=cluster.insecure,
             zookeeper=cluster.zookeeper,
