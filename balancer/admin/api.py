@@ -32,7 +32,7 @@ from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.scrape import Scrapes
 from balancer.admin.status import BackendStatus, CertificateStatus, Lately, PoolStatus
-from balancer.admin.tokens import PROBES, READABLE, Access, Tokens
+from balancer.admin.tokens import PROBES, READABLE, Access, Tokens, TokenSource
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.config.schema.addresses import normal_name
 from balancer.telemetry.aggregate import Aggregate
@@ -110,7 +110,7 @@ class AdminApi:
     def __init__(
         self,
         view: SupervisorView,
-        tokens: Tokens,
+        tokens: TokenSource,
         hosts: frozenset[str],
         changes: SupervisorChanges,
         further: Paths | None = None,
@@ -145,7 +145,9 @@ class AdminApi:
             )
         if request.method in READ and (file := page_file(request)) is not None:
             return file  # the page needs no token: it contains no data, and asks the user for the token
-        access = self._tokens.access(request.headers.get("authorization", ""))
+        is_probe = request.method in READ and request.path in PROBES  # a probe must not wait for a disk
+        tokens = Tokens() if is_probe else await self._tokens.current()
+        access = tokens.access(request.headers.get("authorization", ""))
         if access is Access.NONE and request.path not in PROBES:
             return error_response(
                 401, "token_required", "send Authorization: Bearer TOKEN", (("www-authenticate", "Bearer"),)
@@ -164,7 +166,7 @@ class AdminApi:
             return error_response(405, "method_not_allowed", f"use {' or '.join(methods)}", allow)
         try:
             if request.method not in READ:
-                check_change(request, with_token=self._tokens.full is not None)
+                check_change(request, with_token=tokens.full is not None)
             return await handler(request, *names)
         except BadRequestError as error:
             return error_response(error.status, error.code, str(error))

@@ -8,7 +8,7 @@ import hmac
 import re
 from collections.abc import Iterable
 from enum import Enum, auto
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from balancer.telemetry import events
 from balancer.telemetry.recent_events import LoggedEvent, Value
@@ -42,6 +42,13 @@ class Tokens(NamedTuple):
             if token and hmac.compare_digest(given.strip().encode(), token.encode()) and scheme.lower() == "bearer":
                 return access
         return Access.NONE
+
+    async def current(self) -> "Tokens":
+        return self
+
+
+class TokenSource(Protocol):
+    async def current(self) -> Tokens: ...
 
 
 def places_of(mistakes: Iterable[str]) -> list[str]:

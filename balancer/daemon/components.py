@@ -21,6 +21,7 @@ from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
+from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
@@ -43,13 +44,14 @@ from balancer.daemon.names.dead_names import DeadNames
 from balancer.daemon.names.name_refresh import NameRefresh
 from balancer.daemon.names.saved_names import SavedNames
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.reloading.found_backends import FoundBackends
+from balancer.daemon.reloading.found_backends import FoundBackends, Listing
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file
+from balancer.daemon.workers.in_flight_report import predecessor_loads
 from balancer.daemon.workers.log_rotation import RotationWatch
 from balancer.daemon.workers.messages import BackendStates, Counters, EndTunnels, LogLevel, Prepare
 from balancer.daemon.workers.retiring_slots import RetiringSlots
@@ -59,6 +61,7 @@ from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import logs
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exemplars import add_exemplars
+from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
 from balancer.transport.api.http_server import Request, Response
@@ -115,7 +118,7 @@ class Components:
             containers=containers,
             session_secret=session_secret,
             included=opened.included,
-            prepare=self._kubernetes.prepare,
+            prepare=self._list_new_sources,
             configure=self._configure,
             configure_pools=self._configure_pools,
             on_result=lambda result: self.view.reload_ended(result),
@@ -129,17 +132,23 @@ class Components:
             end_tunnels=lambda slots: self.workers.send_all(EndTunnels(slots)),
             reopen_logs=self.reopen_moved_logs,
         )
-        if coordination is not None:
-            coordination.connect(self.operator.reapply, session_secret)
-            coordination.limits.connect(self.memory, self.workers)
-            coordination.purges.connect(self.workers.cache)
-        self._name_refresh: NameRefresh = NameRefresh(names, self._dead_names, counted, self.operator.update_pools)
+        self._connect_coordination(session_secret)
+        self._name_refresh: NameRefresh = NameRefresh(names, self._dead_names, counted, self.reloader.update_pools)
         self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
         self.traces = TraceExport(rng)
         self.former_defaults = FormerDefaults(opened.missing_lines)
+        self._names, self._containers = names, containers
+        self._has_predecessor_loads = False
+        self._in_charge: asyncio.Task[None] | None = None
         self._make_admin(opened.tokens, names, containers)
+
+    def _connect_coordination(self, session_secret: SessionSecret) -> None:
+        if self.coordination is not None:
+            self.coordination.connect(self.reloader.reapply, session_secret)
+            self.coordination.limits.connect(self.memory, self.workers)
+            self.coordination.purges.connect(self.workers.cache)
 
     def _make_workers(self, opened: Opened, private: tuple[str, ...], rng: Random, *, accept: bool) -> None:
         config = self.config
@@ -183,6 +192,7 @@ class Components:
         return [child.slot for child in self.workers.ready()]
 
     def _make_admin(self, tokens: Tokens, names: BackendNames, containers: ContainerRoutes) -> None:
+        self.tokens = TokenFiles(self.config.admin, tokens)
         self.view: AdminView = AdminView(
             self.config,
             self._counted,
@@ -205,26 +215,55 @@ class Components:
         further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
         further |= self.former_defaults.paths
         further[successor_member.PATH] = reading(self._member_state)
-        self.admin_api = AdminApi(self.view, tokens, frozenset(self.config.admin.hosts), self.operator, further)
+        self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
 
     async def _member_state(self, request: Request) -> Response:
         member = self.member_upgrade
         return json_response(successor_member.MemberState("none") if member is None else await member.state())
 
     async def run(self, is_sole_daemon: asyncio.Event) -> None:
-        """Run the tasks that last as long as the daemon. Some tasks wait until no other daemon runs."""
+        """Run all tasks. Backends are followed as long as the daemon has workers, also before and after an upgrade."""
+        self._own_files(is_owner=is_sole_daemon.is_set())
+        async with asyncio.TaskGroup() as tasks:
+            self._in_charge = tasks.create_task(self._run_in_charge(is_sole_daemon))
+            tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
+            tasks.create_task(self.reloader.follow_containers(self.reloader.update_containers, is_sole_daemon))
+            tasks.create_task(self._found.run(self.reloader.update_pools))
+            tasks.create_task(self._kubernetes.run())
+            tasks.create_task(self._name_refresh.run())
+            await asyncio.wait([self._in_charge])
+            tasks.create_task(self.health.run_for_roles())
+            await self._follow_other_daemon()
+
+    def retire(self) -> None:
+        """End the tasks that only one daemon may run, and leave the files in the runtime folder to the next daemon."""
+        assert self._in_charge is not None, "run comes first"
+        self._in_charge.cancel()
+        self._own_files(is_owner=False)
+        self._live.owns_file = False
+
+    def _own_files(self, *, is_owner: bool) -> None:
+        self._names.owns_file = self._containers.owns_file = is_owner
+        if self.coordination is not None:
+            self.coordination.discovery.owns_file = is_owner
+
+    async def _follow_other_daemon(self) -> None:
+        if self.coordination is not None:
+            await self.coordination.discovery.follow_saved()
+
+    async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
+        """Run the tasks that end with `retire`. Some wait until no other daemon runs."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.health.run())
             tasks.create_task(self._traffic.run())
             tasks.create_task(self.workers.tickets.run())
-            tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
-            tasks.create_task(self.reloader.follow_containers(self.operator.update_containers, is_sole_daemon))
-            tasks.create_task(self._found.run(self.operator.update_pools))
-            tasks.create_task(self._kubernetes.run())
+            following = tasks.create_task(self._follow_other_daemon())
             await is_sole_daemon.wait()
+            self._own_files(is_owner=True)
+            await following
             tasks.create_task(self.providers.keep_saved())
             tasks.create_task(self._kubernetes.keep_saved())
-            for part in (self._watch, self._replaced_files, self._certificates, self._name_refresh, self._automatic):
+            for part in (self._watch, self._replaced_files, self._certificates, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
                 tasks.create_task(self.coordination.run())
@@ -233,6 +272,13 @@ class Components:
             tasks.create_task(self._rotation.run())
 
     # ---- the configuration
+
+    async def _list_new_sources(self, file: Config) -> dict[str, Listing]:
+        listings = await self._kubernetes.prepare(file)
+        if self.coordination is not None:
+            listings |= await self.coordination.discovery.prepare(file)
+        self._found.propose(file, listings)
+        return listings
 
     def _configure(self, generation: Prepare) -> Iterator[None]:
         """Configure every part for a generation that the workers are about to use.
@@ -314,16 +360,32 @@ class Components:
     def receive_from(self, predecessor: Predecessor) -> None:
         """From now on, accept the predecessor's cache, metrics and history."""
         predecessor.cache = self.workers.cache.inherit
-        predecessor.connect(counted=self._inherit_counts, gone=self.metrics.old_worker_gone, past=self._inherit_past)
+        predecessor.connect(counted=self._inherit_counts, gone=self._old_worker_gone, past=self._inherit_past)
+
+    def _old_worker_gone(self, worker: int) -> None:
+        self.metrics.old_worker_gone(worker)
+        self._slots.check_series()
+        self._send_predecessor_loads()
+
+    def _send_predecessor_loads(self) -> None:
+        loads = predecessor_loads(self._generation(), self._counted)
+        if loads.in_flight or self._has_predecessor_loads:
+            self.workers.send_all(loads)
+        self._has_predecessor_loads = bool(loads.in_flight)
 
     def inherit(self, known: TakeOver) -> None:
+        """Raises NotUsableError if this daemon must not take over."""
+        self.reloader.check_takeover({backend.pool for backend in known.backends})
         self._live.correct_renames(self.standings.remember(known.backends))
         self.workers.tickets.inherit(known.tickets, known.tickets_since)
 
     def _inherit_counts(self, worker: int, samples: list[Sample]) -> None:
         self.metrics.add_old(worker, samples)
+        if any(sample.family == BACKEND_IN_FLIGHT for sample in samples):
+            self._send_predecessor_loads()
         if worker == TOTALS:
             self.view.counted_earlier(samples)
+            self._slots.check_series()
 
     def _inherit_past(self, past: Past) -> None:
         self._traffic.remember(past)

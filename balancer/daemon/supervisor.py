@@ -22,6 +22,7 @@ from balancer.daemon.components import Components
 from balancer.daemon.handover.keeper_link import KeeperLink
 from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, TakeoverError
+from balancer.daemon.handover.takeover_messages import KnownBackend
 from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
@@ -66,8 +67,8 @@ class Supervisor:
         self._keeper = keeper
         self._predecessor = predecessor
         self._successor: Successor | None = None  # set when the successor serves
+        self._report: InFlightReport | None = None  # likewise
         self._confirming: asyncio.Task[str] | None = None  # waits for the successor's member
-        self._token = opened.tokens.full
         self._stop = StopRequest()
         self._succeeded = asyncio.Event()  # set when a successor serves
         self._is_sole_daemon = asyncio.Event()  # set when no other daemon uses the admin address
@@ -228,17 +229,23 @@ class Supervisor:
         objection = None if member is None else member.objection
         successor = Successor(self._keeper, self._workers.cache.offer, objection, self._bindings.http3.adopt)
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
-        states, tickets = self._components.standings.known_backends, self._workers.tickets
+        report = InFlightReport(self._components.memory, self._view.backends, self._workers.living, successor.counted)
+
+        def states() -> list[KnownBackend]:
+            report.start()  # just before the new workers accept, so that they respect `max_connections`
+            return self._components.standings.known_backends()
+
         try:
-            await successor.hand_over(addresses, admin, self._runtime, states, tickets)
+            await successor.hand_over(addresses, admin, self._runtime, states, self._workers.tickets)
         except UpgradeFailedError as error:
+            report.stop()
             log.error(events.UPGRADE_FAILED, error=str(error))  # noqa: TRY400 - the text has the reason
             self._workers.lending.http3.steer()  # the successor may have had the new connections already
             if self._reload_requested:
                 self._reload_requested = False
                 self._in_background(self._reloader.reload_persistently())
             raise
-        self._successor = successor
+        self._successor, self._report = successor, report
         self._components.metrics.connect(successor)
         self._admin.stop_accepting()  # the next command must wait for the successor, because we would refuse it
         self._succeeded.set()
@@ -250,7 +257,8 @@ class Supervisor:
         return successor.version
 
     async def _failure_of_member(self, successor: Successor) -> str:
-        found = await final_state(self._admin_url, self._token, by_metrics=not successor.reports_member)
+        tokens = await self._components.tokens.current()
+        found = await final_state(self._admin_url, tokens.full, by_metrics=not successor.reports_member)
         return found.failure(successor.version)
 
     async def _upgrade_by_signal(self) -> None:
@@ -262,9 +270,10 @@ class Supervisor:
         """Give the successor what two daemons cannot share. Then let our workers finish their exchanges."""
         successor = self._successor
         assert successor is not None
+        assert self._report is not None
         log.info(events.STEPPED_DOWN, version=__version__, successor=successor.version)
         self._view.draining = True
-        self._reloader.close()
+        self._reloader.end_reloads()
         await successor.pass_cache(self._workers.cache.hand_over(is_shared=successor.has_cache))
         await step_down(self._workers, self._bindings, BUSY_AFTER_UPGRADE)
         if self._components.coordination is not None:
@@ -272,12 +281,11 @@ class Supervisor:
         await successor.pass_on(self._components.past())
         await self._let_go(keep_folder=successor.has_folder)
         self._components.metrics.send_totals()
-        report = InFlightReport(self._components.memory, self._view.backends(), self._workers.living, successor.counted)
-        report.send()
+        self._report.send()
         successor.left(reload=self._reload_requested)
-        reporting = asyncio.ensure_future(report.keep_sending())
         await self._finish(EXCHANGES_AFTER_UPGRADE, self._config.tunnel_grace)
-        reporting.cancel()
+        self._report.stop()
+        self._reloader.close()
         if self._confirming is not None:
             stops = [asyncio.create_task(event.wait()) for event in (self._stop.in_order, self._stop.at_once)]
             await asyncio.wait([self._confirming, *stops], return_when=asyncio.FIRST_COMPLETED)
@@ -297,12 +305,9 @@ class Supervisor:
 
     async def _let_go(self, *, keep_folder: bool) -> None:
         """Stop the tasks that only one daemon may run. Close the admin address, the cluster member and the runtime
-        folder. With `keep_folder`, the files in the folder stay, because the successor uses them. Health checks
-        continue for pools with a role, because our workers still have connections to their backends.
+        folder. With `keep_folder`, the files in the folder stay, because the successor uses them.
         """
-        if self._watching is not None:
-            self._watching.cancel()
-            self._watching = asyncio.create_task(self._components.health.run_for_roles())
+        self._components.retire()
         if self._confirming is None:
             await self._admin.close()
         else:  # the request for the upgrade still waits for its answer
@@ -353,11 +358,10 @@ class Supervisor:
 
     async def _end_in_order(self) -> None:
         self._view.draining = True
+        self._reloader.end_reloads()
         if self._stop.is_restart():
-            self._reloader.close()
             ending = self._leave()
         else:
-            self._reloader.end_reloads()
             ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close)
         await self._stop.unless_at_once(ending)
 

@@ -576,6 +576,7 @@ class PoolStandings:
                 ends_connections=self._role is not None and known.health is Health.UNHEALTHY,
                 unhealthy=not eligible and known.health is Health.UNHEALTHY and known.unanswered,
                 fails_checks=not eligible and known.health is Health.UNHEALTHY,
+                stays_out=known.use is Use.BARRED and known.health is Health.UNHEALTHY,
                 overflow=overflow,
                 backup=known.backup,
                 starting=self._slow.share(slot) < 1.0,

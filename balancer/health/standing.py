@@ -31,6 +31,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `ends_connections`: the backend has lost the role that its pool requires (`health_check.role`). All connections to
       it end.
     - `fails_checks`: the backend fails its health checks in any way, and is not eligible. Its UDP sessions end.
+    - `stays_out`: the backend fails its health checks, and would get no work without that either, as in a drain.
     """
 
     slot: int
@@ -49,3 +50,4 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     trial_patience: float | None = TRIAL_PATIENCE
     fails_checks: bool = False
     releases_sessions: bool = False
+    stays_out: bool = False

@@ -140,7 +140,7 @@ class Docker(Source):
         return container(name, *labels, id=uid, networks={"bridge": host})
 
     def publish(self) -> None:
-        self.virtual.run(self.virtual.components.operator.update_containers())
+        self.virtual.run(self.virtual.components.reloader.update_containers())
 
 
 @pytest.mark.parametrize("kind", [File, Api, HostName, Srv, Registered, Kubernetes, Docker])

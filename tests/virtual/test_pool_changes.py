@@ -263,13 +263,13 @@ def test_no_worker_changes_while_one_refuses(virtual: VirtualDaemon, monkeypatch
 
 @pytest.fixture
 def _late_commits(monkeypatch: pytest.MonkeyPatch) -> None:
-    commit = two_phase_commit.commit
+    for owner in (two_phase_commit, two_phase_commit.PoolCommits):
 
-    async def late(*arguments: Any) -> None:
-        await asyncio.sleep(1.0)
-        await commit(*arguments)
+        async def late(*arguments: Any, commit: Any = owner.commit) -> None:
+            await asyncio.sleep(1.0)
+            await commit(*arguments)
 
-    monkeypatch.setattr(two_phase_commit, "commit", late)
+        monkeypatch.setattr(owner, "commit", late)
 
 
 @pytest.mark.usefixtures("_late_commits")

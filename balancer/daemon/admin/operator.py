@@ -1,12 +1,12 @@
 """The commands that operators give through the admin API: reload, upgrade, change a weight, drain, add and delete a
 backend.
 
-Invariant: commands that change something at this balancer run one after the other. While a successor starts, these
-commands are refused.
+Invariant: commands for backends run one after the other, and do not wait for a reload. While a successor starts,
+commands that change something at this balancer are refused.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 
 from balancer.admin.changes import LiveWeight, NewBackend, RefusedChangeError, ReloadResult, UnknownBackendError
 from balancer.admin.status import Condition
@@ -74,6 +74,7 @@ class Operator:
         self._end_tunnels = end_tunnels
         self._reopen_logs = reopen_logs
         self._one_at_a_time = asyncio.Lock()
+        self._reloading = asyncio.Lock()
         self.upgrading = False
         """Whether an upgrade is under way. The successor starts with the present state of this daemon. So operators may
         change nothing until the successor serves or has failed.
@@ -174,28 +175,15 @@ class Operator:
         if not result.ok:
             raise RefusedChangeError("; ".join(result.problems))
 
-    async def reapply(self) -> ReloadResult:
-        """Apply the configuration again without reading the file."""
-        async with self._one_at_a_time:
-            return await self._reloader.reapply()
-
-    async def update_pools(self, names: Collection[str]) -> ReloadResult:
-        async with self._one_at_a_time:
-            return await self._reloader.update_pools(names)
-
-    async def update_containers(self) -> ReloadResult:
-        async with self._one_at_a_time:
-            return await self._reloader.update_containers()
-
     async def reload(self, *, dry_run: bool, discard_live: bool) -> ReloadResult:
         if not dry_run:
             self._reopen_logs()
             self._refuse_during_upgrade()
-        async with self._one_at_a_time:
+        async with self._reloading:
             return await self._reloader.reload(dry_run=dry_run, discard_live=discard_live)
 
     async def upgrade(self) -> str:
-        async with self._one_at_a_time:  # wait until a change that has begun is complete
+        async with self._reloading, self._one_at_a_time:  # wait until a change that has begun is complete
             self._refuse_during_upgrade()
             self.upgrading = True
         try:

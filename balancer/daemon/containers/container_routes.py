@@ -70,6 +70,7 @@ class ContainerRoutes:
         self._saved = b""
         self._lost = ""  # the reason why the API does not answer, or "" if it answers
         self._ports = OpenPorts(self._port_opened)
+        self.owns_file = True
         self._wake, self._settings_changed = asyncio.Event(), asyncio.Event()
         self._translating = asyncio.Lock()
 
@@ -292,7 +293,8 @@ class ContainerRoutes:
             if is_applied:
                 again = AGAIN_FIRST
                 self._good = containers
-                self._save()
+                if self.owns_file:
+                    self._save()
                 await asyncio.sleep(min(REST * (now() - began), REST_MAX))
             # The workers refused the new routes. Keep the earlier containers, so that reloads of the file still work.
             else:

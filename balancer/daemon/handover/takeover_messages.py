@@ -11,6 +11,7 @@ the successor sends it.
     Http3Address ...        ->                       the offered groups to which it has added sockets
     Prepared | Refused      ->                       all workers have the configuration; none accepts yet
                             <-   CacheMemory         the memory of the cache, so that new workers can invalidate entries
+                            <-   Counted ...         the requests in flight, from now on
                             <-   TakeOver            the known states of the backends, the secret of session tickets
     Serving                 ->                       its workers accept, like those of the other supervisor
                             <-   CacheIndex ...      the entries of the cache, which the successor owns from now on

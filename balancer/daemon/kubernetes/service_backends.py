@@ -22,7 +22,7 @@ from balancer.daemon.kubernetes.last_backends import LastBackends
 from balancer.daemon.kubernetes.slice_watch import SliceWatch
 from balancer.daemon.kubernetes.slices import Selection, Slice, select, why_empty
 from balancer.daemon.privileges.runtime_dir import KNOWN_PODS
-from balancer.daemon.reloading.found_backends import FoundBackends
+from balancer.daemon.reloading.found_backends import FoundBackends, Listing
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -42,7 +42,9 @@ class ServiceBackends:
         self._last = LastBackends(folder / KNOWN_PODS)
         self._rng = rng
         self._sources: dict[str, KubernetesService] = {}  # by pool
-        self._with_source: set[str] | None = None  # the pools in use with any `backends_from`; None at the start
+        self._has_started = False
+        self._was_ready = False
+        self._has_other_backends = False  # in pools without a Service
         self._pools: dict[Scope, dict[str, list[str]]] = {}  # by scope and Service
         self._watches: dict[Scope, SliceWatch] = {}
         self._changed: set[tuple[Scope, str]] = set()
@@ -51,33 +53,40 @@ class ServiceBackends:
         self._faults: dict[str, str] = {}  # by pool
         found.on_applied(self._awaited.difference_update)
 
-    async def prepare(self, file: Config) -> None:
-        """Find the pods of the pools to which `file` adds a source, so that these pools do not begin empty.
+    async def prepare(self, file: Config) -> dict[str, Listing]:
+        """List the pods of the pools to which `file` gives a new source.
 
         No pool in use changes, because the file may still be refused.
         """
-        new = {pool: source for pool, source in _sources(file).items() if pool not in (self._with_source or ())}
+        new = {pool: source for pool, source in _sources(file).items() if source != self._sources.get(pool)}
         pools = _by_scope(new)
         watches = {scope: SliceWatch(scope, self._rng) for scope in pools}
         if watches:
             with suppress(TimeoutError):  # `run` tries again, and reports the failure
                 async with asyncio.timeout(FIRST_LIST):
                     await asyncio.gather(*(watch.try_list() for watch in watches.values()))
+        listings: dict[str, Listing] = {}
         for scope, by_service in pools.items():
-            for service, names in by_service.items():
-                slices = watches[scope].slices(service)
-                for pool in names:
-                    if slices is not None:
-                        self._select(slices, new[pool])
-                    backends = self._last.get(new[pool])
-                    self._found.replace(pool, backends or ())
-                    if backends is None and self._with_source is None:
-                        self._awaited.add(pool)
+            for names in by_service.values():
+                listings |= {pool: self._listing(watches[scope], new[pool]) for pool in names}
+        if not self._has_started:
+            self._awaited.update(pool for pool, source in new.items() if self._last.get(source) is None)
+        return listings
+
+    def _listing(self, watch: SliceWatch, source: KubernetesService) -> Listing:
+        service = f"the Service {watch.namespace}/{source.service}"
+        slices = watch.slices(source.service)
+        if slices is None:
+            error = watch.error or f"the API server has not answered within {FIRST_LIST:g} s"
+            return Listing(self._last.get(source) or (), f"{service} cannot be read: {error}")
+        selection = self._select(slices, source)
+        return Listing(selection.backends, f"{service} {selection.problem}" if selection.problem else "")
 
     def configure(self, config: Config) -> None:
         """Follow the Services of `config` from now on. O(pools)."""
-        self._with_source = {pool.name for pool in config.pools if pool.backends_from is not None}
         sources = _sources(config)
+        self._has_started = True
+        self._has_other_backends = any(pool.backends for pool in config.pools if pool.name not in sources)
         self._last.keep_only(sources.values())
         if sources == self._sources:
             return
@@ -140,7 +149,18 @@ class ServiceBackends:
 
     def readiness(self) -> str | None:
         """Return why a new daemon is not ready yet. Once this is None, it stays None."""
-        return f"Kubernetes has not listed the pods of pool {min(self._awaited)} yet" if self._awaited else None
+        awaited = set() if self._was_ready else self._awaited - self._failing_alone()
+        self._was_ready = not awaited
+        return f"Kubernetes has not listed the pods of pool {min(awaited)} yet" if awaited else None
+
+    def _failing_alone(self) -> set[str]:
+        """Return the pools whose source fails while others can serve. An outage of all Services is waited out."""
+        has_pods = any(self._last.get(source) for pool, source in self._sources.items() if pool not in self._awaited)
+        pools: set[str] = set()
+        for scope, watch in self._watches.items():
+            if watch.error and (has_pods or (watch.is_refused and self._has_other_backends)):
+                pools.update(*self._pools.get(scope, {}).values())
+        return pools
 
     def reworded(self, problem: Problem) -> Problem:
         """If `problem` is that a Service leaves its pool empty, name the Service and its pods."""

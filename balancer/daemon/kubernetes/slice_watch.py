@@ -9,7 +9,7 @@ Invariant: only an event or a complete list changes the copy. A failure never do
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
-from contextlib import closing, suppress
+from contextlib import closing
 from random import Random
 from typing import Final
 
@@ -62,6 +62,7 @@ class SliceWatch:
         self._copy = _Copy(())
         self._backoff = 0.0  # 0 unless the last watch or list has failed
         self.error = ""
+        self.is_refused = False  # whether `error` is about the login or its rights, so that waiting does not help
 
     @property
     def namespace(self) -> str:
@@ -73,9 +74,12 @@ class SliceWatch:
         return None if found is None else found.values()
 
     async def try_list(self) -> None:
-        """List the slices once, without a watch. After a failure, they stay unknown."""
-        with closing(self._api), suppress(HttpClientError, CredentialsError):
-            await self._list()
+        """List the slices once, without a watch. After a failure, they stay unknown, and `error` is set."""
+        try:
+            with closing(self._api):
+                await self._list()
+        except (HttpClientError, CredentialsError) as error:
+            self.error = str(error)
 
     async def run(self) -> None:
         while True:
@@ -86,9 +90,9 @@ class SliceWatch:
             except ApiError as error:
                 retry_after = min(error.retry_after, RETRY_AFTER_MAX)
                 if error.status != _GONE or self._backoff:  # it is normal that a version leaves the history
-                    self._report(str(error))
+                    self._report(error)
             except (HttpClientError, CredentialsError) as error:
-                self._report(str(error))
+                self._report(error)
             except Exception as error:
                 log.exception(events.KUBERNETES_LOST, namespace=self.namespace, error=repr(error))
                 self.error = f"internal error: {error!r}"
@@ -124,7 +128,9 @@ class SliceWatch:
         for service in self._copy.apply(kind, changed):
             self._changed(service)
 
-    def _report(self, error: str) -> None:
+    def _report(self, error: Exception) -> None:
         if not self.error:
-            log.warning(events.KUBERNETES_LOST, namespace=self.namespace, error=error)
-        self.error = error
+            log.warning(events.KUBERNETES_LOST, namespace=self.namespace, error=str(error))
+        self.error = str(error)
+        is_denied = isinstance(error, ApiError) and error.status in (401, 403)
+        self.is_refused = is_denied or isinstance(error, CredentialsError)

@@ -72,7 +72,7 @@ class ReplacedFiles:
             config = self._use.generation.config
             paths = [*watched_files(config), *error_pages(config), *passwords(config), *login_files(config)]
             if paths:
-                await self.looked(await _look_at(paths))
+                await self.looked(await look_at(paths))
             await asyncio.sleep(max(EVERY, len(paths) / PATHS_PER_SECOND))
 
     async def looked(self, found: Mapping[str, Look]) -> None:
@@ -138,7 +138,7 @@ def _sharing(changed: set[str], wanted: Iterable[TlsFiles]) -> list[TlsFiles]:
     return found
 
 
-async def _look_at(paths: Sequence[str]) -> dict[str, Look]:
+async def look_at(paths: Sequence[str]) -> dict[str, Look]:
     """Return the present state of the files. A thread reads the state, because a file system can hang. If root started
     the daemon, an inaccessible file is checked again as root.
     """

@@ -7,6 +7,7 @@ that use the name into `outdated`, until they use the new addresses.
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
 
 from balancer.clock import monotonic
@@ -37,6 +38,15 @@ FirstAccepting = Callable[[Groups, int], Awaitable[str | None]]
 Place = tuple[str, str]  # the pool and the name of a backend
 
 
+@dataclass
+class Prefetched:
+    """The answers that a reload collects before it stops other changes. `version` is that of their beginning."""
+
+    version: int
+    answers: dict[str, Answer] = field(default_factory=dict)
+    is_complete: bool = False
+
+
 class BackendNames:
     """The names of the present configuration and of the next one. `look_up` asks the DNS servers."""
 
@@ -50,6 +60,7 @@ class BackendNames:
         self._first_accepting = first_accepting
         self._this_machine = socket.gethostname()
         self._saved = saved
+        self.owns_file = True
         self._known = {} if saved is None else {name: KnownName(means) for name, means in saved.load().items()}
         self._names_of: dict[str, Collection[str]] = {}  # the names in use, by pool
         # For each name in use: its pools, each with a flag for SRV records. The DNS servers that the configuration
@@ -81,8 +92,22 @@ class BackendNames:
 
     # ---- for a new configuration
 
+    async def prefetch(self, config: Config, extend: Callable[[Config], Config]) -> Prefetched:
+        """Do the waiting of `expand` and `resolve` in advance. `extend` adds backends between the two."""
+        fetched = Prefetched(self.version)
+        with_servers = await self.expand(config, keep=False, fetched=fetched)
+        await self.resolve(extend(with_servers), keep=False, fetched=fetched)
+        fetched.is_complete = True
+        return fetched
+
     async def expand(
-        self, config: Config, *, again: bool = True, keep: bool = True, timeout: float = TIMEOUT
+        self,
+        config: Config,
+        *,
+        again: bool = True,
+        keep: bool = True,
+        timeout: float = TIMEOUT,
+        fetched: Prefetched | None = None,
     ) -> Config:
         """Return `config` with each `srv:NAME` replaced by the servers in its SRV records. Call `resolve` next.
 
@@ -96,8 +121,9 @@ class BackendNames:
         if not names:
             return config
         servers = dict.fromkeys(names, config.dns.servers)
-        known = await self._look_up_all(servers, again=again, keep=keep, timeout=timeout)
-        self._expanded_at = self._records_changed
+        known = await self._look_up_all(servers, again=again, keep=keep, timeout=timeout, fetched=fetched)
+        if keep:
+            self._expanded_at = self._records_changed
         return expanded(config, {name: known[name].means for name in names})
 
     def expanded(self, config: Config) -> Config:
@@ -105,7 +131,13 @@ class BackendNames:
         return expanded(config, {name: known.means for name, known in self._known.items()})
 
     async def resolve(
-        self, config: Config, *, again: bool = True, keep: bool = True, timeout: float = TIMEOUT
+        self,
+        config: Config,
+        *,
+        again: bool = True,
+        keep: bool = True,
+        timeout: float = TIMEOUT,
+        fetched: Prefetched | None = None,
     ) -> Resolution:
         """Return all addresses for `config` within about `timeout` seconds. `again` and `keep` are as for `expand`."""
         hosts: dict[str, Sequence[str]] = {}
@@ -121,9 +153,10 @@ class BackendNames:
                     known_service = self._known.get(SERVICE + backend.service, KnownName())
                     services[SERVICE + backend.service] = "" if backend.host else known_service.error
                     pools.setdefault(pool.name, {})[SERVICE + backend.service] = True
-        known = await self._look_up_all(hosts, again=again, keep=keep, timeout=timeout)
+        known = await self._look_up_all(hosts, again=again, keep=keep, timeout=timeout, fetched=fetched)
         groups = {host: group(host, known[host].means, self._this_machine) for host in hosts}
-        if any(len(found) > 1 for found in groups.values()):
+        is_tested = fetched is not None and fetched.is_complete
+        if not is_tested and any(len(found) > 1 for found in groups.values()):
             new = (each for each in _servers(config, groups) if again or each not in self.servers)
             await self._try((each for each in new if not self._groups.is_settled(each, groups[each[0]])), groups)
         version = self.version if self._expanded_at == self._records_changed or not services else -1
@@ -203,11 +236,15 @@ class BackendNames:
         return not self._left_out
 
     async def _look_up_all(
-        self, names: Mapping[str, Sequence[str]], *, again: bool, keep: bool, timeout: float
+        self, names: Mapping[str, Sequence[str]], *, again: bool, keep: bool, timeout: float, fetched: Prefetched | None
     ) -> dict[str, KnownName]:
         """Return what is known about `names`. Without `again`, only unknown names are looked up."""
         answers: dict[str, Answer] = {}
         waited_for = {name for name in names if again or name not in self._known}
+        if fetched is not None and fetched.is_complete:
+            current = (name for name in names if self._changed_at.get(name, 0) <= fetched.version)
+            answers = {name: fetched.answers[name] for name in current if name in fetched.answers}
+            waited_for.update(answers)
 
         async def one(name: str) -> None:
             answer = (await self._ask({name: names[name]}))[name]
@@ -216,7 +253,7 @@ class BackendNames:
             else:
                 self.answered(name, answer)
 
-        tasks = [asyncio.create_task(one(name)) for name in waited_for]
+        tasks = [asyncio.create_task(one(name)) for name in waited_for if name not in answers]
         if tasks:
             done, late = await asyncio.wait(tasks, timeout=timeout)
             for task in done:
@@ -230,6 +267,8 @@ class BackendNames:
         now = monotonic()
         none = Answer(error=f"no answer within {timeout:g} s", failed=True)
         found = {name: self._after(name, answers.get(name, none), now) for name in waited_for}
+        if fetched is not None:
+            fetched.answers |= dict.fromkeys(waited_for, none) | answers
         waited_for.clear()
         if keep:
             for name, known in found.items():
@@ -279,7 +318,7 @@ class BackendNames:
 
     def save(self) -> None:
         """Save the addresses for the next daemon. Call this again and again while the daemon runs."""
-        if self._saved is not None:
+        if self._saved is not None and self.owns_file:
             self._saved.save(self._known)
 
     def answered(self, name: str, answer: Answer) -> None:

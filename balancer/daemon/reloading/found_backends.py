@@ -3,17 +3,17 @@
 A source only says which backends a pool has now. This module applies the lists that arrive together in one change,
 repeats a refused change, and reports the backends that cannot be used.
 
-Invariant: a list stays in use until its source replaces it, or until its pool loses `backends_from`.
+Invariant: a list stays in use until its source replaces it, or until `backends_from` of its pool changes.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from balancer.admin.changes import ReloadResult
-from balancer.config.model import Backend, Config, Pool, ResolvedBackend
+from balancer.config.model import Backend, BackendsFrom, Config, Pool, ResolvedBackend
 from balancer.daemon.workers.shared_memory import REGISTERED_MAX
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -22,9 +22,10 @@ from balancer.telemetry.logs import get_logger
 log = get_logger()
 
 # After a change, the supervisor waits REST times as long as the change took, but at most REST_MAX seconds. So it
-# spends only about a third of its time on changes, even if backends come and go all the time.
+# spends only about a third of its time on changes, even if backends come and go all the time. A change that took
+# longer has mostly waited, so the bound is low.
 REST = 2.0
-REST_MAX = 5.0
+REST_MAX = 0.25
 # A refused change is tried again after a pause. These are the first and the longest pause in seconds. If a worker has
 # died, it is replaced during the pause.
 AGAIN_FIRST, AGAIN_MAX = 0.2, 5.0
@@ -34,6 +35,13 @@ NAMES_MAX = 20
 
 UpdatePools = Callable[[Collection[str]], Awaitable[ReloadResult]]
 """Makes the workers use the present backends of the pools with these names."""
+
+
+class Listing(NamedTuple):
+    """What the new source of a pool has now. `problem` is why backends are missing."""
+
+    backends: tuple[Backend, ...] = ()
+    problem: str = ""
 
 
 class _Found(NamedTuple):
@@ -46,6 +54,7 @@ class FoundBackends:
     def __init__(self, counted: Aggregate) -> None:
         self._counted = counted
         self._found: dict[str, _Found] = {}
+        self._proposed: dict[tuple[str, BackendsFrom | None], _Found] = {}  # by pool and new source
         # The pools in use that have a source, each with the names of its backends that have an address.
         self._in_use: dict[str, tuple[Pool, set[str]]] = {}
         self._changed: set[str] = set()
@@ -82,14 +91,22 @@ class FoundBackends:
 
     # ---- changes of the configuration
 
+    def propose(self, file: Config, listings: Mapping[str, Listing]) -> None:
+        """Set the first backends of the new sources in `file`. Nothing changes until `file` comes into use."""
+        self._proposed = {
+            (pool.name, pool.backends_from): _Found(listings[pool.name].backends[:REGISTERED_MAX])
+            for pool in file.pools
+            if pool.name in listings
+        }
+
     def extend(self, file: Config) -> Config:
         """Return `file` with the found backends appended to its pools, except those whose names `file` has."""
-        if not self._found:
+        if not self._found and not self._proposed:
             return file
         return msgspec.structs.replace(file, pools=tuple(self._extended(pool) for pool in file.pools))
 
     def _extended(self, pool: Pool) -> Pool:
-        found = self._found.get(pool.name)
+        found = self._proposed.get((pool.name, pool.backends_from)) or self._found.get(pool.name)
         if pool.backends_from is None or found is None or not found.backends:
             return pool
         names = {backend.name for backend in pool.backends}
@@ -98,6 +115,9 @@ class FoundBackends:
 
     def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:
         """Record the configuration that is in use now, and the addresses of its backends. O(backends)."""
+        for pool in config.pools:
+            if proposed := self._proposed.pop((pool.name, pool.backends_from), None):
+                self._found[pool.name] = proposed
         self._in_use = {}
         self.update_pools(config.pools, backends)
         self._found = {pool: found for pool, found in self._found.items() if pool in self._in_use}

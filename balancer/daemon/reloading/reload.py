@@ -6,12 +6,14 @@ of a host name, a newly registered backend, or a replaced certificate. docs/inte
 reload through the code. A change of backends takes only their pools through these steps (see `pool_table`).
 
 Invariant: there is only one change at a time. A change that fails before the first Commit leaves everything as it was.
+A reload waits for the file, DNS, new sources and frozen workers before it becomes that change.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from enum import Enum
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,9 +27,11 @@ from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
-from balancer.daemon.names.backend_names import TIMEOUT, BackendNames
+from balancer.daemon.names.backend_names import TIMEOUT, BackendNames, Prefetched
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.process_setup import Settling
+from balancer.daemon.reloading import emptied_pools
+from balancer.daemon.reloading.found_backends import Listing
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.plan import (
     NotUsableError,
@@ -41,11 +45,12 @@ from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.workers import access_log_file, two_phase_commit
-from balancer.daemon.workers.backend_slots import Resolution
+from balancer.daemon.workers.backend_slots import Resolution, is_name
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Prepare, PreparePools
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots
+from balancer.daemon.workers.worker_process import RefusedError
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -77,12 +82,19 @@ class LookUp(Enum):
         return self is not LookUp.NEW
 
 
+class _Fetched(NamedTuple):
+    """The answers of DNS and of new sources for a file."""
+
+    names: Prefetched
+    listings: Mapping[str, Listing]
+
+
 class Reloader:
     """Changes the generation in use. Call `start` before all other methods.
 
     `configure` gives a final generation to the rest of the daemon, and yields to let other tasks run. `on_result` gets
     the result of each reload of the file, except dry runs. `configure_pools` is like `configure`, and gets the old and
-    the new part. `prepare` finds the backends of a file's new pools.
+    the new part. `prepare` asks a file's new sources for their backends.
     """
 
     def __init__(
@@ -99,7 +111,7 @@ class Reloader:
         containers: ContainerRoutes,
         session_secret: SessionSecret,
         included: Included,
-        prepare: Callable[[Config], Awaitable[None]],
+        prepare: Callable[[Config], Awaitable[Mapping[str, Listing]]],
         configure: Callable[[Prepare], Iterator[None]],
         configure_pools: Callable[[Prepare, Prepare], Iterator[None]],
         on_result: Callable[[ReloadResult], None],
@@ -126,6 +138,9 @@ class Reloader:
         self._extended = PoolTable(self._as_read)
         self._incomplete: set[str] = set()
         self._one_at_a_time = asyncio.Lock()
+        self._one_reload = asyncio.Lock()  # taken first, so that files are applied in the order of their reading
+        self._pool_commits = two_phase_commit.PoolCommits()
+        self._failed_at_start: dict[str, str] = {}
         self._settling = Settling()
         # The reloads that were requested but have not begun. The keys are the arguments of `_reload`.
         self._requested: dict[tuple[bool, bool, bool], asyncio.Task[ReloadResult]] = {}
@@ -150,8 +165,9 @@ class Reloader:
     async def start(self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
         """Make the first generation for the workers to prepare. Raises SlotsExhaustedError and NotUsableError."""
         await self._containers.begin(config)
-        await self._prepare(config)
+        listings = await self._prepare(config)
         target = await self._target_of(config, LookUp.ALL)
+        self._failed_at_start = emptied_pools.failed_sources(target, listings)
         tls_files = tls_files | self._certificates.files(target.config) | self._session_secret.files(target.config)
         await self._health.make_ready(target.config, tls_files)
         backends, columns = self._slots.take(1, target.config, target.resolution)
@@ -161,6 +177,14 @@ class Reloader:
             pass
         self._live.use(target.live)
         self._use(target)
+
+    def check_takeover(self, working: Collection[str]) -> None:
+        """Raise NotUsableError if this daemon has failed to find backends for a pool that works at its predecessor."""
+        pools = self.in_use.table.pools
+        backups = {(name, one.name) for name in self._failed_at_start for one in pools[name].backends if one.backup}
+        filled = {one.pool for one in self.generation.backends if (one.pool, one.name) not in backups}
+        if problems := emptied_pools.refusals(self._failed_at_start, set(working) - filled):
+            raise NotUsableError(*problems)
 
     # ---- requests
 
@@ -189,7 +213,7 @@ class Reloader:
         return await self.reload()
 
     async def _reload(self, dry_run: bool, discard: bool, look_up: bool) -> ReloadResult:
-        async with self._one_at_a_time:
+        async with self._one_reload:
             # This reload reads the file now, and would miss later edits. So later callers must start their own reload.
             del self._requested[dry_run, discard, look_up]
             if self._reloads_ended:
@@ -199,15 +223,24 @@ class Reloader:
                 return self._refuse(list(answer.problems), quiet=dry_run)
             if emptied := answer.included.emptied_since(self._included):
                 return self._refuse(emptied, quiet=dry_run)
+            fetched = await self._fetch(answer.config) if look_up or not dry_run else None
             if not dry_run:
-                await self._prepare(answer.config)
-                return await self._change(answer, discard=discard)
+                if _has_sources(self._as_read):
+                    await self._workers.until_responsive()
+                async with self._one_at_a_time:
+                    return await self._change(answer, discard=discard, fetched=fetched)
             try:
                 names = LookUp.ALL if look_up else LookUp.NONE
-                plan = await self._plan(answer, names, discard=discard, keep=False)
+                async with self._one_at_a_time:
+                    plan = await self._plan(answer, names, discard=discard, keep=False, fetched=fetched)
             except NotUsableError as error:
                 return self._refuse(error.problems, quiet=True)
             return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
+
+    async def _fetch(self, file: Config) -> _Fetched:
+        """Names come first, because they may take seconds, in which a list of pods would become stale."""
+        names = await self._names.prefetch(file, lambda config: self._live.plan(config, finds_renames=False).config)
+        return _Fetched(names, await self._prepare(file))
 
     async def reapply(self, replaced: Mapping[str, bytes] | None = None) -> ReloadResult:
         """Apply the configuration again, after something outside the configuration file has changed. This does not
@@ -234,7 +267,10 @@ class Reloader:
             pools = self._extended.pools
             if edit is not None and (unknown := [name for name in names if name not in pools]):
                 raise UnknownBackendError(unknown[0], None, pools)
-            return await self._change_pools([pools[name] for name in sorted(names) if name in pools], edit)
+            result = await self._change_pools([pools[name] for name in sorted(names) if name in pools], edit)
+        if edit is not None:  # the operator may stop a deleted backend next
+            await self._pool_commits.settled()
+        return result
 
     async def update_containers(self) -> ReloadResult:
         """Apply the present containers. If their routes and settings stay, only their pools change."""
@@ -268,7 +304,15 @@ class Reloader:
 
     # ---- the plan
 
-    async def _target_of(self, file: Config, look_up: LookUp, *, discard: bool = False, keep: bool = True) -> Target:
+    async def _target_of(
+        self,
+        file: Config,
+        look_up: LookUp,
+        *,
+        discard: bool = False,
+        keep: bool = True,
+        fetched: Prefetched | None = None,
+    ) -> Target:
         """Decide which configuration to use, and look up its names. With `keep`, remember the answers."""
         await self._containers.prepare(file)
         extended = self._containers.extend(file)
@@ -276,11 +320,11 @@ class Reloader:
             expanded = self._names.expanded(extended)
             live = self._live.plan(expanded, discard=discard)
             return Target(file, extended, live, await self._certificates.expand(live.config), Resolution({}))
-        again = look_up is LookUp.ALL
+        again = look_up is LookUp.ALL and fetched is None
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
-        expanded = await self._names.expand(extended, again=again, keep=keep, timeout=timeout)
+        expanded = await self._names.expand(extended, again=again, keep=keep, timeout=timeout, fetched=fetched)
         live = self._live.plan(expanded, discard=discard, finds_renames=look_up.finds_renames)
-        resolution = await self._names.resolve(live.config, again=again, keep=keep, timeout=timeout)
+        resolution = await self._names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
         # Let other tasks run here. With a large configuration, each of these steps takes tens of milliseconds.
         await asyncio.sleep(0)
         config, resolution = self._slots.fitting(live.config, resolution, _optional(live))
@@ -291,9 +335,18 @@ class Reloader:
         resolution = await self._names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
         return Target(self._as_read, part, live, *self._slots.fitting(live.config, resolution, _optional(live)))
 
-    async def _plan(self, file: GoodConfig, look_up: LookUp, *, discard: bool = False, keep: bool = True) -> ReloadPlan:
+    async def _plan(
+        self,
+        file: GoodConfig,
+        look_up: LookUp,
+        *,
+        discard: bool = False,
+        keep: bool = True,
+        fetched: _Fetched | None = None,
+    ) -> ReloadPlan:
         """Return everything that changes if `file` is applied, but change nothing. Raises NotUsableError."""
-        target = await self._target_of(file.config, look_up, discard=discard, keep=keep)
+        names = None if fetched is None else fetched.names
+        target = await self._target_of(file.config, look_up, discard=discard, keep=keep, fetched=names)
         files = file.files | self._certificates.files(target.config)
         if keep:  # only a dry run has `keep=False`, and a dry run must not create a secret
             files |= self._session_secret.files(target.config)
@@ -306,17 +359,27 @@ class Reloader:
         if slots is None:
             raise NotUsableError(f"workers: there is no room for {count} now; restart, or give a lower number")
         sockets = self._sockets.plan(target.config)
-        return ReloadPlan(target, file.files, tuple(slots), sockets, renames, changes, file.warnings)
+        warnings = file.warnings if fetched is None else (*file.warnings, *self._check_sources(target, fetched))
+        return ReloadPlan(target, file.files, tuple(slots), sockets, renames, changes, warnings)
+
+    def _check_sources(self, target: Target, fetched: _Fetched) -> list[str]:
+        """Return warnings about new sources. Raises NotUsableError if one would empty a working pool."""
+        causes = emptied_pools.failed_sources(target, fetched.listings, self.generation.config)
+        if problems := emptied_pools.refusals(causes, emptied_pools.working_pools(self.generation, target.config)):
+            raise NotUsableError(*problems)
+        return emptied_pools.warnings(fetched.listings)
 
     # ---- applying the plan
 
-    async def _change(self, file: GoodConfig, *, discard: bool = False, reread: bool = True) -> ReloadResult:
+    async def _change(
+        self, file: GoodConfig, *, discard: bool = False, reread: bool = True, fetched: _Fetched | None = None
+    ) -> ReloadResult:
         """Plan and apply a change. It counts as a reload if the file was read for it (`reread`)."""
         began = monotonic()
         self.worth_another_try = False
         self._settling.begin()
         try:
-            plan = await self._plan(file, LookUp.ALL if reread else LookUp.NEW, discard=discard)
+            plan = await self._plan(file, LookUp.ALL if reread else LookUp.NEW, discard=discard, fetched=fetched)
             if plan.changes:
                 await self._apply(plan)
             else:
@@ -411,16 +474,17 @@ class Reloader:
             opened.callback(self._slots.release, number)
             async with self._workers.gate.alone():
                 workers = self._workers.configured()
-                problems, passing = await two_phase_commit.prepare(workers, message)
-                if problems:
-                    raise NotUsableError(*problems, passing=passing)
+                try:
+                    prepared = await self._pool_commits.prepare(workers, message)
+                except RefusedError as error:
+                    raise NotUsableError(*error.problems) from error
                 opened.pop_all()
                 self.in_use.update(new)
                 self._slots.update_pools(old, new)
                 for _ in self._configure_pools(old, new):
                     await asyncio.sleep(0)
                 self._live.update_pools(target.live, target.config)
-                await two_phase_commit.commit(workers, message)
+                await self._pool_commits.commit(workers, message, prepared)
 
     def _log_change(self, words: list[str], began: float) -> None:
         duration_ms = round((monotonic() - began) * 1000)
@@ -440,6 +504,12 @@ class Reloader:
             if reread:
                 self._on_result(result)
         return result
+
+
+def _has_sources(file: Config) -> bool:
+    """Whether backends can change without an operator."""
+    has_names = any(one.service or is_name(one) for pool in file.pools for one in pool.backends)
+    return has_names or file.containers is not None or any(pool.backends_from for pool in file.pools)
 
 
 def _optional(live: LivePlan) -> frozenset[tuple[str, str]]:

@@ -103,6 +103,7 @@ class AppliedLiveChanges:
         everywhere: ChangesEverywhere | None = None,
     ) -> None:
         self._path = folder / LIVE_CHANGES
+        self.owns_file = True
         self._standings = standings
         self._registrations = registered
         self.everywhere = everywhere
@@ -297,6 +298,8 @@ class AppliedLiveChanges:
 
     def _keep(self, changes: LiveChanges) -> None:
         self.changes = changes
+        if not self.owns_file:
+            return
         try:
             replace_file(self._path, changes.to_bytes() if len(changes) else None)
         except OSError as error:  # if this fails, the changes still stay in effect until the daemon ends

@@ -17,6 +17,7 @@ import uvloop
 
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Config, Listener
+from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.cluster import early_member
 from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.former_defaults import Lines, missing_lines
@@ -38,7 +39,7 @@ from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
 from balancer.errors import ConfigError
 from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
-from balancer.text_encoding import EncodingError, decoded
+from balancer.text_encoding import EncodingError
 from balancer.transport.sockets.listening import BindError
 
 log = get_logger()
@@ -106,7 +107,7 @@ def _supervise(
         if predecessor is not None:
             inheritance = predecessor.offer()
         files = read_files(config)
-        tokens = Tokens(_token_in(config.admin.token_file), _token_in(config.admin.read_token_file))
+        tokens = Tokens(token_in(config.admin.token_file), token_in(config.admin.read_token_file))
         change_user(config, privileges.find_account(config.user, config.group))
     except (FilesError, PrivilegeError, OSError, EncodingError, TakeoverError) as error:
         raise UnableError(error, BAD_CONFIGURATION) from error
@@ -166,10 +167,6 @@ def _runtime_folder(path: str, inheritance: Inheritance, pid: int) -> RuntimeDir
             return RuntimeDir.inherit(Path(path), lock)
         os.close(lock)
     return RuntimeDir.take(Path(path), pid)
-
-
-def _token_in(path: str | None) -> str | None:
-    return decoded(Path(path).read_bytes()).strip() if path else None
 
 
 def _only_admin(config: Config) -> Config:

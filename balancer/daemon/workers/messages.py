@@ -326,6 +326,12 @@ class UseCache(Struct, frozen=True, tag=True):
     format: int
 
 
+class PredecessorLoads(Struct, frozen=True, tag=True):
+    """The requests that the workers of replaced daemons have in flight, by slot. They count for `max_connections`."""
+
+    in_flight: dict[int, int]
+
+
 class Ping(Struct, frozen=True, tag=True):
     """Check whether the worker responds."""
 
@@ -367,6 +373,7 @@ Message = (
     | ChallengeAnswers
     | SessionTickets
     | UseCache
+    | PredecessorLoads
     | Ping
     | Pong
     | LoginMessage

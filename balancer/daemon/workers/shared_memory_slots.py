@@ -167,6 +167,10 @@ class SharedMemorySlots:
         self._listeners.release(generation, self._busy_listener)
         self._series_due = True
 
+    def check_series(self) -> None:
+        """Delete the metrics without an owner soon. A predecessor reports backends that never had a column here."""
+        self._series_due = True
+
     async def tidy(self, current: Callable[[], tuple[int, Config]], oldest: Callable[[], int]) -> None:
         """Check every second whether columns are not used any more, and free them. Runs until cancelled.
 

@@ -4,6 +4,8 @@ every worker has prepared it successfully.
 Invariant: until the first Commit is sent, any failure leaves all workers with their present configuration. A failure
 means that a worker refuses, dies or does not answer. After the first Commit, the change cannot be undone. If a worker
 fails after that, the worker is killed, and its replacement starts with the new configuration.
+
+A change of backends does not wait for every worker (`PoolCommits`).
 """
 
 import asyncio
@@ -11,13 +13,14 @@ from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from balancer.daemon.workers.messages import Abort, Commit, Message, Prepare, PreparePools
-from balancer.daemon.workers.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess
+from balancer.daemon.workers.worker_process import BUILD_MAX, IDLE_MAX, RefusedError, WorkerError, WorkerProcess
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
 COMMIT_TIMEOUT = 5.0
+LAG_MAX = 0.5  # seconds for which a change of backends waits for a worker, once another one has prepared it
 
 
 async def prepare(
@@ -69,6 +72,57 @@ async def commit(
             worker.kill()
 
     await asyncio.gather(*(one(worker) for worker in workers))
+
+
+class PoolCommits:
+    """The two phases for changes of backends, which a frozen or dead worker must not keep from the others.
+
+    A worker that lags gets the same messages, and carries them out in order. It is killed if it then refuses one.
+    """
+
+    def __init__(self) -> None:
+        self._pending: dict[asyncio.Task[None], WorkerProcess] = {}  # the unanswered commits
+
+    async def prepare(self, workers: Sequence[WorkerProcess], plan: PreparePools) -> list[WorkerProcess]:
+        """Return the workers that have prepared `plan` in time. After a RefusedError, all have discarded it."""
+        tasks = await _staggered([worker.build(plan) for worker in workers])
+        asking = dict(zip(tasks, workers, strict=True))
+        if tasks:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        if prompt := [task for task in tasks if asking[task] not in self._pending.values()]:
+            await asyncio.wait(prompt, timeout=LAG_MAX)
+        errors = {asking[task]: task.exception() for task in tasks if task.done()}
+        for task in tasks:
+            task.cancel()
+        for error in filter(None, errors.values()):
+            if isinstance(error, RefusedError) or not isinstance(error, WorkerError):
+                abort(workers, plan)
+                raise error
+        return [worker for worker, error in errors.items() if error is None]
+
+    async def commit(
+        self, workers: Sequence[WorkerProcess], plan: PreparePools, prepared: Sequence[WorkerProcess]
+    ) -> None:
+        tasks = {asyncio.create_task(self._commit(worker, plan)): worker for worker in workers}
+        self._pending.update(tasks)
+        for task in tasks:
+            task.add_done_callback(self._pending.pop)
+        if prompt := [task for task in tasks if tasks[task] in prepared]:
+            await asyncio.wait(prompt, timeout=LAG_MAX)
+
+    @staticmethod
+    async def _commit(worker: WorkerProcess, plan: PreparePools) -> None:
+        try:
+            await worker.request(Commit(plan.generation), timeout=BUILD_MAX)  # the pings find a frozen worker
+        except WorkerError as error:
+            if not worker.channel.closed:  # otherwise the worker has ended, which is logged elsewhere
+                log.warning(events.WORKER_FAILED, worker=worker.slot, error=str(error))
+                worker.kill()
+
+    async def settled(self) -> None:
+        """Wait until each worker uses the changes so far, or has ended."""
+        if self._pending:
+            await asyncio.wait(list(self._pending))
 
 
 async def _staggered(requests: Sequence[Coroutine[Any, Any, Message]]) -> list["asyncio.Task[Message]"]:

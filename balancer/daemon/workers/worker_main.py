@@ -45,6 +45,7 @@ from balancer.daemon.workers.messages import (
     Outcomes,
     Ping,
     Pong,
+    PredecessorLoads,
     Prepare,
     Prepared,
     PreparePools,
@@ -62,7 +63,7 @@ from balancer.daemon.workers.messages import (
     UnlistenHttp3,
     UseCache,
 )
-from balancer.daemon.workers.shared_memory import Area, SharedMemory
+from balancer.daemon.workers.shared_memory import CELL, Area, SharedMemory
 from balancer.errors import ConfigError
 from balancer.protocols.logins.messages import ProviderState
 from balancer.proxy.plans.snapshot import Snapshot
@@ -114,8 +115,9 @@ class Worker:
         self._server: ProxyServer | None = None
         self._handover: ConnectionBalancing | None = None
         self._prepared: tuple[Prepare | PreparePools, Snapshot] | None = None
-        self._prepared_states: list[BackendStates] = []  # they wait for the Commit, which is already on its way
+        self._early_states: list[BackendStates] = []  # they wait for the Commit of their generation
         self._rows: tuple[int, ...] = ()
+        self._predecessor_loads: Mapping[int, int] = {}
         self._generation = 0
         self._oldest = 0
         self._retiring: Retiring | None = None  # as last reported
@@ -196,6 +198,8 @@ class Worker:
                     sock = socket.socket(fileno=received.descriptors.pop())
                     self._serving().cache.open(Memory(received.descriptors.pop()), sock)
                 received.close_descriptors()
+            case PredecessorLoads(loads):
+                self._use_predecessor_loads(loads)
             case LogLevel(level):
                 logs.set_level(level)
             case ReopenLogs(if_moved, path):
@@ -210,9 +214,8 @@ class Worker:
     def _use_states(self, states: BackendStates) -> None:
         if self._server is None:  # nothing is lost: the supervisor sends all states again after the first Prepare
             return
-        if self._generation and self._prepared is not None and self._prepared[0].generation == states.generation:
-            self._server.live.store_standings(states.changes)
-            self._prepared_states.append(states)
+        if 0 < self._generation < states.generation:
+            self._early_states.append(states)
         else:
             self._server.apply_standings(states.changes, states.down)
             self._server.live.failed_elsewhere(states.failing)
@@ -224,9 +227,12 @@ class Worker:
             received.close_descriptors()
             if reply is not None:
                 received.reply(reply)
-            if isinstance(received.message, Drain) and received.message.phase == "finish":
-                await self._channel.flushed(1.0)
-                self._end(0)
+
+    async def _finish(self, message: Drain, received: Received[Message]) -> None:
+        await self._drain(message)
+        received.reply(Done())
+        await self._channel.flushed(1.0)
+        self._end(0)
 
     async def _carry_out(self, received: Received[Message]) -> Message | None:
         match received.message:
@@ -251,6 +257,8 @@ class Worker:
             case UnlistenHttp3(key):
                 self._serving().http3.release(key)
                 return Done()
+            case Drain("finish") as message:  # beside the commands, because waiting requests still need new backends
+                self._begin(self._finish(message, received))
             case Drain() as message:
                 await self._drain(message)
                 return Done()
@@ -336,6 +344,10 @@ class Worker:
             return Refused((f"generation {generation} was not prepared",))
         (message, snapshot), self._prepared = self._prepared, None
         server = self._serving()
+        early, self._early_states = self._early_states, []
+        for states in early:
+            if states.generation == generation:
+                server.live.store_standings(states.changes)
         if isinstance(message, PreparePools):
             server.commit_pools(snapshot)
         else:
@@ -345,8 +357,8 @@ class Worker:
             server.files.withhold([*self._start.private, *private_files(message.config)])
             self._use_logs(server, message.config, generation)
         self._generation = generation
-        while self._prepared_states:
-            self._use_states(self._prepared_states.pop(0))
+        for states in early:
+            self._use_states(states)
         self._report_oldest(server.retired.oldest)
         return Done()
 
@@ -362,7 +374,7 @@ class Worker:
             return
         self._rows = rows
         own = self._start.worker
-        server.loads.others = self._memory.others(Area.IN_FLIGHT, own, rows)
+        self._read_loads_of_others(server)
         server.connections.others = self._memory.others(Area.CONNECTIONS, own, rows)
         if self._streams is not None:
             self._streams.others = self._memory.others(Area.STREAMS, own, rows)
@@ -374,6 +386,22 @@ class Worker:
             self._handover.use(rows)
             self._handover.giving = len(rows) > 1 and not server.closing
         server.rebuild_pools()
+
+    def _use_predecessor_loads(self, loads: Mapping[int, int]) -> None:
+        before, self._predecessor_loads = self._predecessor_loads, loads
+        if self._server is not None and loads != before:
+            self._read_loads_of_others(self._server)
+            if bool(loads) != bool(before):
+                self._server.rebuild_pools()
+
+    def _read_loads_of_others(self, server: ProxyServer) -> None:
+        rows = self._memory.others(Area.IN_FLIGHT, self._start.worker, self._rows)
+        if self._predecessor_loads:
+            row = memoryview(bytearray(len(server.loads.own) * CELL)).cast("q")
+            for slot, count in self._predecessor_loads.items():
+                row[slot] = count
+            rows.append(row)
+        server.loads.others = rows
 
     def _report_oldest(self, generation: int) -> None:
         self._memory.row(Area.OLDEST, self._start.worker)[0] = generation

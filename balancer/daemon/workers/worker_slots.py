@@ -22,6 +22,7 @@ from balancer.daemon.workers.messages import (
     Counters,
     Drain,
     Message,
+    Ping,
     Prepare,
     PullCounters,
     Start,
@@ -31,7 +32,7 @@ from balancer.daemon.workers.shared_lock import SharedLock
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.socket_assignment import COMMAND_TIMEOUT, SocketAssignment
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
-from balancer.daemon.workers.worker_process import RefusedError, WorkerError, WorkerProcess, spawn
+from balancer.daemon.workers.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess, spawn
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import BOUNDS, FAMILIES
@@ -159,6 +160,14 @@ class Workers:
         """Send a message to every worker that runs, without waiting."""
         for child in self.living():
             child.send(message)
+
+    async def until_responsive(self) -> None:
+        """Wait until each worker has answered a ping, or was killed for its silence."""
+        for child in self.ready():
+            try:
+                await child.channel.request(Ping(), timeout=IDLE_MAX)
+            except ChannelError:
+                continue
 
     async def pull_counters(self) -> None:
         """Make all workers report their counts, and wait for the reports, but at most 250 ms."""

@@ -59,6 +59,9 @@ class LiveStates:
         """Attach the state to `snapshot`, which is about to serve. O(backends)."""
         names = {plan.state: name for name, plan in snapshot.pools.items()}
         renamed = {name: names[plan.state] for name, plan in self._plans.items() if plan.state in names}
+        for name, plan in self._plans.items():
+            if plan.state.down and name not in renamed:
+                self._reopen(plan, self.settings[name])
         self._budgets = _with_new_names(self._budgets, renamed)
         self._queues = _with_new_names(self._queues, renamed)
         self._plans = dict(snapshot.pools)
@@ -74,6 +77,16 @@ class LiveStates:
         self._apply(self._standings.values(), again=True)
         self._backoffs.rebind(self._plans)
         self.look_again()  # there may be free backends now, or the queue may no longer be allowed
+
+    def _reopen(self, removed: PoolPlan, settings: model.Pool) -> None:
+        """Let requests that await the restart of a removed pool try its backends, which no check will bring back."""
+        if settings.health_check is not None and settings.health_check.role is not None:
+            return  # a backend that accepts connections may still have the wrong role
+        for backend in removed.state.backends:
+            last = self._standings.get(backend.slot)
+            if last is not None and (last.fails_checks or last.doubtful) and not last.stays_out:
+                backend.apply(Standing(backend.slot, eligible=True, weight=backend.weight, doubtful=True))
+        removed.state.rebuild()
 
     def update_pools(self, part: Snapshot, removed: Iterable[BackendState]) -> None:
         """Like `rebind`, for pools that keep their plans and have other backends. O(their backends)."""

@@ -58,7 +58,7 @@ class Balancer:
 
     async def load(self, *pools: Pool) -> None:
         file = Config(listeners=(), routes=(), pools=pools)
-        await self.kubernetes.prepare(file)
+        self.found.propose(file, await self.kubernetes.prepare(file))
         self.file = file
         await self.update(())
         self.found.configure(self.config, ())
@@ -292,3 +292,11 @@ async def test_certificates_of_both_sides_and_the_path_of_a_gateway(tmp_path: Pa
             await until(lambda: api.watches)
     assert api.requests[0]["path"] == "/k8s/c-1/apis/discovery.k8s.io/v1/namespaces/prod/endpointslices"
     assert "the-client" in api.requests[0]["peer"]
+
+
+async def test_a_source_that_fails_alone_does_not_keep_a_new_daemon_unready(tmp_path: Path) -> None:
+    async with scripted_api(tmp_path) as api:
+        api.slices = [slice_of(A)]
+        async with started(api, pool(api), pool(api, "bad", context="missing")) as balancer:
+            await until(lambda: balancer.kubernetes.readiness() is None)
+            assert "missing" in balancer.problems()

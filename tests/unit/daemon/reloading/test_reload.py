@@ -143,6 +143,9 @@ class FakeWorkers:
     def configured(self) -> list[FakeWorker]:
         return self.workers
 
+    async def until_responsive(self) -> None:
+        pass
+
     def rows(self, slots: Sequence[int]) -> tuple[int, ...]:
         return tuple(slots)
 
@@ -221,7 +224,7 @@ class Scene:
             containers=ContainerRoutes(folder.path),
             session_secret=SessionSecret(folder),
             included=Included(),
-            prepare=lambda _: asyncio.sleep(0),
+            prepare=lambda _: asyncio.sleep(0, {}),
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
             on_result=self.results.append,

@@ -20,7 +20,9 @@ def test_an_in_flight_count_of_zero_is_reported_only_once() -> None:
     with closing(SharedMemory.create(rows=2, backends=3)) as memory:
         sent: list[tuple[int, list[Sample]]] = []
         workers = [cast("WorkerProcess", SimpleNamespace(slot=slot)) for slot in (0, 1)]
-        report = InFlightReport(memory, backends, lambda: workers, lambda worker, part: sent.append((worker, part)))
+        report = InFlightReport(
+            memory, lambda: backends, lambda: workers, lambda worker, part: sent.append((worker, part))
+        )
 
         def told() -> list[tuple[int, str, float]]:
             sent.clear()

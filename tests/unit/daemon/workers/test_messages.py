@@ -75,6 +75,7 @@ MESSAGES: list[messages.Message] = [
     messages.ChallengeAnswers({"token": "token.key"}, {"a.example": "PEM"}),
     messages.SessionTickets(b"\0" * 32),
     messages.UseCache(1),
+    messages.PredecessorLoads({3: 2}),
     messages.PreparePools(2, (Pool(name="app", backends=()),), ()),
     logins.WantProvider(PROVIDER, renew=True),
     logins.ProviderState(PROVIDER, b"{}", "https://id.example/login"),

@@ -1,0 +1,53 @@
+"""The tokens of the admin API, as their files have them now.
+
+Commands read the same files. If only a reload read them again, `balancer reload` itself would be refused.
+
+Invariant: a file that is missing or unusable keeps its last token, so it never opens the API.
+"""
+
+from pathlib import Path
+
+from balancer.admin.tokens import Tokens
+from balancer.config.model import Admin
+from balancer.daemon.loading.replaced_files import Look, look_at
+from balancer.daemon.privileges.privileges import as_starter
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+from balancer.text_encoding import EncodingError, decoded
+
+log = get_logger()
+
+
+class TokenFiles:
+    def __init__(self, admin: Admin, first: Tokens) -> None:
+        self._admin = admin
+        self._paths = [path for path in (admin.token_file, admin.read_token_file) if path]
+        self._tokens = first
+        self._seen: dict[str, Look] = {}
+
+    async def current(self) -> Tokens:
+        if self._paths and (seen := await look_at(self._paths)) != self._seen:
+            self._seen = seen
+            full = _usable_token(self._admin.token_file) or self._tokens.full
+            read = _usable_token(self._admin.read_token_file) or self._tokens.read
+            if full == read:
+                log.warning(events.FILES_NOT_REPLACED, problem="admin.read_token_file has the token of token_file")
+            else:
+                self._tokens = Tokens(full, read)
+        return self._tokens
+
+
+def token_in(path: str | None) -> str | None:
+    return decoded(Path(path).read_bytes()).strip() if path else None
+
+
+def _usable_token(path: str | None) -> str | None:
+    try:
+        with as_starter():
+            token = token_in(path)
+    except (OSError, EncodingError) as error:
+        log.warning(events.FILES_NOT_REPLACED, problem=f"{path}: {error}; its last token stays valid")
+        return None
+    if path and not token:
+        log.warning(events.FILES_NOT_REPLACED, problem=f"{path} is empty; its last token stays valid")
+    return token

@@ -1,0 +1,67 @@
+"""Finds the working pools that a reload or an upgrade would empty, because their new source fails. No I/O.
+
+Invariant: only a new source counts. So an outage of a source in use never keeps an operator from reloading.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+
+from balancer.config.model import Config, FilesAction, PoolAction, SplitAction
+from balancer.daemon.reloading.found_backends import Listing
+from balancer.daemon.reloading.plan import Target
+from balancer.daemon.workers.messages import Prepare
+
+_ADVICE = "if the source is right, keep a working backend in `backends` for this step, and remove it with a reload"
+
+
+def failed_sources(target: Target, listings: Mapping[str, Listing], old: Config | None = None) -> dict[str, str]:
+    """Return the cause for each pool that a source leaves with nothing but backups. O(backends).
+
+    A host name counts as a source, unless the same pool has it in `old`.
+    """
+    errors, addresses = target.resolution.names, target.resolution.addresses
+    former = {} if old is None else {pool.name: pool.backends for pool in old.pools}
+    causes = {}
+    for pool in target.config.pools:
+        if any(addresses.get((pool.name, one.name)) for one in pool.backends if not one.backup):
+            continue
+        known = {one.looked_up for one in former.get(pool.name, ())}
+        services = {one.service for one in former.get(pool.name, ()) if one.service}
+        for one in pool.backends:
+            if one.looked_up in known or one.service in services or addresses.get((pool.name, one.name)):
+                continue
+            causes[pool.name] = f"{one.looked_up}: {errors.get(one.looked_up) or 'it has no address'}"
+        if pool.name in listings and listings[pool.name].problem:
+            causes[pool.name] = listings[pool.name].problem
+    return causes
+
+
+def working_pools(old: Prepare, new: Config) -> set[str]:
+    """Return the pools that have backends in `old`, and the pools to which `new` moves their routes and listeners."""
+    pools = {backend.pool for backend in old.backends}
+    served = {user for user, pool in _uses(old.config) if pool in pools}
+    return pools | {pool for user, pool in _uses(new) if user in served and pool}
+
+
+def _uses(config: Config) -> Iterator[tuple[str, str | None]]:
+    for listener in config.listeners:
+        if settings := listener.tcp or listener.udp:
+            yield f"listener {listener.name}", settings.pool
+    for route in config.routes:
+        match route.action:
+            case PoolAction(pool=pool):
+                yield f"route {route.name}", pool
+            case SplitAction(read=one, write=other) | FilesAction(php=one, otherwise=other):
+                yield from ((f"route {route.name}", name) for name in (one, other))
+
+
+def refusals(causes: Mapping[str, str], working: Collection[str]) -> list[str]:
+    found = [f"pool {pool} would lose its backends: {cause}" for pool, cause in causes.items() if pool in working]
+    return [*found, _ADVICE] if found else []
+
+
+def warnings(listings: Mapping[str, Listing]) -> list[str]:
+    return [
+        f"pool {pool}: {listing.problem or 'its new source has no backends now'}"
+        for pool, listing in listings.items()
+        if listing.problem or not listing.backends
+    ]
