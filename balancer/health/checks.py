@@ -39,6 +39,11 @@ class HealthTracker:
     def last_passed(self) -> bool:
         return self._passed
 
+    @property
+    def is_steady(self) -> bool:
+        """Whether the last result agrees with the state."""
+        return self.state is (Health.HEALTHY if self._passed else Health.UNHEALTHY)
+
     def reconfigure(self, check: HealthCheck) -> None:
         self._check = check
 
@@ -70,7 +75,7 @@ class HealthTracker:
         After the first check, the delay is a random part of the interval. This spreads the checks of a pool over the
         interval. So if many backends return together, some of them are checked long before the interval ends.
         """
-        steady = self.state is (Health.HEALTHY if self._passed else Health.UNHEALTHY)
+        steady = self.is_steady
         interval = self._check.interval
         if steady and self._in_step:
             self._in_step = False

@@ -34,6 +34,10 @@ the running probes can continue.
 """
 TICK: Final = 0.005
 """Probes that are due within this number of seconds start together, because each wake-up of this task costs time."""
+EARLY: Final = 0.02
+"""With more than SLICE slots, a probe may start early by this share of its interval, together with others. That is far
+less than the jitter. Probes cost much less in a batch than one by one.
+"""
 
 Probe = Callable[[Target, HealthCheck, Tls | None], Coroutine[Any, Any, ProbeResult]]
 
@@ -164,7 +168,7 @@ class HealthSchedule:
         now = self._now()
         heap, running = self._heap, self._running
         for _ in range(self._slice):
-            if not heap or heap[0][0] > now or len(running) >= self._at_once:
+            if not heap or not self._is_due(heap[0][2], now) or len(running) >= self._at_once:
                 return False
             entry = heapq.heappop(heap)[2]
             check = entry.check
@@ -177,6 +181,11 @@ class HealthSchedule:
             running[check.slot] = entry
             entry.task.add_done_callback(partial(self._ended, entry))
         return True
+
+    def _is_due(self, entry: _Entry, now: float) -> bool:
+        check = entry.check
+        may_be_early = len(self._entries) > SLICE and check.tracker.is_steady
+        return entry.due <= now + (EARLY * check.health_check.interval if may_be_early else 0.0)
 
     async def _pause(self, loop: asyncio.AbstractEventLoop) -> None:
         """Wait until the next probe is due, but at least one TICK. A call of `_wake` ends the wait early."""

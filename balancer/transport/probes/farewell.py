@@ -132,7 +132,8 @@ _farewells: WeakKeyDictionary[asyncio.AbstractEventLoop, Farewells] = WeakKeyDic
 
 
 def farewells(loop: asyncio.AbstractEventLoop) -> Farewells:
-    return _farewells.get(loop) or _farewells.setdefault(loop, Farewells(loop))
+    known = _farewells.get(loop)
+    return _farewells.setdefault(loop, Farewells(loop)) if known is None else known
 
 
 def close(sock: socket.socket) -> None:

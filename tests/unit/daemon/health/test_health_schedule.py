@@ -26,6 +26,8 @@ class CountingLoop(VirtualLoop):
 class Tracker:
     """A health tracker that always returns about the same delay, within 10 %. Records its calls in `log`."""
 
+    is_steady = True
+
     def __init__(self, delay: float = 5.0, log: list[str] | None = None) -> None:
         self.delay = delay
         self.log = log if log is not None else []
@@ -128,6 +130,18 @@ def test_the_first_probe_starts_at_once_and_later_probes_wait_for_the_interval()
         assert all(4.5 <= delay <= 5.5 + 2 * health_schedule.TICK for delay in delays)
         assert len(set(delays)) == len(delays)
         assert bench.results == [(7, True, "evidence 7", False)] * len(bench.ended)
+
+    run(main)
+
+
+def test_many_probes_start_in_batches_and_none_is_late() -> None:
+    async def main(loop: CountingLoop) -> None:
+        bench = Bench(loop)
+        bench.schedule.configure(checks_of(*range(100)))
+        await for_seconds(bench, (6.0, nothing))
+        second = [bench.times(port)[1] for port in range(100)]
+        assert len(set(second)) <= 11
+        assert 4.4 <= min(second) <= max(second) <= 5.5 + bench.takes
 
     run(main)
 
