@@ -75,6 +75,7 @@ class TimerWheel:
         self._due: deque[Watched] = deque()
         self._loop: Loop | None = None
         self._timer: Timer | None = None
+        self._wakes_in = 0  # the number of the slot for which the timer is set
 
     def __len__(self) -> int:
         return self._filed + len(self._due)
@@ -89,8 +90,11 @@ class TimerWheel:
         # The timer is off, so the wheel has not turned for some time.
         if self._timer is None and self._loop is not None:
             self._turned = max(self._turned, int(self._loop.time() * SLOTS_PER_SECOND))
+            self._file(entry)
             self._arm(self._loop)
-        self._file(entry)
+        elif self._file(entry) < self._wakes_in and self._timer is not None and self._loop is not None:
+            self._timer.cancel()
+            self._arm(self._loop)
 
     def forget(self, entry: Watched) -> None:
         """Remove `entry` and its deadline."""
@@ -139,12 +143,14 @@ class TimerWheel:
         elif entry.deadline != math.inf:
             self._file(entry)
 
-    def _file(self, entry: Watched) -> None:
+    def _file(self, entry: Watched) -> int:
+        """Return the number of its slot."""
         number = math.ceil(entry.deadline * SLOTS_PER_SECOND)
         number = max(self._turned + 1, min(number, self._turned + SLOTS))
         entry.slot_at = number / SLOTS_PER_SECOND
         self._slots[number % SLOTS][entry] = None
         self._filed += 1
+        return number
 
     def _unfile(self, entry: Watched) -> None:
         if entry.slot_at in (math.inf, _AT_ONCE):
@@ -157,14 +163,19 @@ class TimerWheel:
         entry.slot_at = math.inf
 
     def _arm(self, loop: Loop) -> None:
-        """Start a timer that fires at the beginning of the next slot, and not in the middle of a slot."""
+        """Start a timer that fires at the beginning of the next slot with entries, or after a second."""
         now = loop.time()
-        begins = (int(now * SLOTS_PER_SECOND) + 1) / SLOTS_PER_SECOND + _ROUNDING
+        number = self._turned + 1
+        while number < self._turned + SLOTS_PER_SECOND and not self._slots[number % SLOTS]:
+            number += 1
+        self._wakes_in = number
+        begins = max(number, int(now * SLOTS_PER_SECOND) + 1) / SLOTS_PER_SECOND + _ROUNDING
         self._timer = loop.call_at(now if self._due else begins, self._run)
 
     def _run(self) -> None:
         if self._loop is None:
             return
+        self._wakes_in = 0
         try:
             self.advance(self._loop.time())
         finally:
