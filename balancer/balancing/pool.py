@@ -1,7 +1,7 @@
 """A pool: its backends, the selection of eligible ones, and its strategy."""
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, Protocol
@@ -122,6 +122,7 @@ class PoolState:
     - `doubtful`: backends that are eligible only because too few are usable.
     - `failed_pages`: the pages in `page_faults`. While this is empty, fast code skips `page_faults`.
     - `recent_failures`: which backends have failed in the last seconds. `failed_lately` is its table, for fast code.
+    - `is_awake`: the periodic work of the worker visits this pool. Whoever gives the pool work calls `wake` first.
     - `is_pair`: two backends are usable. With only two, `latency_outliers` needs more evidence.
     - `places`: the sum of the limits of the eligible backends.
     - `backoff_until`: if Retry-After has paused all eligible backends, the time when the first pause ends. Otherwise 0.
@@ -130,6 +131,7 @@ class PoolState:
     __slots__ = (
         "_limited",
         "_limits",
+        "_on_wake",
         "_pick",
         "_room",
         "_silent",
@@ -142,6 +144,7 @@ class PoolState:
         "eligible",
         "failed_lately",
         "failed_pages",
+        "is_awake",
         "is_limited",
         "is_pair",
         "limiter",
@@ -170,6 +173,8 @@ class PoolState:
         self.loads = loads
         self.counts_attempts = strategy.counts_attempts
         self.down = False
+        self.is_awake = True
+        self._on_wake: Callable[[PoolState], None] | None = None
         self.outage = Outage()
         self.overloaded = False
         self.limiter = Limiter()
@@ -181,6 +186,15 @@ class PoolState:
         self.recent_failures: RecentFailures[BackendState] = RecentFailures(BackendState.answers)
         self.failed_lately = self.recent_failures.backends
         self.rebuild()
+
+    def sleep(self, on_wake: "Callable[[PoolState], None]") -> None:
+        self.is_awake = False
+        self._on_wake = on_wake
+
+    def wake(self) -> None:
+        if not self.is_awake and self._on_wake is not None:
+            self.is_awake = True
+            self._on_wake(self)
 
     def replace(self, backends: Sequence[BackendState], strategy: Strategy) -> None:
         """From now on, pick only among `backends`, and with `strategy`. O(n log n)."""

@@ -19,9 +19,10 @@ from balancer.health.standing import TRIAL_PATIENCE
 
 EVERY = 0.025  # seconds between two looks
 SAMPLE_EVERY = 0.1  # seconds between two samples for `Headroom`
+SLEEP_AFTER = 1.0  # seconds without requests after which the looks may pause
 EXAMINES = 200e-6  # seconds between two searches for evidence, per waiting request; a search takes 2 us for each
 BACKENDS_PER_LOOK = 250
-"""With more backends, the looks are rarer, so that they take at most 1 % of a worker's time. With 10,000 backends there
+"""With more backends in pools with requests, the looks are rarer, which bounds their cost. With 10,000 backends there
 is one look per second. That is enough, because a backend then gets only a few requests per second.
 """
 
@@ -31,6 +32,7 @@ class PoolWatch:
 
     __slots__ = (
         "_after",
+        "_busy_at",
         "_examine_at",
         "_headroom",
         "_protects",
@@ -46,7 +48,7 @@ class PoolWatch:
         self._silences: dict[BackendState, Silence] = {}  # backends with waiting requests or a remembered silence
         self.suspects: dict[BackendState, Silence] = {}
         self._headroom = Headroom()
-        self._sampled_at = self._examine_at = -math.inf
+        self._sampled_at = self._examine_at = self._busy_at = -math.inf
         self._totals: dict[BackendState, tuple[float, float, float]] = {}  # the counters at the last sample
         self.configure(pool)
 
@@ -72,6 +74,21 @@ class PoolWatch:
         state = self._state
         return not self._silences and not state.overloaded and state.limiter.is_idle and not any(state.loads.own)
 
+    def may_sleep(self, now: float) -> bool:
+        """Whether the looks may pause after the one at `now`, until an attempt begins or ends."""
+        state = self._state
+        if now != self._sampled_at or now < self._busy_at + SLEEP_AFTER:
+            return False
+        if self._silences or self._headroom.is_overloaded(now) or not state.limiter.is_idle:
+            return False
+        return all(state.loads.own[each.slot] <= each.answering for each in state.backends)
+
+    def resume(self, now: float) -> None:
+        """End a pause of the looks, before any counter changes."""
+        self._busy_at = self._sampled_at = now
+        self._headroom.skip_to(now)
+        self._sample(now)  # other backends may be in use by now, and the next sample needs their totals
+
     def look(self, now: float, elapsed: float, queued: float = 0.0, *, waits: bool = False) -> bool:
         """Return whether the backends in use or their limits have changed. For the arguments, see `Silence.look`,
         `Sample` and `Limiter.look`.
@@ -86,7 +103,10 @@ class PoolWatch:
         held = self._judge_suspects(now) if self.suspects else {}
         if now >= self._sampled_at + SAMPLE_EVERY:
             self._sampled_at = now
-            self._headroom.add(self._sample(now)._replace(queued=queued), now)
+            sample = self._sample(now)._replace(queued=queued)
+            self._headroom.add(sample, now)
+            if sample.answers or sample.lost or sample.waiting or queued:
+                self._busy_at = now
         overloaded = self._headroom.is_overloaded(now) and self._has_protections()
         for backend, silence in () if overloaded else held.items():
             if backend not in state.trials and silence.needs_trial(elapsed):

@@ -101,6 +101,18 @@ class Headroom:
                 self._hold = min(2 * self._hold, HOLD_MAX) if now < self._until + HOLD_MAX else HOLD
             self._until = now + self._hold
 
+    def skip_to(self, now: float) -> None:
+        """Stands for the empty samples of a time without requests."""
+        recent = max(RECENT, self._usual)
+        kept = math.exp((self._at - now) / recent)
+        self._at = now
+        self._answers *= kept
+        self._seconds *= kept
+        self._lost *= kept
+        self._seen *= kept
+        self._slow *= kept
+        self._span = self._span * kept + recent * (1.0 - kept)
+
     @property
     def usual(self) -> float:
         """The usual response time in seconds, or 0 before the first response."""

@@ -21,6 +21,7 @@ from typing import Final, Protocol
 # many retries in the morning.
 LIFETIME: Final = 10.0
 TOKEN: Final = 1000  # the value of one token in the cells, which count thousandths of a token
+ROUNDING: Final = 20  # each tick rounds down, so a cell stays up to about half of this below its reserve
 TOKEN_SECONDS: Final = 0.1  # of a backend's time cost one token; about what a page of an application takes
 LATE: Final = 1.0  # seconds after which a running retry ends the credit, or a slow page would run twice until it fails
 DISTRUST: Final = 10.0  # a page has no credit for this many times the duration of its failure, and at least LIFETIME
@@ -109,6 +110,10 @@ class RetryBudget:
         earned = self._reserve * LIFETIME * (1 - math.exp(-elapsed / LIFETIME)) + self.requests * (self._share or 0.0)
         self.requests = 0
         self._cells.own[self._column] = int(kept + earned * TOKEN)
+
+    def is_at_rest(self) -> bool:
+        """Whether the cell has just its reserve. Ticks then change nothing until the next request."""
+        return abs(self._cells.own[self._column] - self._reserve * LIFETIME * TOKEN) <= ROUNDING
 
     def take(self, now: float, amount: int = TOKEN) -> bool:
         """Use `amount`, or return False if all workers together have less. O(workers)."""

@@ -32,6 +32,7 @@ from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
 from balancer.proxy.udp.ports import UdpPorts
+from balancer.proxy.upstream.active_pools import ActivePools
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
@@ -61,6 +62,7 @@ LEAVING_PER_TURN: Final = 500
 MOVING_PER_TURN: Final = 50
 FLUSH_POLL: Final = 0.05  # seconds; at shutdown, no event says that a backend has received everything
 CALL_SECONDS: Final = 5.0  # a call that lasts longer counts as a stream, which does not end by itself
+IDLE_AFTER: Final = 2.0  # seconds since the last new connection
 BACKENDS_PER_PAUSE: Final = 1000  # the number of backends that are processed between two pauses, in about 5 ms
 
 
@@ -92,7 +94,10 @@ class ProxyServer(ConnectionServer):
         self.udp = UdpPorts(self)
         self.retired = RetiredGenerations(self, self.listeners.listening, self.udp.uses)
         self.live = LiveStates(retry_tokens or LoadTable([0] * len(loads.own)), self.deadlines, queue_tables)
-        self.silence_watch = SilenceWatch(registry, self.live.limit_changed)
+        self._active = ActivePools()
+        self.silence_watch = SilenceWatch(
+            registry, self.live.limit_changed, self.live.limits_elsewhere, self._active.touched
+        )
         self.challenges = Challenges()
         self.tickets = TicketSecret()
         self.http3 = Http3Ports(self, self.tickets)
@@ -211,7 +216,7 @@ class ProxyServer(ConnectionServer):
         whole.backends.update(part.backends)
         self.retired.hold(False)
         self.live.update_pools(part, removed.values())
-        self.silence_watch.update_pools(pools, len(whole.backends))
+        self.silence_watch.update_pools(pools)
         config = msgspec.structs.replace(whole.config, pools=tuple(self.live.settings.values()))
         self._snapshot = msgspec.structs.replace(whole, config=config, generation=part.generation)
         self.udp.reloaded(part.pools)
@@ -228,7 +233,7 @@ class ProxyServer(ConnectionServer):
 
     def _new_connections(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:
         connections = self._connections_for(pool, backend, tls)
-        connections.share_flushing(self._flushing)
+        connections.share(self._flushing, self._active.touched)
         return connections
 
     def _connections_for(self, pool: model.Pool, backend: BackendState, tls: Tls | None) -> BackendConnections:
@@ -277,24 +282,48 @@ class ProxyServer(ConnectionServer):
     # For the supervisor.
 
     def each_second(self) -> None:
-        """Do what is necessary every second: fill retry budgets, look for floods, report successes. O(backends)."""
+        """Do what is necessary every second: fill retry budgets, look for floods, report successes."""
         now = monotonic()
-        self.live.each_second(now)
+        self._touch_routes()
+        if self._snapshot is not None:
+            self._active.turn(self._snapshot.pools)
+        self.live.each_second(now, self._active.names())
         self.recorder.each_second()
         self.busiest.each_second(self.downstreams, now)
         self.udp.close_spares()
-        if self._snapshot is not None:
-            self.reports.succeeded(self._snapshot.backends.values())
+        self.reports.succeeded(self._active_backends())
+
+    def is_idle(self) -> bool:
+        return not self.downstreams and not self._active.touched and monotonic() > self.last_accept + IDLE_AFTER
+
+    def _active_backends(self) -> list[BackendState]:
+        if self._snapshot is None:
+            return []
+        plans = self._snapshot.pools
+        return [each for name in self._active.names() if name in plans for each in plans[name].state.backends]
+
+    def _touch_routes(self) -> None:
+        for mark in self.touched_routes:
+            mark.clear()
+            self.registry.touch("route", mark.name)
+        self.touched_routes.clear()
 
     def refresh_gauges(self) -> Iterator[None]:
-        """Update the gauges and counts of bytes that are computed only on demand. O(backends), with pauses."""
+        """Update the gauges and counts of bytes that are computed only on demand, and tell the registry which series
+        may have changed. O(backends of active pools), with pauses.
+        """
         if self._snapshot is None:
             return
         self.udp.count_kernel_drops()
         self.http3.count()
-        for pool, length in self.live.queue_lengths().items():
-            self.registry.cells(metrics.QUEUE_LENGTH, pool)[0] = length
-        backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
+        pools = self._active.names()
+        for pool in pools:
+            if pool in self._snapshot.pools:
+                self.registry.cells(metrics.QUEUE_LENGTH, pool)[0] = self.live.queue_length(pool)
+        retired = list(self.retired.backends().values())
+        for backend in retired:  # its address may share the gauges with one in use, also after its release
+            self._active.touched[backend.pool] = None
+        backends = self._active_backends() + retired
         totals: dict[tuple[str, str, str], int] = {}  # the addresses of a name share their series
         for number, backend in enumerate(backends, start=1):
             if number % BACKENDS_PER_PAUSE == 0:
@@ -309,22 +338,25 @@ class ProxyServer(ConnectionServer):
             for direction, count in zip(("in", "out"), connections.take_bytes(), strict=True):
                 if count:
                     self.registry.cells(metrics.BACKEND_BYTES, backend.pool, backend.name, direction)[0] += count
+        self._touch_routes()
+        for pool in pools + self._active.names():
+            self.registry.touch("pool", pool)
 
     def take_results(self) -> Iterator[list[tuple[int, float, Streak]]]:
-        """Yield the slot and the new results of each backend that has some, in parts. O(backends)."""
+        """Yield the slot and the new results of each backend that has some, in parts."""
         snapshot = self._snapshot
-        backends = [] if snapshot is None else list(snapshot.backends.values())
+        backends = self._active_backends()
         for first in range(0, len(backends), BACKENDS_PER_PAUSE):
             if self._snapshot is not snapshot:  # the slot of a removed backend may get a new owner
+                for backend in backends[first:]:
+                    self._active.touched[backend.pool] = None
                 return
             part = backends[first : first + BACKENDS_PER_PAUSE]
             yield [(each.slot, new[0], new[1]) for each in part if (new := each.counters.take_results()) is not None]
 
     def in_flight(self) -> int:
-        """Return the number of exchanges and tunnels under way in this process. O(backends)."""
-        if self._snapshot is None:
-            return 0
-        backends = (*self._snapshot.backends.values(), *self.retired.backends().values())
+        """Return the number of exchanges and tunnels under way in this process. O(backends of active pools)."""
+        backends = (*self._active_backends(), *self.retired.backends().values())
         return sum(self.loads.own[slot] for slot in {backend.slot for backend in backends})
 
     def end_tunnels(self, slots: Collection[int]) -> None:

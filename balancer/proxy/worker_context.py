@@ -20,6 +20,7 @@ from balancer.proxy.gates.rate_limits import RateLimits
 from balancer.proxy.logins.providers import Providers
 from balancer.proxy.upstream.context import UpstreamContext
 from balancer.telemetry.access_log import AccessLog
+from balancer.telemetry.cells import RouteMark
 from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 
@@ -49,6 +50,7 @@ class WorkerContext:
         self.loop = asyncio.get_running_loop()
         self.loads = loads
         self.registry = registry
+        self.touched_routes: list[RouteMark] = []  # those with new counts
         self.access_log = access_log
         self.rng = rng if rng is not None else Random()
         self.date = DateField()

@@ -22,6 +22,24 @@ _MILLISECONDS: Final = 1000
 _STARTS: Final = bytes([bisect_left(_BOUNDS, (number - 0.5) / 1000) for number in range(_MILLISECONDS + 1)])
 
 
+class RouteMark:
+    """Is set while a route has new counts. It has no reference to the plan, which a reload must be able to free."""
+
+    __slots__ = ("is_set", "name")
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.is_set = False
+
+    def touch(self, touched: "list[RouteMark]") -> None:
+        if not self.is_set:
+            self.is_set = True
+            touched.append(self)
+
+    def clear(self) -> None:
+        self.is_set = False
+
+
 def add(cells: Cells, index: int, amount: float = 1.0) -> None:
     """Like `cells[index] += amount`, for which mypyc calls the generic addition of two objects."""
     cells[index] = cells[index] + amount

@@ -1,13 +1,18 @@
-"""The metrics of one worker: lists of numbers, which the request path changes directly (see `cells`)."""
+"""The metrics of one worker: lists of numbers, which the request path changes directly (see `cells`).
+
+Periodic reports visit the series of a route or pool only after `Registry.touch`. A change without it is late, but not
+lost: each report has the whole difference since the last one, and the last report of a worker visits all series.
+"""
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import islice
 
 import msgspec
 
 from balancer.config.model import Config
 from balancer.telemetry.cells import Cells
-from balancer.telemetry.metrics import BOUNDS, FAMILIES, PROBLEM_EFFECTS, PROBLEMS, Kind
+from balancer.telemetry.metrics import BOUNDS, FAMILIES, MIRRORED, PROBLEM_EFFECTS, PROBLEMS, Kind
 
 CELL_COUNTS = {Kind.COUNTER: 1, Kind.GAUGE: 1, Kind.CODES: 6, Kind.HISTOGRAM: len(BOUNDS) + 2}
 
@@ -29,6 +34,10 @@ SLICE = 1000
 # series are checked after this many removals.
 FULL_SWEEP_AFTER = 1000
 BACKEND_FAMILIES = frozenset(name for name, family in FAMILIES.items() if family.labels[:2] == ("pool", "backend"))
+
+_Key = tuple[str, tuple[str, ...]]  # a family and the values of its labels
+_Group = tuple[str, str]  # "route" or "pool", and its name
+_ALWAYS: _Group = ("", "")  # the series that each report visits
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
@@ -97,6 +106,15 @@ class Known:
         )
 
 
+def _group_of(family: str, labels: tuple[str, ...]) -> _Group:
+    names = FAMILIES[family].labels
+    label = "route" if "route" in names else "pool"
+    if label not in names or family == MIRRORED:  # a mirrored copy can outlast its request
+        return _ALWAYS
+    name = labels[names.index(label)]
+    return _ALWAYS if name == "-" else (label, name)
+
+
 class Registry:
     """All series of one process. Their number is limited, because labels never come from traffic."""
 
@@ -106,9 +124,12 @@ class Registry:
         self._sent_bounds = None if tuple(sent_bounds) == BOUNDS else sent_bounds
         # For each series: its list of cells, and a copy of that list from the last report. The copy is empty before the
         # first report.
-        self._cells: dict[tuple[str, tuple[str, ...]], tuple[Cells, Cells]] = {}
-        self._leaving: set[tuple[str, tuple[str, ...]]] = set()
-        self._of_backend: dict[tuple[str, ...], list[tuple[str, tuple[str, ...]]]] = {}  # by pool and name
+        self._cells: dict[_Key, tuple[Cells, Cells]] = {}
+        self._leaving: set[_Key] = set()
+        self._of_backend: dict[tuple[str, ...], list[_Key]] = {}  # by pool and name
+        self._groups: dict[_Group, dict[_Key, tuple[Cells, Cells]]] = {}  # the items of `_cells`
+        self._touched: dict[_Group, None] = {}
+        self._due: dict[_Key, tuple[Cells, Cells]] = {}  # shared by reports that overlap, so that each is complete
 
     def cells(self, family: str, *labels: str) -> Cells:
         """Return the list of cells for a series.
@@ -119,11 +140,17 @@ class Registry:
         found = self._cells.get(key)
         if found is None:
             found = self._cells[key] = [0] * CELL_COUNTS[FAMILIES[family].kind], []
+            self._groups.setdefault(_group_of(family, labels), {})[key] = found
+            self._due[key] = found
             if family in BACKEND_FAMILIES:
                 self._of_backend.setdefault(labels[:2], []).append(key)
         elif key in self._leaving:
             self._leaving.discard(key)
         return found[0]
+
+    def touch(self, label: str, name: str) -> None:
+        """Let the next report visit the series of a "route" or "pool". Those with both labels belong to the route."""
+        self._touched[label, name] = None
 
     def forget(self, known: Known) -> Iterator[None]:
         """Mark the series that are not in `known` for removal. A marked series is removed after its last change was
@@ -145,7 +172,7 @@ class Registry:
         """Return a sample for each list that has changed since the last call. O(lists)."""
         return [sample for part in self.changes_in_slices() for sample in part]
 
-    def changes_in_slices(self, size: int = SLICE) -> Iterator[list[Sample]]:
+    def changes_in_slices(self, size: int = SLICE, *, only_touched: bool = False) -> Iterator[list[Sample]]:
         """Yield the samples of `changes` in parts, so that the event loop can run between two parts.
 
         Each part covers `size` lists and may be empty. As soon as a part was yielded, its changes count as reported. So
@@ -154,25 +181,36 @@ class Registry:
         leaving = list(self._leaving)
         for start in range(0, len(leaving), size):
             yield self._samples(leaving[start : start + size])
-        every = list(self._cells.items())
-        for start in range(0, len(every), size):
-            # Usually, only a few lists have changed. So find them with a fast comparison first. This keeps the cost low
-            # for an idle worker with 20,000 routes.
-            yield self._samples([key for key, (cells, last_sent) in every[start : start + size] if cells != last_sent])
+        due = self._due
+        for group in [_ALWAYS, *self._touched] if only_touched else self._groups:
+            due.update(self._groups.get(group, ()))
+        self._touched.clear()
+        for _ in range(0, len(due), size):
+            part = list(islice(due.items(), size))
+            for key, _ in part:
+                del due[key]
+            if not due:
+                due.clear()  # `del` leaves empty entries, which each later iteration would pass
+            yield self._samples([key for key, (cells, last_sent) in part if cells != last_sent])
 
-    def _samples(self, keys: list[tuple[str, tuple[str, ...]]]) -> list[Sample]:
+    def _samples(self, keys: list[_Key]) -> list[Sample]:
         samples = [sample for key in keys if (sample := self._change(key)) is not None]
         return [sample for sample in samples if sample.family in self._sent_families]
 
-    def _remove(self, key: tuple[str, tuple[str, ...]]) -> None:
+    def _remove(self, key: _Key) -> None:
         del self._cells[key]
+        self._due.pop(key, None)
+        group = _group_of(*key)
+        del self._groups[group][key]
+        if not self._groups[group]:
+            del self._groups[group]
         if key[0] in BACKEND_FAMILIES:
             backend = key[1][:2]
             self._of_backend[backend].remove(key)
             if not self._of_backend[backend]:
                 del self._of_backend[backend]
 
-    def _change(self, key: tuple[str, tuple[str, ...]]) -> Sample | None:
+    def _change(self, key: _Key) -> Sample | None:
         found = self._cells.get(key)
         if found is None:  # another call of `changes` has already reported this list
             return None
@@ -188,7 +226,7 @@ class Registry:
         last_sent[:] = cells
         return sample
 
-    def _difference(self, key: tuple[str, tuple[str, ...]], cells: Cells, last_sent: Cells) -> Sample:
+    def _difference(self, key: _Key, cells: Cells, last_sent: Cells) -> Sample:
         family, labels = key
         kind = FAMILIES[family].kind
         if not last_sent or kind is Kind.GAUGE:

@@ -83,7 +83,7 @@ from balancer.transport.sockets.loop_transports import report_loop_error
 log = get_logger()
 
 PUSH_EVERY = 1.0  # seconds between two reports; a worker that is killed loses only the counts since its last report
-LAG_EVERY = 0.1
+LAG_EVERY, IDLE_LAG_EVERY = 0.1, 1.0  # seconds between two measurements of the delay of the event loop
 # After the death of the supervisor, the open exchanges have this many seconds to end. The worker then closes the access
 # log, and so ends within 5 seconds in total.
 ORPHAN_SECONDS = 4.5
@@ -448,7 +448,7 @@ class Worker:
         else:
             self._finishing = True
             await server.finish(message.grace, message.tunnel_grace)
-            await self._send_counters()
+            await self._send_counters(is_last=True)
 
     # ---- reports to the supervisor
 
@@ -475,7 +475,7 @@ class Worker:
         if reason == QUEUE_FULL and self._log_limit.admit(path, monotonic()) is not None:
             log.warning(events.ACCESS_LOG_QUEUE_FULL, path=path)
 
-    async def _send_counters(self) -> None:
+    async def _send_counters(self, *, is_last: bool = False) -> None:
         if self._server is not None:
             for _ in self._server.refresh_gauges():
                 await asyncio.sleep(0)
@@ -485,7 +485,7 @@ class Worker:
                 await asyncio.sleep(0)
         for reason, lost in standard_streams.take_losses().items():
             self._registry.cells(metrics.EVENT_LOG_LOST, reason)[0] += lost
-        for samples in self._registry.changes_in_slices():
+        for samples in self._registry.changes_in_slices(only_touched=not is_last):
             if self._channel.closed:
                 return
             if samples:
@@ -536,8 +536,9 @@ class Worker:
 
     async def _measure_lag(self) -> None:
         while True:
-            due = self._loop.time() + LAG_EVERY
-            await asyncio.sleep(LAG_EVERY)
+            pause = IDLE_LAG_EVERY if self._server is not None and self._server.is_idle() else LAG_EVERY
+            due = self._loop.time() + pause
+            await asyncio.sleep(pause)
             self._lag = max(self._lag, self._loop.time() - due)
 
     # ---- after the death of the supervisor

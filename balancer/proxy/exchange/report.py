@@ -35,6 +35,8 @@ def count_request(exchange: "BaseExchange", seconds: float) -> None:
     route = exchange.route
     if route is not None:
         observe(route.duration, seconds)
+        if not route.mark.is_set:
+            route.mark.touch(exchange.server.touched_routes)
     cached = exchange.cached
     if cached is not None:
         add(cached.requests, 0)
@@ -54,8 +56,10 @@ def report(exchange: "BaseExchange", seconds: float) -> None:
     status = exchange.status
     outcome = exchange.outcome
     attempt = exchange.attempt
-    if exchange.head_s < 0.0:  # a long response is already counted
+    if exchange.head_s < 0.0:
         count_request(exchange, seconds)
+    elif exchange.route is not None:  # a long response is already counted, but its failure or status of gRPC is not
+        exchange.route.mark.touch(exchange.server.touched_routes)
     if outcome is not COMPLETED:
         count_termination(exchange.server.registry, downstream.listener.name, outcome)
         if request_failed(outcome, status):

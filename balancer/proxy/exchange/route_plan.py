@@ -13,7 +13,7 @@ from balancer.routing.edits import RouteEdits
 from balancer.routing.error_pages import ErrorPages
 from balancer.routing.late_edits import LateEdits
 from balancer.routing.route_answer import RouteAnswer
-from balancer.telemetry.cells import Cells
+from balancer.telemetry.cells import Cells, RouteMark
 from balancer.telemetry.chosen_log import ChosenLog
 
 if TYPE_CHECKING:
@@ -81,6 +81,7 @@ class RoutePlan:
         "gates",
         "handler",
         "log_head",
+        "mark",
         "max_body",
         "mirrors",
         "name",
@@ -102,6 +103,7 @@ class RoutePlan:
         self.name = name
         self.requests = requests
         self.duration = duration
+        self.mark = RouteMark(name)
         self.edits = edits
         self.special = self.translates = self.carries_calls = False
         self.timeout: float | None = None

@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from balancer.balancing.backend import BackendState, LoadTable
+from balancer.balancing.overload.board import AWAY
 from balancer.balancing.queue_board import QueueBoard
 from balancer.balancing.queue_tables import QueueTables, size_of
 from balancer.clock import monotonic
@@ -50,6 +51,7 @@ class LiveStates:
         self._standings: dict[int, Standing] = {}
         self._down: frozenset[str] = frozenset()
         self._budgets: dict[str, tuple[int, RetryBudget]] = {}  # by pool, with the column in the table of tokens
+        self._ticking: set[str] = set()  # the pools whose budgets are not at rest
         self._queues: dict[str, WaitQueue] = {}
         self._plans: dict[str, PoolPlan] = {}
         self.settings: dict[str, model.Pool] = {}
@@ -135,10 +137,12 @@ class LiveStates:
             if len(queue):
                 queue.wake(now)
 
-    def queue_lengths(self) -> dict[str, int]:
-        """Return the number of requests that wait in this worker, for each pool of the configuration. O(pools)."""
-        queues = self._queues
-        return {name: len(queues[name]) if name in queues else 0 for name in self._plans}
+    def limits_elsewhere(self, now: float) -> bool:
+        return now < self._tables.last_limit() + AWAY
+
+    def queue_length(self, pool: str) -> int:
+        """Return the number of requests that wait in this worker."""
+        return len(self._queues.get(pool, ()))
 
     def _budget(self, pool: model.Pool, plan: PoolPlan, workers: int) -> RetryBudget | None:
         if pool.retry is None or not plan.state.backends:
@@ -148,6 +152,7 @@ class LiveStates:
         share, reserve = pool.retry.budget, pool.retry.budget_min / workers
         known = self._budgets.get(pool.name)
         if known is not None and known[0] == column:
+            known[1].tick(monotonic())  # the new reserve must not apply to the time since the last tick
             known[1].configure(share=share, reserve=reserve)
             return known[1]
         now = monotonic()
@@ -230,10 +235,16 @@ class LiveStates:
             if plan.queue is not None and len(plan.queue):
                 plan.queue.wake(now)
 
-    def each_second(self, now: float) -> None:
+    def each_second(self, now: float, active: Iterable[str]) -> None:
         """Add the tokens of this second to the retry budgets, and apply Retry-After pauses whose wake-up signal was
-        lost. O(pools).
+        lost. The budgets of `active` pools tick until they are at rest, because other workers read their cells.
         """
         self._backoffs.look()
-        for _, budget in self._budgets.values():
-            budget.tick(now)
+        due = self._ticking.union(active)
+        self._ticking = set()
+        for name in due:
+            if name in self._budgets:
+                budget = self._budgets[name][1]
+                budget.tick(now)
+                if not budget.is_at_rest():
+                    self._ticking.add(name)

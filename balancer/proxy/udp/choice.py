@@ -32,6 +32,7 @@ class Choice:
     def first(self, now: float) -> BackendState | Outcome:
         """Return the backend, or the reason why there is none."""
         pool = self._pool
+        pool.state.wake()
         budget = pool.policy.budget
         if budget is not None:
             budget.requests += 1

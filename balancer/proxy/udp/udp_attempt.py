@@ -109,6 +109,7 @@ class UdpAttempt(Reader):
 
     def send(self, datagram: bytes, now: float) -> Outcome | None:
         """Return why another backend should get the datagram, or None if it was sent or counted as dropped."""
+        self._wake_pool()
         try:
             add(self._cells.bytes_in, 0, send_to(self.sock, self.session.header + datagram, None))
         except OSError as error:
@@ -117,6 +118,11 @@ class UdpAttempt(Reader):
         self.has_sent = True
         self.kept = datagram if len(datagram) <= KEPT_MAX else None
         return None
+
+    def _wake_pool(self) -> None:
+        """An attempt that is not in flight does not keep its pool active, so its counts would not be reported."""
+        if self._plan.spreads:
+            self._plan.pool.state.wake()
 
     def _not_sent(self, error: OSError, now: float) -> Outcome | None:
         if error.errno in _REFUSALS:
@@ -161,6 +167,7 @@ class UdpAttempt(Reader):
                 self._plan.count_drop(Drop.RECEIVE_BUFFER_FULL, (self._drops - before) % 2**32)
 
     def _note_answer(self, size: int, now: float) -> None:
+        self._wake_pool()
         cells = self._cells
         add(cells.datagrams_out, 0)
         add(cells.bytes_out, 0, size)

@@ -9,6 +9,6 @@ Read `stream`, `requester` and `attempt` first. `request` is what they send, and
   backend of a client. `wait_queue` has the requests that wait for a free backend, ordered by their `queue_keys`.
 - `accounting` tells the pool about each attempt. `judging` decides what it shows about its backend, and
   `outcome_reports` informs the supervisor. `stopwatch` informs the strategy, `backend_counters` and `long_responses`
-  the metrics, and `journal` `balancer why`.
+  the metrics, and `journal` `balancer why`. `active_pools` knows which pools have something to report.
 - Protections: `backoffs` obeys Retry-After, and `silence_watch` notices backends that stop answering.
 """

@@ -70,10 +70,13 @@ class Account(Waiter):
 
     def bind(self, state: PoolState, backend: BackendState) -> None:
         """Use a backend without counting as in flight."""
+        state.wake()
         self._state, self._backend = state, backend
 
     def enter(self, state: PoolState, backend: BackendState, now: float, is_picked: bool = True) -> None:
         """If the backend `is_picked` for this attempt, it takes over the room that the pick has reserved."""
+        if not state.is_awake:
+            state.wake()
         self._state, self._backend = state, backend
         self.running, self.excused = True, False
         if self.keeps_place:
@@ -215,6 +218,8 @@ class Account(Waiter):
     def settle(self, outcome: Outcome, status: int, seconds: float, first_byte: float, now: float) -> None:
         """Count the attempt, which took `seconds`, and judge its backend. `status` is that of the response, or 0."""
         state, backend = self._state, self._backend
+        if not state.is_awake:
+            state.wake()
         if self.is_listed:
             state.waiters.lose(self, now)
         if self._stopwatch is not None:

@@ -263,6 +263,8 @@ class Attempt(ResponseReceiver):
         if budget is not None:
             budget.requests += 1
         state, queue = pool.state, pool.queue
+        if not state.is_awake:
+            state.wake()
         if state.is_limited and self._is_under_limit(now):
             state.limiter.arrived()
         is_usual = not again and pool.affinity is None and self.requester.logins() is None

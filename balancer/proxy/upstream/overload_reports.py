@@ -80,6 +80,10 @@ class OverloadReports:
             if now >= episode.seen_at + QUIET:
                 self._end(plan.name)
 
+    def follows(self, pool: str) -> bool:
+        """Whether a later look must still report the end of an episode."""
+        return pool in self._episodes or pool in self._wasting
+
     def keep_only(self, pools: Collection[str]) -> None:
         """End the episodes of all other pools, because `look` is no longer called for them."""
         for pool in [pool for pool in self._episodes if pool not in pools]:

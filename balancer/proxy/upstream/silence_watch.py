@@ -1,12 +1,17 @@
-"""Runs the `PoolWatch` of each pool many times per second, and logs what it finds."""
+"""Runs the `PoolWatch` of each pool with requests many times per second, and logs what it finds.
+
+Invariant: a pool sleeps only while a look would change nothing. Its next request wakes it.
+"""
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from balancer.balancing.backend import BackendState
+from balancer.balancing.pool import PoolState
 from balancer.balancing.pool_watch import BACKENDS_PER_LOOK, EVERY, PoolWatch
 from balancer.clock import monotonic
 from balancer.health.silence import Silence
@@ -47,54 +52,111 @@ class _Pool:
 
 
 class SilenceWatch:
-    """`limit_changed` is called when the limit of an overloaded pool has begun or ended."""
+    """`limit_changed` is called when the limit of an overloaded pool has begun or ended. `limits_elsewhere(now)` says
+    whether another worker has such a limit for any pool. `touched` gets the name of each pool that wakes.
+    """
 
-    def __init__(self, registry: Registry, limit_changed: "Callable[[PoolPlan], None]" = lambda _: None) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        limit_changed: "Callable[[PoolPlan], None]",
+        limits_elsewhere: Callable[[float], bool],
+        touched: dict[str, None],
+    ) -> None:
         self._registry = registry
         self._overloads = OverloadReports(registry)
         self._limit_changed = limit_changed
-        self._pools: list[_Pool] = []
-        self._next = 0
-        self._by_name: dict[str, _Pool] = {}
-        self._backends = 0
+        self._limits_elsewhere = limits_elsewhere
+        self._touched = touched
+        self._pools: dict[str, _Pool] = {}
+        self._adaptive: dict[str, PoolState] = {}  # the pools that must follow a limit of another worker
+        self._follows_limits = False
+        self._awake: deque[_Pool] = deque()  # in the order of their next looks
+        self._backends = 0  # in `_awake`
+        self._has_work = asyncio.Event()
 
-    def rebind(self, pools: "Iterable[model.Pool]", plans: "Mapping[str, PoolPlan]") -> None:
+    def rebind(self, pools: "Sequence[model.Pool]", plans: "Mapping[str, PoolPlan]") -> None:
         """Watch the pools of a new generation."""
-        before = {pool.plan.state: pool for pool in self._pools}
-        self._pools, self._next = [], 0
+        before = {pool.plan.state: pool for pool in self._pools.values()}
+        self._pools, self._adaptive = {}, {}
         for settings in pools:
             plan = plans[settings.name]
-            pool = before.get(plan.state) or _Pool(plan, PoolWatch(plan.state, settings))
+            pool = before.get(plan.state)
+            if pool is None:
+                pool = _Pool(plan, PoolWatch(plan.state, settings))
+                if not self._overloads.follows(plan.name):
+                    plan.state.sleep(self._wake)
             pool.plan = plan
-            pool.configure(settings)
-            self._pools.append(pool)
-        self._by_name = {pool.plan.name: pool for pool in self._pools}
-        self._overloads.keep_only(set(self._by_name))
-        self._backends = sum(len(pool.plan.state.backends) for pool in self._pools)
+            self._pools[plan.name] = pool
+        self._overloads.keep_only(self._pools)
+        self._awake = deque(pool for pool in self._pools.values() if pool.plan.state.is_awake)
+        self.update_pools(pools)
 
-    def update_pools(self, pools: "Iterable[model.Pool]", backends: int) -> None:
-        """These pools have other backends. `backends` is the number in all pools."""
+    def update_pools(self, pools: "Iterable[model.Pool]") -> None:
+        """These pools have other backends."""
         for settings in pools:
-            self._by_name[settings.name].configure(settings)
-        self._backends = backends
+            pool = self._pools[settings.name]
+            pool.configure(settings)
+            self._touched[settings.name] = None
+            if settings.finds_limit:
+                self._adaptive[settings.name] = pool.plan.state
+        self._backends = sum(len(pool.plan.state.backends) for pool in self._awake)
+        self._follows_limits = False
+        self._has_work.set()
+
+    def _wake(self, state: PoolState) -> None:
+        pool = self._pools.get(state.name)
+        if pool is None or pool.plan.state is not state:  # a reload has removed it
+            return
+        pool.watch.resume(monotonic())
+        self._awake.append(pool)
+        self._backends += len(state.backends)
+        self._touched[state.name] = None
+        self._has_work.set()
 
     async def run(self) -> None:
         looked = 0
         while True:
-            await asyncio.sleep(EVERY * max(1.0, looked / BACKENDS_PER_LOOK))
+            if self._awake or self._adaptive:
+                await asyncio.sleep(EVERY * max(1.0, looked / BACKENDS_PER_LOOK))
+            else:
+                looked_at = monotonic()
+                self._has_work.clear()
+                await self._has_work.wait()
+                await asyncio.sleep(EVERY - (monotonic() - looked_at) % EVERY)  # a pause delays no look
             looked = self.look(monotonic())
 
     def look(self, now: float) -> int:
         """Check the next pools. Return the number of backends checked. O(BACKENDS_PER_LOOK + backends of one pool)."""
+        if self._adaptive:
+            self._follow_limits(now)
         looked = 0
-        for _ in range(len(self._pools)):
-            pool = self._pools[self._next]
-            self._next = (self._next + 1) % len(self._pools)
+        for _ in range(len(self._awake)):
+            pool = self._awake.popleft()
+            state = pool.plan.state
             self._look_at(pool, now)
-            looked += len(pool.plan.state.backends)
+            if pool.watch.may_sleep(now) and not self._is_needed(pool.plan):
+                state.sleep(self._wake)
+                self._backends -= len(state.backends)
+            else:
+                self._awake.append(pool)
+            looked += len(state.backends)
             if looked >= BACKENDS_PER_LOOK:
                 break
         return looked
+
+    def _follow_limits(self, now: float) -> None:
+        """A limit must already apply to the first request that this worker gets."""
+        followed = self._follows_limits
+        self._follows_limits = self._limits_elsewhere(now)
+        if self._follows_limits and not followed:
+            for state in self._adaptive.values():
+                state.wake()
+
+    def _is_needed(self, plan: "PoolPlan") -> bool:
+        if plan.queue is not None and len(plan.queue):
+            return True
+        return self._overloads.follows(plan.name) or (self._follows_limits and plan.name in self._adaptive)
 
     def _look_at(self, pool: _Pool, now: float) -> None:
         longest = EVERY * (1 + self._backends // BACKENDS_PER_LOOK)  # between two looks at the same pool

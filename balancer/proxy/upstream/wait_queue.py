@@ -165,6 +165,7 @@ class WaitQueue:
             self._began = now
         if cell != ANY_CLIENT and not order.line_length(ticket) and not self._is_being_served(cell, now):
             board.note_modest(now)
+        self._pool.state.wake()
         order.add(ticket)
         self._publish(now)
         self._keep_ticking(now)  # check at once: a backend may have become free before other workers saw this request

@@ -306,6 +306,18 @@ class VirtualDaemon:
         assert response.status == error if error else response.status < 400, f"{response.status}: {content!r}"
         return content.decode()
 
+    def assert_nothing_skipped(self) -> None:
+        """Reports visit only what has changed. A visit of everything must find no further count."""
+        for worker in self.processes.workers.values():
+            server = worker.server
+            list(server.refresh_gauges())
+            list(server.take_results())
+            list(server.registry.changes_in_slices(only_touched=True))
+            assert server.registry.changes() == []
+            for backend in server.snapshot.backends.values():
+                assert backend.connections.take_bytes() == (0, 0)
+                assert backend.counters.take_results() is None
+
     def assert_at_rest(self) -> None:
         """End all connections. Then nothing may stay in flight."""
         for client in self._clients:
@@ -326,4 +338,5 @@ def virtual_daemon(folder: Path, seed: int = 0) -> Iterator[VirtualDaemon]:
     with ExitStack() as stack:
         daemon = VirtualDaemon(folder, stack, seed)
         yield daemon
+        daemon.assert_nothing_skipped()
         daemon.assert_at_rest()

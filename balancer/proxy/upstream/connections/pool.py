@@ -62,6 +62,7 @@ class BackendConnections:
       the connection's PROXY header has the address of the client.
     - `flushing` holds closed connections that still send the last data of a tunnel. All backends of a worker share it,
       because such a connection can outlive its backend.
+    - `touched` is that of `ActivePools`. Connections also open and close while their pool has no request.
     - `has_logins` means that the backend has asked clients to log in. Until then, `max_idle` also limits `private`,
       because any client can send a field that looks like a login.
     - `follows_host` means that the server name of each connection is the host of its first request. `max_idle` then
@@ -94,6 +95,7 @@ class BackendConnections:
         "server_hostname",
         "stale",
         "tls",
+        "touched",
         "wheel",
     )
 
@@ -120,6 +122,7 @@ class BackendConnections:
         self.idle: list[Upstream] = []
         self.private: set[Upstream] = set()
         self.flushing: dict[Upstream, None] = {}
+        self.touched: dict[str, None] = {}
         self.closings = IdleClosings()
         self.has_logins = self.multiplexes = False
         self.active = 0
@@ -226,6 +229,11 @@ class BackendConnections:
         """Return the numbers of active and of idle connections."""
         return self.active, len(self.idle) + len(self.private)
 
+    def may_transfer(self) -> bool:
+        """Whether the counts of bytes can change without a new request. Idle HTTP/2 connections exchange frames."""
+        active, idle = self.counts()
+        return active > 0 or (self.multiplexes and idle > 0)
+
     def take_bytes(self) -> tuple[int, int]:
         counts = self.bytes_in, self.bytes_out
         self.bytes_in = self.bytes_out = 0
@@ -239,12 +247,14 @@ class BackendConnections:
 
     def drop(self, upstream: Upstream) -> None:
         """Forget an unused connection that closed. O(max_idle)."""
+        self.touched[self.backend.pool] = None
         self.flushing.pop(upstream, None)
         self.private.discard(upstream)
         if upstream in self.idle:
             self.idle.remove(upstream)
 
-    def share_flushing(self, flushing: dict[Upstream, None]) -> None:
+    def share(self, flushing: dict[Upstream, None], touched: dict[str, None]) -> None:
+        self.touched = touched
         self.flushing = flushing
 
     def follows(self, pool: Pool) -> bool:
@@ -359,6 +369,7 @@ class BackendConnections:
             raise ConnectError(outcome, f"cannot connect to {address}: {error}") from None
         finally:
             timer.cancel()
+            self.touched[self.backend.pool] = None
         self.connects["ok"][0] += 1
         return cast(P, made)
 
