@@ -8,6 +8,7 @@ Invariant: all curves have the same points in time.
 from array import array
 from collections import deque
 from collections.abc import Iterator
+from itertools import takewhile
 
 import msgspec
 
@@ -50,6 +51,7 @@ class History:
         self.times: deque[float] = deque(maxlen=POINTS)
         self._count = 0  # the number of all points so far
         # For each curve: the value of `_count` at its last point with traffic, and its values up to that point.
+        # The curve that has been idle longest comes first.
         self._curves: dict[tuple[Part, str], tuple[int, array[float]]] = {}
 
     def add(self, time: float, seconds: float, tallies: Tallies) -> Iterator[None]:
@@ -60,12 +62,13 @@ class History:
             latency = tally.latency()
             values = self._values((part, name), count - 1, POINTS)
             values.extend((tally.requests / seconds, tally.errors / seconds, latency.p50_ms or 0, latency.p99_ms or 0))
+            self._curves.pop((part, name), None)
             self._curves[part, name] = count, values
             if place % _PER_TURN == 0:
                 yield
         self._count = count
         self.times.append(time)
-        for key in [key for key, (last, _) in self._curves.items() if last <= count - POINTS]:
+        for key in list(takewhile(lambda key: self._curves[key][0] <= count - POINTS, self._curves)):
             del self._curves[key]
 
     def of(self, part: Part, name: str) -> Curves:

@@ -6,8 +6,12 @@ and `balancer status` prints it.
 To add a problem, add its kind to `problem_kinds`. If the problem follows from the state of a pool, return it from
 `_of_pool` or `_of_backend`. If it follows from an event, add a row to `event_problems`. Otherwise, add a
 `KIND.problem(...)` to the result of `AdminView.problems`. If another problem explains it, add a rule to `effects`.
+
+Scrapes and the periodic survey skip pools without a sign of trouble. So a new problem of a pool needs its sign in
+`may_stand_out` or `Standings.troubled_pools`.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain
@@ -41,7 +45,7 @@ from balancer.admin.problem_kinds import (
 from balancer.admin.status import MIXED, OUTAGES_WITHIN, PARTLY, UNRESOLVED, UP, BackendStatus, PoolStatus
 from balancer.errors import COMPLETED
 from balancer.health.retry import UNREACHABLE
-from balancer.telemetry.metrics import ERROR_RESPONSE
+from balancer.telemetry.metrics import BOUNDS, CODES, ERROR_RESPONSE
 from balancer.telemetry.request_record import AttemptRecord
 
 # In these states, a backend has no share of the requests, although the operator has not drained it.
@@ -67,6 +71,8 @@ _PER_TURN = 300  # after this many backends or problems (about 2 ms), other task
 _AVOID_SLOW = "With `outlier_detection: {latency: true}` or `strategy: adaptive`, slow backends get fewer requests."
 # The evidence for these kinds outlasts a drain or removal of the backend.
 _OF_EVENTS = (BACKEND_HANGS.name, BACKEND_SILENT.name, BACKEND_RESTS.name)
+_CLIENT_ERRORS = CODES.index("4xx")
+_FIRST_SLOW = len(CODES) + bisect_left(BOUNDS, SLOW_GAP_MS / 1000)  # the first cell that can have a slow request
 _RANKS = {name: rank for rank, name in enumerate(KINDS)}
 
 
@@ -146,6 +152,15 @@ def error_of(attempt: AttemptRecord) -> tuple[str, str]:
 
 
 # ---- problems that follow from the state of a pool
+
+
+def may_stand_out(cells: Sequence[float]) -> bool:
+    """Whether the traffic of a backend alone can make it slow or rejecting. `cells` are as in `RecentCounts`."""
+    requests = sum(cells[: len(CODES)])
+    if requests < min(SLOW_REQUESTS, REJECTS_REQUESTS):
+        return False
+    is_median_slow = 2 * sum(cells[_FIRST_SLOW:-1]) >= sum(cells[len(CODES) : -1])
+    return is_median_slow or cells[_CLIENT_ERRORS] >= REJECTS_SHARE * requests
 
 
 def _of_pool(pool: PoolStatus) -> list[Problem]:

@@ -68,7 +68,7 @@ async def rejected_requests(requests: LastMinute, kept: KeptRequests, now: float
     is_suspect = (each.only_status() or not each.sample.keys().isdisjoint(_MISDIRECTED) for each in pools.values())
     if not logins and not any(is_suspect):
         return []
-    for place, ((listener, route, pool), cells) in enumerate(requests.each(), start=1):
+    for place, ((listener, route, pool), cells) in enumerate(requests.every(), start=1):
         if pool in pools and any(requests.since_start(listener, route, pool)[_SERVED]):
             pools[pool].has_served = True
         for answers in (pools.get(pool), logins.get(route)):

@@ -166,7 +166,7 @@ def _of_period(counts: LastMinute, failed: LastMinute) -> tuple[_Counts, _Failed
 
 
 def _of_minute(counts: LastMinute, failed: LastMinute) -> tuple[_Counts, _Failed]:
-    return counts.each(), lambda labels: failed.of(*labels)
+    return counts.each(failed.active()), lambda labels: failed.of(*labels)
 
 
 def _add_requests(

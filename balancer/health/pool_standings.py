@@ -129,6 +129,10 @@ class PoolStandings:
         assert standing is not None  # `configure` creates one for each backend
         return standing
 
+    @property
+    def has_changes(self) -> bool:
+        return bool(self._changes)
+
     def take_changes(self) -> tuple[Standing, ...]:
         """Return the standings that have changed since the last call."""
         changes = tuple(self._changes.values())
@@ -138,6 +142,11 @@ class PoolStandings:
     def awake(self, now: float) -> bool:
         """Whether `tick` is needed, because some state may change just as time passes."""
         return bool(self._watched) or not self._slow.idle or now < self._quiet_from
+
+    def is_all_up(self) -> bool:
+        """Whether operators leave some backends in use, and all of these are up without being spared. O(backends)."""
+        in_use = [known for known in self._known.values() if known.wanted.in_use]
+        return bool(in_use) and not self.panic and all(each.state is State.UP and not each.kept[1] for each in in_use)
 
     def has_urgent_checks(self, now: float) -> bool:
         """Whether each tick must call `take_urgent_checks`."""
@@ -279,9 +288,10 @@ class PoolStandings:
         self._set_failures(known, known.failures + 1, unreachable=reason in UNREACHABLE)
         if self._detector is None:
             return self._settle(now)
+        decisions = self._catch_up(self._detector, now)
         self._stir(now)
         before = self._detector.reason(slot)
-        decisions = self._detector.failed(slot, reason, succeeded, now)
+        decisions += self._detector.failed(slot, reason, succeeded, now)
         if reason != before and slot in self._watched:  # the reason decides about trials
             self._judge(known, now)
         return self._apply(decisions, now) + self._settle(now)
@@ -293,8 +303,10 @@ class PoolStandings:
         self._note_result(self._known[slot], now, works=True)
         if self._detector is None:
             return self._settle(now)
-        self._stir(now)
-        return self._decided(self._detector.succeeded(slot, count, times, now), now)
+        decisions = self._catch_up(self._detector, now)
+        if self._settings is not None and self._settings.latency:  # otherwise, successes alone lead to no decision
+            self._stir(now)
+        return self._decided(decisions + self._detector.succeeded(slot, count, times, now), now)
 
     def answered(self, slot: int, now: float) -> list[HealthEvent]:
         if self._detector is None or slot not in self._known:
@@ -315,6 +327,9 @@ class PoolStandings:
         is_needed = self._urgent.in_outage and self._role is None
         became = known.tracker.result(passed, is_needed=is_needed)
         known.urgent_from = now if unanswered else now + seconds  # urgent checks take at most half of a backend's time
+        stays_healthy = passed and became is None and known.tracker.in_a_row > 1
+        if stays_healthy and known.up and not known.failures:  # nearly all checks end here
+            return []
         if passed:
             self._set_failures(known, 0)
         if not passed or known.tracker.in_a_row == 1:  # checks that pass all the time do not see the trouble
@@ -392,6 +407,10 @@ class PoolStandings:
         return health_events + self._settle(now)
 
     # ---- decisions
+
+    def _catch_up(self, detector: OutlierDetector, now: float) -> list[Decision]:
+        """Move the time windows of a pool that has had no ticks, so that a new result counts for the present."""
+        return [] if self.awake(now) else detector.tick(now)
 
     def _stir(self, now: float) -> None:
         if self._settings is not None:

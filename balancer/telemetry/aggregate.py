@@ -6,13 +6,16 @@ begins at zero. As in the registries, the configuration limits the number of ser
 """
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from itertools import count
 from typing import NamedTuple
+from weakref import ref
 
 from balancer.telemetry.metrics import BOUNDS, FAMILIES, SHOWN_BOUNDS, Kind
 from balancer.telemetry.registry import BACKEND_FAMILIES, CELL_COUNTS, EARLIER_BOUNDS, SLICE, Known, Sample, in_buckets
 
 SUPERVISOR = -1  # the worker number for gauges that the supervisor sets itself
+_numbers = count()
 
 
 class Exemplar(NamedTuple):
@@ -26,9 +29,10 @@ class Exemplar(NamedTuple):
 class Series:
     """One series. `values` has its totals. A gauge has no totals, but a value for each worker in `by_worker`."""
 
-    __slots__ = ("by_worker", "exemplars", "label_texts", "labels", "values")
+    __slots__ = ("by_worker", "exemplars", "label_texts", "labels", "number", "values")
 
     def __init__(self, labels: tuple[str, ...], values: list[float]) -> None:
+        self.number = next(_numbers)
         self.labels = labels
         self.values = values
         self.by_worker: dict[int, float] = {}
@@ -40,14 +44,41 @@ class Series:
         return [sum(self.by_worker.values())] if self.by_worker else self.values
 
 
+Changed = set[tuple[str, ...]]  # the labels of series
+
+
 class Aggregate:
     """All series that /metrics shows, by family and pool, so that one pool can be rendered without the others."""
 
     def __init__(self) -> None:
         self._series: dict[str, dict[str, dict[tuple[str, ...], Series]]] = {name: {} for name in FAMILIES}
+        self._followers: dict[str, list[ref[Changed]]] = {}  # by family
         self._pool_at = {
             name: family.labels.index("pool") if "pool" in family.labels else -1 for name, family in FAMILIES.items()
         }
+
+    def follow(self, family: str) -> Changed:
+        """Return a set that gets the labels of each series whose totals change, or that is removed. It begins with all
+        series. The caller takes out what it has handled.
+        """
+        changed = {labels for by_labels in self._series[family].values() for labels in by_labels}
+        self._followers.setdefault(family, []).append(ref(changed))
+        return changed
+
+    def _note_change(self, family: str, labels: tuple[str, ...]) -> None:
+        for follower in self._followers.get(family, ()):
+            changed = follower()
+            if changed is not None:
+                changed.add(labels)
+
+    def select(self, family: str, wanted: Iterable[tuple[str, ...]]) -> list[Series]:
+        """Return those of the `wanted` series that exist, the oldest first."""
+        by_pool = self._series[family]
+        found = (by_pool.get(self._pool_of(family, labels), {}).get(labels) for labels in wanted)
+        return sorted(filter(None, found), key=lambda series: series.number)
+
+    def has(self, family: str, labels: tuple[str, ...]) -> bool:
+        return labels in self._series[family].get(self._pool_of(family, labels), ())
 
     def add(self, worker: int, samples: list[Sample]) -> None:
         """Add the changes that a worker has reported. O(samples); pass at most a few thousand samples per call.
@@ -64,7 +95,8 @@ class Aggregate:
             series = self._at(sample.family, sample.labels)
             if family.kind is Kind.GAUGE:
                 series.by_worker[worker] = changes[0]
-            else:
+            elif any(changes):
+                self._note_change(sample.family, series.labels)
                 cells = series.values
                 for index, change in enumerate(changes):
                     if change > 0:
@@ -102,12 +134,19 @@ class Aggregate:
             series.by_worker[SUPERVISOR] = value
         else:
             series.values[0] = max(series.values[0], value)
+            self._note_change(family, labels)
+
+    def increment(self, family: str, labels: tuple[str, ...]) -> None:
+        """Add 1 to a counter of the supervisor."""
+        self._at(family, labels).values[0] += 1.0
+        self._note_change(family, labels)
 
     def remove(self, family: str, labels: tuple[str, ...]) -> None:
         """Remove one series, for example because its backend is not configured any more."""
         by_labels = self._series[family].get(self._pool_of(family, labels))
         if by_labels is not None:
             by_labels.pop(labels, None)
+            self._note_change(family, labels)
 
     def forget(self, known: Known) -> Iterator[None]:
         """Remove every series that is not in `known`.
@@ -119,6 +158,7 @@ class Aggregate:
                 for place, labels in enumerate(list(by_labels), start=1):
                     if not known.has(family, labels):
                         by_labels.pop(labels, None)
+                        self._note_change(family, labels)
                     if place % SLICE == 0:
                         yield
                 if not by_labels and by_pool.get(pool) is by_labels:
@@ -134,6 +174,7 @@ class Aggregate:
                 by_labels = self._series[family].get(pool, {})
                 for labels in [labels for labels in by_labels if labels[:2] in backends]:
                     del by_labels[labels]
+                    self._note_change(family, labels)
 
     def values(self, family: str, labels: tuple[str, ...]) -> list[float]:
         """Return the values of one series, in the layout that `telemetry.registry` describes. They are 0 if nothing was

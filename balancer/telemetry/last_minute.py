@@ -1,12 +1,12 @@
 """The increase of counters in the last minute, such as the requests of each backend, added up over all workers.
 
 After each period of SECONDS, the new totals are compared with the earlier totals, and the differences are kept for a
-minute. With 10,000 busy backends this takes 1 % of a core and 20 MB. Idle backends cost one comparison each.
+minute. With 10,000 busy backends this takes 1 % of a core and 20 MB. Idle backends cost nothing.
 """
 
 from array import array
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import add, sub
 
 from balancer.telemetry.aggregate import Aggregate
@@ -30,6 +30,7 @@ class LastMinute:
     def __init__(self, counted: Aggregate, now: float, *families: str) -> None:
         self._counted = counted
         self._families = families
+        self._changed = counted.follow(families[0])  # all other series are as in `_totals`
         sizes = [CELL_COUNTS[FAMILIES[family].kind] for family in families]
         self._first = sizes[0]  # the number of cells of the first family
         self._nothing = [0.0] * sum(sizes)
@@ -38,9 +39,9 @@ class LastMinute:
         self._began = deque([now])  # the times when the periods began, including the current period
 
     def turn(self, now: float) -> Iterator[None]:
-        """Begin the next period. O(series).
+        """Begin the next period. O(changed series).
 
-        Yields after every 200 series and after each pool, so that the event loop can run. The method `of` returns
+        Yields after every 200 series, so that the event loop can run. The method `of` returns
         correct values even between these steps.
         """
         part: dict[_Labels, array[float]] = {}
@@ -49,20 +50,18 @@ class LastMinute:
         if len(self._parts) > _PARTS:
             self._parts.popleft()
             self._began.popleft()
-        seen = set()
-        for series in self._counted.series(self._families[0]):
-            for place, one in enumerate(series, start=1):
-                labels = one.labels
-                seen.add(labels)
-                before = self._totals.get(labels, self._nothing)
-                if one.values != before[: self._first]:
-                    self._totals[labels] = totals = self._now(labels)
-                    part[labels] = array("f", map(sub, totals, before))
-                if place % _PER_PAUSE == 0:
-                    yield
-            yield
-        for labels in self._totals.keys() - seen:
-            del self._totals[labels]
+        for place, labels in enumerate(sorted(self._changed), start=1):
+            self._changed.discard(labels)
+            before, totals = self._totals.get(labels, self._nothing), self._now(labels)
+            if not self._counted.has(self._families[0], labels):
+                self._totals.pop(labels, None)
+            elif totals[: self._first] != before[: self._first]:
+                self._totals[labels] = totals
+                part[labels] = array("f", map(sub, totals, before))
+            if place % _PER_PAUSE == 0:
+                yield
+        if not self._changed:
+            self._changed.clear()  # `discard` never shrinks a set
 
     def count_from(self, samples: list[Sample]) -> None:
         """Begin to count from `samples`, the totals of an earlier process."""
@@ -76,11 +75,15 @@ class LastMinute:
 
     def of(self, *labels: str) -> list[float] | None:
         """Return one list with the cells of all families for the last minute, or None if nothing was counted."""
-        before = self._totals.get(labels, self._nothing)
         parts = [part[labels] for part in self._parts if labels in part]
-        if not parts and self._counted.values(self._families[0], labels) == before[: self._first]:
+        if labels in self._changed:
+            cells = list(map(sub, self._now(labels), self._totals.get(labels, self._nothing)))
+            if not parts and not any(cells[: self._first]):
+                return None
+        elif parts:
+            cells = parts.pop().tolist()
+        else:
             return None
-        cells = list(map(sub, self._now(labels), before))
         for part in parts:
             cells = list(map(add, cells, part))
         return cells
@@ -97,7 +100,16 @@ class LastMinute:
                 cells = list(map(add, cells, part[labels]))
         return cells
 
-    def each(self) -> Iterator[tuple[_Labels, Sequence[float]]]:
+    def active(self) -> set[_Labels]:
+        """Return the labels of the series that may have counts in the last minute."""
+        return self._changed.union(*self._parts)
+
+    def each(self, also: Iterable[_Labels] = ()) -> Iterator[tuple[_Labels, Sequence[float]]]:
+        """Like `every`, but only for the series in `active` and in `also`."""
+        for one in self._counted.select(self._families[0], self.active().union(also)):
+            yield one.labels, self.of(*one.labels) or ()
+
+    def every(self) -> Iterator[tuple[_Labels, Sequence[float]]]:
         """Yield the labels and the cells of every series. The cells are empty if nothing was counted."""
         for series in self._counted.series(self._families[0]):
             for one in series:
@@ -108,4 +120,7 @@ class LastMinute:
         return self._parts[-1] if self._parts else {}
 
     def _now(self, labels: _Labels) -> list[float]:
-        return [cell for family in self._families for cell in self._counted.values(family, labels)]
+        cells: list[float] = []
+        for family in self._families:
+            cells += self._counted.values(family, labels)
+        return cells

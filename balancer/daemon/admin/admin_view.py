@@ -8,6 +8,8 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from balancer import __version__
 from balancer.admin import problem_kinds
 from balancer.admin.cache import CacheStatus
@@ -23,6 +25,7 @@ from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.lost_logs import LostLogs
 from balancer.admin.overloads import overloads, wasted_attempts
 from balancer.admin.problem_kinds import Problem
+from balancer.admin.problems import may_stand_out
 from balancer.admin.refused_clients import RefusedClients
 from balancer.admin.rejected_requests import rejected_requests
 from balancer.admin.silent_backends import SilentBackends
@@ -268,7 +271,16 @@ class AdminView:
 
     async def survey(self) -> list[Problem]:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""
-        return await self.listed_problems(await self.problems(), await self._statuses(no_tallies()))
+        own = await self.problems()
+        suspects = {problem.pool for problem in own if problem.pool}
+        for place, (labels, cells) in enumerate(self.traffic.attempts.each(), start=1):
+            if may_stand_out(cells):
+                suspects.add(labels[0])
+            if place % BACKENDS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        suspects.update(self._standings.troubled_pools(), self._unresolved)
+        pools = tuple(pool for pool in self.config.pools if pool.name in suspects) if suspects else ()
+        return await self.listed_problems(own, await self._statuses(pools, no_tallies()))
 
     async def problems(self) -> list[Problem]:
         self._examine_pools()
@@ -359,9 +371,9 @@ class AdminView:
         traffic = tallies or no_tallies()
         for _ in self.traffic.last_minute(traffic):
             await asyncio.sleep(0)
-        return await self._statuses(traffic)
+        return await self._statuses(self.config.pools, traffic)
 
-    async def _statuses(self, traffic: Tallies) -> list[PoolStatus]:
+    async def _statuses(self, pools: tuple[Pool, ...], traffic: Tallies) -> list[PoolStatus]:
         operator, seconds = self._operator, self._seconds()
         facts = PoolFacts(
             aggregate=self.counted,
@@ -381,7 +393,8 @@ class AdminView:
             newest=partial(self.traffic.attempts.newest, MEDIAN_OF),
             needed=self._needed,
         )
-        return await pool_statuses(self.config, self.backends(), facts)
+        backends = [backend for pool in pools for backend in self._by_pool.get(pool.name, ())]
+        return await pool_statuses(msgspec.structs.replace(self.config, pools=pools), backends, facts)
 
     def forget_worker(self, slot: int) -> None:
         """Remove the gauges of a worker that has ended and will not be replaced."""

@@ -22,7 +22,7 @@ from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import SECONDS
 
-# Without readers, the problems are looked for once per period and this many backends, which takes 1 % of a core.
+# Without readers, the problems are looked for once per period and this many examined backends (1 % of a core).
 BACKENDS_PER_PERIOD = 3000
 _PER_TURN = 500  # after this many problems or metric series (about 3 ms), other tasks can run
 

@@ -66,7 +66,7 @@ class TrafficView:
                 await self._view.survey()
 
     async def record_start(self) -> None:
-        """Record the fine history. Large configurations have none, because each point visits all their series."""
+        """Record the fine history. Large configurations have none, because a point may visit all their series."""
         began = monotonic()
         traffic = Traffic(self._view.counted, began)
         for _ in range(FINE_POINTS):

@@ -59,7 +59,7 @@ class CacheView:
             return None
         self.set_metrics()
         requests, last_minute = dict.fromkeys(RESULTS, 0), dict.fromkeys(RESULTS, 0)
-        for (route, result), cells in self.recent.each():
+        for (route, result), cells in self.recent.every():
             total = self._counted.values(metrics.CACHE_REQUESTS, (route, result))[0]
             requests[result] = requests.get(result, 0) + round(total)
             last_minute[result] = last_minute.get(result, 0) + round(sum(cells))

@@ -130,6 +130,14 @@ class FaultRecords:
             # From now on, a low share is caused by the slow start, not by slow answers.
             record.slowed = ""
 
+    def has_faults(self, slot: int, now: float) -> bool:
+        """Whether `faults` has more than past failures. Time alone never makes this true."""
+        record = self._records.get(slot)
+        if record is None:
+            return False
+        is_unstable = record.outages and now < record.outages[-1] + STABLE_AFTER
+        return bool(is_unstable or record.results.streak.count or record.slowed or record.pace.is_slow(now))
+
     def faults(self, slot: int, now: float) -> Faults:
         record = self._records.get(slot)
         if record is None:

@@ -7,6 +7,7 @@ from random import Random
 
 import msgspec
 
+from balancer.clock import monotonic
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
 from balancer.daemon.health.leaving_checks import LeavingChecks
@@ -122,7 +123,9 @@ class HealthChecks:
 
     async def _tick(self) -> None:
         while True:
-            await asyncio.sleep(TICK)
+            ticked_at = monotonic()
+            await self._states.until_ticks_are_needed()
+            await asyncio.sleep(TICK - (monotonic() - ticked_at) % TICK)  # a pause delays no tick
             self._states.tick()
             self._schedule.probe_now(self._states.take_urgent_checks())
 

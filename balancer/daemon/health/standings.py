@@ -8,6 +8,7 @@ If traffic shows that a backend fails, the workers are informed immediately. Res
 next tick, so that ten thousand results do not cause ten thousand messages.
 """
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
@@ -35,9 +36,8 @@ from balancer.health.standing import Standing
 from balancer.health.trials import Trials
 from balancer.health.urgent_checks import CHECKS_PER_TICK
 from balancer.telemetry import events, metrics
-from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
+from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
-from balancer.telemetry.registry import Sample
 
 log = get_logger()
 
@@ -93,6 +93,8 @@ class Standings:
         self._checks: dict[int, HealthTracker] = {}
         self._checked_elsewhere: set[int] = set()  # the slots whose health checks use another port than requests
         self._awake: dict[str, PoolStandings] = {}  # pools that the next ticks must check
+        self._troubled: set[str] = set()  # at least the result of `troubled_pools`
+        self._stirred = asyncio.Event()
         self._unsent: dict[str, PoolStandings] = {}  # pools that may have changes to send
         self._urgent: dict[PoolStandings, None] = {}  # pools with urgent checks, in the order of their turns
         # The names of the pools without a usable backend, in the order in which they went down.
@@ -150,6 +152,7 @@ class Standings:
         # Bring the pools into the order of the file.
         self._pools = {pool.name: self._pools[pool.name] for pool in config.pools}
         self._gauges = deque((standings, name) for standings in self._pools.values() for name in standings.names)
+        self._stirred.set()
         self._set_gauges()
         for slot in self._trials.slots | {slot for standings in self._pools.values() for slot in standings.trials}:
             self._settle_trial(slot)
@@ -260,6 +263,7 @@ class Standings:
         for each in results:
             if each.slot in self._places:
                 self._records.results(each.slot).add(each.succeeded_at, each.failures, epoch)
+                self._troubled.add(self._places[each.slot].pool.name)
                 self._reached(each.slot, each.succeeded_at)
 
     def checked(self, slot: int, passed: bool, evidence: str, unanswered: bool = False, seconds: float = 0.0) -> None:
@@ -271,7 +275,9 @@ class Standings:
         now, same_port = self._now(), slot not in self._checked_elsewhere
         self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
         health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered, seconds=seconds)
-        self._unsent[place.pool.name] = place.pool
+        if place.pool.has_changes:
+            self._unsent[place.pool.name] = place.pool
+            self._stirred.set()
         if passed:
             self._reached(slot, now)
         else:
@@ -351,6 +357,12 @@ class Standings:
             log.info(events.BACKEND_SESSIONS_ENDED, pool=pool_name, backend=name)
             standings = self._pools[pool_name]
             self._happened(standings, standings.end_sessions(name, now))
+
+    async def until_ticks_are_needed(self) -> None:
+        has_pools = self._awake or self._unsent or self._urgent
+        if not (has_pools or self._trials.slots or self._with_sessions or self._gauges):
+            self._stirred.clear()
+            await self._stirred.wait()
 
     def tick(self) -> None:
         """Make all decisions that are due now, such as the end of an ejection. Call this method every 100 ms. It checks
@@ -470,6 +482,17 @@ class Standings:
         wanted = place.pool.wanted(place.name)
         return wanted.in_use > 0 and place.address not in wanted.drained_addresses
 
+    def troubled_pools(self) -> set[str]:
+        """Return the pools whose state may be a problem. O(their backends + those of pools with news)."""
+        now, pools = self._now(), self._pools
+        self._troubled = {name for name in self._troubled if name in pools and self._is_troubled(pools[name], now)}
+        return self._troubled.copy()
+
+    def _is_troubled(self, pool: PoolStandings, now: float) -> bool:
+        if pool.role is not None or not pool.is_all_up():
+            return True
+        return any(self._records.has_faults(slot, now) for slot in pool.slots)
+
     def faults(self, slot: int) -> Faults:
         """Return what went wrong lately at the address with this slot."""
         return self._records.faults(slot, self._now())
@@ -527,6 +550,7 @@ class Standings:
         self._down_sent = down
         self._epoch += 1
         self._sent_since_tick = True
+        self._stirred.set()
         for worker in sorted(self._welcomed.union(self._workers())):
             of_trials = self._standings_of(news.get(worker, set()) - {change.slot for change in changes})
             if to_all or of_trials:
@@ -559,6 +583,8 @@ class Standings:
         result had no consequence.
         """
         self._awake[pool.name] = pool
+        self._troubled.add(pool.name)
+        self._stirred.set()
         self._unsent[pool.name] = pool
         if pool.has_urgent_checks(self._now()):
             self._urgent[pool] = None
@@ -599,7 +625,7 @@ class Standings:
         self._set_up(place.pool, place.name)
 
     def _count(self, family: str, place: _Place, *further: str) -> None:
-        self._counted.add(SUPERVISOR, [Sample(family, (place.pool.name, place.name, *further), [1.0])])
+        self._counted.increment(family, (place.pool.name, place.name, *further))
 
     def _set_up(self, pool: PoolStandings, name: str) -> None:
         self._counted.set(metrics.BACKEND_UP, (pool.name, name), float(pool.is_up(name)))

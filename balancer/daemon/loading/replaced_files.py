@@ -68,9 +68,12 @@ class ReplacedFiles:
 
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
+        config = None
+        paths: list[str] = []
         while True:
-            config = self._use.generation.config
-            paths = [*watched_files(config), *error_pages(config), *passwords(config), *login_files(config)]
+            if config is not self._use.generation.config:
+                config = self._use.generation.config
+                paths = [*watched_files(config), *error_pages(config), *passwords(config), *login_files(config)]
             if paths:
                 await self.looked(await look_at(paths))
             await asyncio.sleep(max(EVERY, len(paths) / PATHS_PER_SECOND))

@@ -423,6 +423,8 @@ def test_a_pool_needs_no_ticks_if_nothing_depends_on_time() -> None:
     standings = standings_of(pool_of(outlier_detection=EJECT))
     assert not standings.awake(0.0)
     standings.succeeded(ord("a"), 1, AnswerTimes.alike(1, 0.1), 5.0)
+    assert not standings.awake(5.0)
+    standings.failed(ord("a"), "status_500", 0, 5.0)
     assert standings.awake(5.0)
     quiet = 5.0 + 2 * EJECT.window + 1.0  # then no data about this traffic is left
     assert standings.awake(quiet - 0.1)
