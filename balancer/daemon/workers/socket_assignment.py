@@ -187,7 +187,7 @@ class SocketAssignment:
                 for each in part:
                     pipes = self._bindings.pipes_for_reader(each.sock) if each.bind.udp else ()
                     descriptors += [each.sock.fileno(), *(stack.enter_context(pipe).fileno() for pipe in pipes)]
-                await child.request(message, timeout=COMMAND_TIMEOUT, descriptors=descriptors)
+                await child.set_up(message, timeout=COMMAND_TIMEOUT, descriptors=descriptors)
 
     async def _unlisten(self, child: WorkerProcess, sockets: Iterable[ListeningSocket]) -> None:
         keys = tuple(each.key for each in sockets)

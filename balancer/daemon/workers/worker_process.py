@@ -130,9 +130,21 @@ class WorkerProcess:
 
         Raises RefusedError, or WorkerError if the worker ends or hangs.
         """
-        reply = asyncio.ensure_future(self.request(plan, timeout=BUILD_MAX))
+        return await self._long_request(plan, (), idle, "hangs while it builds the configuration")
+
+    async def set_up(self, message: Message, *, timeout: float, descriptors: Sequence[int] = ()) -> Message:
+        """Like `request`, but a worker that does not serve yet may take longer while it uses CPU time.
+
+        Its first Commit and its first Listen visit the whole configuration, which takes seconds for 10,000 pools.
+        """
+        if self.ready:
+            return await self.request(message, timeout=timeout, descriptors=descriptors)
+        return await self._long_request(message, descriptors, timeout, "hangs during its start")
+
+    async def _long_request(self, message: Message, descriptors: Sequence[int], idle: float, problem: str) -> Message:
+        reply = asyncio.ensure_future(self.request(message, timeout=BUILD_MAX, descriptors=descriptors))
         try:
-            await self._while_working({reply}, idle, "hangs while it builds the configuration")
+            await self._while_working({reply}, idle, problem)
             return reply.result()
         finally:
             reply.cancel()

@@ -215,10 +215,11 @@ class Workers:
                 return
             except RefusedError:
                 raise
-            except WorkerError:
+            except WorkerError as error:
                 await self._remove(slot)
                 if attempt == START_ATTEMPTS:
                     raise
+                log.warning(events.WORKER_FAILED, worker=slot, error=str(error))
 
     async def _bring_up(self, slot: int) -> None:
         """Start the worker of `slot`, and wait until it serves."""
@@ -283,7 +284,7 @@ class Workers:
         child.send(self._standings.welcome(slot))
         child.send(self.tickets.message)
         self.cache.connect(child)
-        await child.request(Commit(plan.generation), timeout=COMMAND_TIMEOUT)
+        await child.set_up(Commit(plan.generation), timeout=COMMAND_TIMEOUT)
         child.configured = True
 
     async def _let_serve(self, child: WorkerProcess) -> None:

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections.abc import Iterator
+from itertools import count
 from typing import Any
 
 import pytest
 
 from balancer.config.model import Config
 from balancer.daemon.workers import worker_process
-from balancer.daemon.workers.messages import Message, Prepare, Prepared
+from balancer.daemon.workers.messages import Commit, Message, Prepare, Prepared
 from balancer.daemon.workers.worker_process import WorkerError, WorkerProcess
 
 PLAN = Prepare(7, Config(listeners=(), routes=(), pools=()), ())
@@ -21,12 +22,14 @@ class Worker(WorkerProcess):
     def __init__(self) -> None:
         self.slot = 3
         self.pid = 1
+        self.ready = False
         self.answer = asyncio.Event()
         self.cancelled = False
 
-    async def request(self, message: Message, **_: Any) -> Message:
+    async def request(self, message: Message, *, timeout: float, **_: Any) -> Message:
         try:
-            await self.answer.wait()
+            async with asyncio.timeout(timeout):
+                await self.answer.wait()
         except asyncio.CancelledError:
             self.cancelled = True
             raise
@@ -57,3 +60,14 @@ async def test_a_worker_that_uses_no_cpu_time_counts_as_hanging(monkeypatch: pyt
         await worker.build(PLAN, idle=IDLE)
     await asyncio.sleep(0)
     assert worker.cancelled
+
+
+async def test_only_a_worker_that_does_not_serve_yet_may_work_beyond_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = Worker()
+    used(monkeypatch, count())
+    asyncio.get_running_loop().call_later(3 * IDLE, worker.answer.set)
+    await worker.set_up(Commit(7), timeout=IDLE)
+    worker.answer.clear()
+    worker.ready = True
+    with pytest.raises(TimeoutError):
+        await worker.set_up(Commit(7), timeout=IDLE)
