@@ -10,7 +10,7 @@ from balancer.cli.cluster_client import Seconds, updating_members, with_client
 from balancer.cli.job.job import Job
 from balancer.cli.job.signals import SignalRelay
 from balancer.client.coordination import Coordination
-from balancer.daemon.cluster.registrations import backend_of
+from balancer.daemon.sources.registered.registrations import backend_of
 
 
 def _key(context: click.Context, argument: click.Parameter, key: str) -> bytes:

@@ -25,7 +25,6 @@ from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
-from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.handover import successor_member
 from balancer.daemon.handover.former_defaults import FormerDefaults
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
@@ -33,21 +32,22 @@ from balancer.daemon.handover.takeover import Predecessor
 from balancer.daemon.handover.takeover_messages import Past, TakeOver
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.config_watch import ConfigWatch
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.replaced_files import ReplacedFiles
 from balancer.daemon.logins.providers import Providers
-from balancer.daemon.names.backend_names import BackendNames
-from balancer.daemon.names.dead_names import DeadNames
-from balancer.daemon.names.name_refresh import NameRefresh
-from balancer.daemon.names.saved_names import SavedNames
 from balancer.daemon.privileges import runtime_dir
-from balancer.daemon.reloading.found_backends import FoundBackends, Listing
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.found_backends import FoundBackends, Listing
+from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
+from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.daemon.sources.names.dead_names import DeadNames
+from balancer.daemon.sources.names.name_refresh import NameRefresh
+from balancer.daemon.sources.names.saved_names import SavedNames
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file

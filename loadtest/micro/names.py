@@ -19,9 +19,9 @@ import uvloop
 
 from balancer.admin.changes import ReloadResult
 from balancer.config.model import Backend, Config, Pool
-from balancer.daemon.names.backend_names import BackendNames
-from balancer.daemon.names.dead_names import DeadNames
-from balancer.daemon.names.name_refresh import NameRefresh
+from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.daemon.sources.names.dead_names import DeadNames
+from balancer.daemon.sources.names.name_refresh import NameRefresh
 from balancer.telemetry.aggregate import Aggregate
 
 GATE = 0.02

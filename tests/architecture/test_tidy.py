@@ -34,9 +34,9 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
     "balancer/daemon/cluster/parts.py::ClusterParts.run",
     "balancer/daemon/cluster/member_main.py::main",
     # What containers and their API send must not end the daemon. Both continue with what is known.
-    "balancer/daemon/containers/container_routes.py::ContainerRoutes._follow",
-    "balancer/daemon/containers/container_routes.py::ContainerRoutes._translation",
-    "balancer/daemon/kubernetes/slice_watch.py::SliceWatch.run",  # likewise for Kubernetes
+    "balancer/daemon/sources/containers/container_routes.py::ContainerRoutes._follow",
+    "balancer/daemon/sources/containers/container_routes.py::ContainerRoutes._translation",
+    "balancer/daemon/sources/kubernetes/slice_watch.py::SliceWatch.run",  # likewise for Kubernetes
     "balancer/daemon/starting/startup.py::supervise",
     # The request then gets 500, as for an error that one of its tasks raises.
     "balancer/proxy/exchange/base_exchange.py::BaseExchange._await_gate",
@@ -62,7 +62,7 @@ RESERVED_FOR = (
     *("loadtest/benchmarks/", "loadtest/cluster/", "tests/unit/loadtest/cluster/"),
     *("balancer/cluster/", "balancer/client/", "balancer/cli/cluster", "balancer/daemon/cluster/"),
     *("balancer/config/model/", "balancer/telemetry/metrics.py", "balancer/telemetry/events.py"),
-    *("tests/unit/cluster/", "tests/unit/client/", "tests/unit/daemon/cluster/"),
+    *("tests/unit/cluster/", "tests/unit/client/", "tests/unit/daemon/cluster/", "tests/unit/daemon/sources/"),
     *("tests/integration/coordination/", "tests/simulation/cluster/", "tests/support/cluster/"),
 )
 

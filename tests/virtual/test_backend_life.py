@@ -12,10 +12,10 @@ import pytest
 from balancer.cli import drain
 from balancer.config import convert
 from balancer.config.model import BackendsFrom, KubernetesService
-from balancer.daemon.cluster.registrations import backend_of
-from balancer.daemon.containers.container_routes import ContainerRoutes
-from balancer.daemon.kubernetes.slices import Slice, select
 from balancer.daemon.saved_state import live_changes
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.kubernetes.slices import Slice, select
+from balancer.daemon.sources.registered.registrations import backend_of
 from balancer.daemon.workers import retiring_slots
 from balancer.health.standing import SESSION_GRACE
 from tests.support.containers.kubernetes_api import slice_of

@@ -52,10 +52,10 @@ from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.cache.cache_view import CacheView
-from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.kubernetes.service_backends import ServiceBackends
-from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
+from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers import backend_slots
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers

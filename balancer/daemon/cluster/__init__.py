@@ -1,4 +1,4 @@
-"""The functions of a balancer in its cluster: registered backends, cluster-wide changes, and duties.
+"""The functions of a balancer in its cluster: cluster-wide changes, shared state, and duties.
 
 - `parts` starts all of these functions, and `key_mirror` keeps the keys under a prefix in memory.
 - `member_process` starts the balancer's own member. `early_member` can start it before the rest of the daemon.

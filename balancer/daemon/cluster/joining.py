@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from balancer.config.model import Coordination
 from balancer.daemon.cluster.member_process import MemberProcess
-from balancer.daemon.reloading.found_backends import FoundBackends
+from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry.aggregate import Aggregate
 
 if TYPE_CHECKING:

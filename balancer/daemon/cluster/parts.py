@@ -9,7 +9,6 @@ from balancer.config.model import Config
 from balancer.daemon.cluster.cluster_live_changes import ClusterLiveChanges
 from balancer.daemon.cluster.cluster_purges import ClusterPurges
 from balancer.daemon.cluster.compaction import Compaction
-from balancer.daemon.cluster.discovery import Discovery
 from balancer.daemon.cluster.drained_work import DrainedWork
 from balancer.daemon.cluster.duties import Duties
 from balancer.daemon.cluster.link import ClusterLink, warn_of_faults
@@ -18,8 +17,9 @@ from balancer.daemon.cluster.nodes import Nodes
 from balancer.daemon.cluster.shared_limits import SharedLimits
 from balancer.daemon.cluster.shared_session_secret import SharedSessionSecret
 from balancer.daemon.cluster.survey import Survey
-from balancer.daemon.reloading.found_backends import FoundBackends
 from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.sources.found_backends import FoundBackends
+from balancer.daemon.sources.registered.discovery import Discovery
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from balancer.config.load import Loaded, load, nothing_further
 from balancer.config.model import Config, Pool
 from balancer.config.reading.files import BYTES_MAX
-from balancer.daemon.kubernetes.credentials import secret_files
 from balancer.daemon.loading.included_files import IncludedFiles
 from balancer.daemon.loading.loader_messages import Included
+from balancer.daemon.sources.kubernetes.credentials import secret_files
 from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.errors import BalancerError, Problem
 

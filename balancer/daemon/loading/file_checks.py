@@ -12,12 +12,12 @@ from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.reading.source import Path
 from balancer.daemon.acme.file_checks import check_acme_files
-from balancer.daemon.kubernetes.credentials import CredentialsError, of_kubeconfig
 from balancer.daemon.loading.folder_checks import check_folders
 from balancer.daemon.loading.login_files import check_login_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
 from balancer.daemon.loading.tls_checks import Finding, check_tls_files, unreadable_because
+from balancer.daemon.sources.kubernetes.credentials import CredentialsError, of_kubeconfig
 from balancer.errors import Problem
 from balancer.protocols.http2 import session as http2
 from balancer.telemetry.log_probe import probe

@@ -23,15 +23,12 @@ from balancer.config.model import Config, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
-from balancer.daemon.names.backend_names import TIMEOUT, BackendNames, Prefetched
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.process_setup import Settling
 from balancer.daemon.reloading import emptied_pools
-from balancer.daemon.reloading.found_backends import Listing
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.plan import (
     NotUsableError,
@@ -44,6 +41,9 @@ from balancer.daemon.reloading.plan import (
 from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
 from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.found_backends import Listing
+from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames, Prefetched
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.backend_slots import Resolution, is_name
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
-from balancer.daemon.names.look_up import LookUpThreads
+from balancer.daemon.sources.names.look_up import LookUpThreads
 
 INTERVAL: Final = 1.0
 _THREADS_MAX: Final = 64  # one for each log that a configuration may have

@@ -15,7 +15,7 @@ from typing import Any
 import httpx
 import pytest
 
-from balancer.daemon.kubernetes.api import ApiError, Scope, SliceApi
+from balancer.daemon.sources.kubernetes.api import ApiError, Scope, SliceApi
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.containers import container_application
 from tests.support.containers.control_plane import CORE, NAMESPACE, PATIENCE, URL, ControlPlane

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from balancer.daemon.names.known_name import Answer
-from balancer.daemon.names.look_up import Questions
+from balancer.daemon.sources.names.known_name import Answer
+from balancer.daemon.sources.names.look_up import Questions
 
 
 class Resolver:

@@ -27,9 +27,9 @@ from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.file_contents import read_replaced
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import Answer
-from balancer.daemon.names import look_up
-from balancer.daemon.names.known_name import Answer as NameAnswer
 from balancer.daemon.processes.process_setup import Settling
+from balancer.daemon.sources.names import look_up
+from balancer.daemon.sources.names.known_name import Answer as NameAnswer
 from balancer.daemon.workers import queue_memory, worker_main, worker_process, worker_slots
 from balancer.daemon.workers.listening_sockets import ListeningSockets, SocketPlan
 from balancer.daemon.workers.messages import Message, Start

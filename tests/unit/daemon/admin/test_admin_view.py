@@ -13,10 +13,10 @@ from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import BACKENDS_PER_TURN, AdminView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.cache.shared_cache import SharedCache
-from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.kubernetes.service_backends import ServiceBackends
-from balancer.daemon.names.backend_names import BackendNames
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
+from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.messages import BackendStates
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.worker_slots import Workers

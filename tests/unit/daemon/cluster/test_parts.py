@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from balancer.cluster.store.requests import RangeRequest
 from balancer.daemon.cluster.live_change_keys import Change, key_of
 from balancer.daemon.cluster.parts import ClusterParts
-from balancer.daemon.reloading.found_backends import FoundBackends
+from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from tests.unit.daemon.cluster.virtual_store import Store, run, until

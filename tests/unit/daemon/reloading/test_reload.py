@@ -29,17 +29,17 @@ from balancer.config.model import (
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.containers.container_routes import ContainerRoutes
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
 from balancer.daemon.loading.worker_files import read_files
-from balancer.daemon.names.backend_names import BackendNames
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS, RuntimeDir
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
 from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
+from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Commit, Done, Message, Prepare, Prepared
 from balancer.daemon.workers.retiring_slots import RetiringSlots

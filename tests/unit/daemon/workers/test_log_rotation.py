@@ -8,7 +8,7 @@ import pytest
 
 from balancer.config.load import load
 from balancer.config.model import Config
-from balancer.daemon.names.look_up import LookUpThreads
+from balancer.daemon.sources.names.look_up import LookUpThreads
 from balancer.daemon.workers.log_rotation import RotationWatch
 from tests.support.running.virtual_loop import run_virtually
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from balancer.config.model import Backend, BackendsFrom, Config, Listener, Pool
-from balancer.daemon.cluster.registrations import BACKENDS_MAX
+from balancer.daemon.sources.registered.registrations import BACKENDS_MAX
 from balancer.daemon.workers import shared_memory_slots
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.retiring_slots import RetiringSlots

@@ -1,0 +1,38 @@
+"""Tests whether a server accepts connections at an address. The connection is closed at once, without data."""
+
+import asyncio
+from contextlib import suppress
+
+from balancer.daemon.sources.names.address_groups import Groups
+
+TIMEOUT = 0.5
+"""Seconds allowed for testing one group: enough for distant servers, and short enough for the daemon's start."""
+TRIED_MAX = 3
+"""Up to this many addresses are tested in each group, because the server at the first address may be down."""
+
+
+async def first_accepting(groups: Groups, port: int) -> str | None:
+    """Return the first group with an address that accepts a connection, or None."""
+    for name, addresses in groups.items():
+        tries = [asyncio.ensure_future(accepts(address, port, TIMEOUT)) for address in addresses[:TRIED_MAX]]
+        try:
+            for each in asyncio.as_completed(tries):
+                if await each:
+                    return name
+        finally:
+            for one in tries:
+                one.cancel()
+    return None
+
+
+async def accepts(host: str, port: int, timeout: float) -> bool:
+    """Whether the server accepts a connection within `timeout` seconds."""
+    try:
+        async with asyncio.timeout(timeout):
+            _, writer = await asyncio.open_connection(host, port)
+    except OSError:  # includes TimeoutError
+        return False
+    writer.close()
+    with suppress(OSError):
+        await writer.wait_closed()
+    return True

@@ -1,0 +1,1 @@
+"""Backends that register themselves in the cluster: `discovery` watches their keys, and `registrations` reads them."""

@@ -1,0 +1,196 @@
+"""Backends that register themselves as keys in the cluster.
+
+This module reads and watches the keys below the prefix of each pool, and adds the backends to the pool. While the
+cluster does not answer, the known backends stay in use. They are also saved in a file, for the next start of the
+daemon. In an upgrade, only one daemon is connected to the cluster, and the others follow its file.
+"""
+
+import asyncio
+from collections.abc import Collection
+from functools import partial
+from pathlib import Path
+
+from balancer.cluster.store.errors import CoordinationError
+from balancer.cluster.store.responses import Event, EventType, RangeResponse
+from balancer.config.model import Config
+from balancer.daemon.cluster.link import ClusterLink, ReadAgainError
+from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
+from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
+from balancer.daemon.sources.found_backends import FoundBackends, Listing
+from balancer.daemon.sources.registered.registrations import KEYS_MAX, Registrations, from_bytes, to_bytes
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
+
+REPORT_EVERY = 1.0  # seconds between two reports about invalid keys
+FIRST_READ = 3.0  # seconds for which a reload waits for the keys of a new prefix
+FOLLOW_EVERY = 0.1  # seconds between two reads of the file that another daemon writes
+
+
+class Discovery:
+    """The registered backends of all pools, saved in `folder` for the next start."""
+
+    def __init__(self, link: ClusterLink, found: FoundBackends, folder: Path) -> None:
+        self._link = link
+        self._path = folder / REGISTERED_BACKENDS
+        self._found = found
+        self._prefixes: dict[str, str] = {}  # by pool
+        # The registrations of each pool. If a prefix changes, the old registrations stay until the new keys are read.
+        self._known: dict[str, Registrations] = {}
+        self._followed: dict[tuple[str, str], asyncio.Task[None]] = {}  # the running tasks, by pool and prefix
+        self._saved = b""
+        self._saving: asyncio.TimerHandle | None = None
+        self._read_error = ""
+        self._has_started = False
+        self.owns_file = True
+        self._changed: set[str] = set()  # the pools whose registrations `found` does not have yet
+        self._news, self._pools_changed = asyncio.Event(), asyncio.Event()
+        self._known = self._load()
+        self._changed.update(self._known)
+        self._publish()
+        found.on_applied(self._save)
+
+    async def prepare(self, file: Config) -> dict[str, Listing]:
+        """Read the keys of the pools to which `file` gives a new prefix. A start does not wait for the cluster."""
+        new = dict(_prefixes(file).items() - self._prefixes.items())
+        if not self._has_started:
+            unknown = Listing(problem="only a reload can read a new prefix in advance; reload before the upgrade")
+            return {pool: unknown for pool, prefix in new.items() if not self._knows(pool, prefix)}
+        if new:
+            self._link.allow_reading([*self._prefixes.values(), *new.values()])
+        listings = await asyncio.gather(*map(self._listing, new.values()))
+        return dict(zip(new, listings, strict=True))
+
+    def _knows(self, pool: str, prefix: str) -> bool:
+        return pool in self._known and self._known[pool].prefix == prefix
+
+    async def _listing(self, prefix: str) -> Listing:
+        try:
+            async with asyncio.timeout(FIRST_READ):
+                answer = await self._link.client.get_prefix(prefix)
+        except TimeoutError:
+            return Listing(problem=f"the cluster has not answered within {FIRST_READ:g} s")
+        except CoordinationError as error:
+            return Listing(problem=f"the keys below {prefix} cannot be read: {error}")
+        known = Registrations(prefix)
+        known.replace(answer.kvs)
+        return Listing(known.backends, "" if known.backends else f"no backend is registered below {prefix}")
+
+    def configure(self, config: Config) -> None:
+        """Follow the prefixes of `config` from now on. O(pools)."""
+        self._has_started = True
+        prefixes = _prefixes(config)
+        if prefixes != self._prefixes or prefixes.keys() != self._known.keys():
+            self._prefixes = prefixes
+            self._link.allow_reading(prefixes.values())
+            known = self._known
+            self._known = {pool: known[pool] if pool in known else Registrations(prefixes[pool]) for pool in prefixes}
+            for gone in self._followed.keys() - prefixes.items():
+                self._followed.pop(gone).cancel()
+            self._pools_changed.set()
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._report_problems())
+            while True:
+                for pool, prefix in self._prefixes.items() - self._followed.keys():
+                    read, apply = partial(self._read, pool, prefix), partial(self._apply, pool)
+                    following = self._link.keep_following(f"backends of pool {pool}", prefix, read=read, apply=apply)
+                    self._followed[pool, prefix] = tasks.create_task(following)
+                await self._pools_changed.wait()
+                self._pools_changed.clear()
+
+    # ---- news from the cluster
+
+    def _read(self, pool: str, prefix: str, answer: RangeResponse) -> None:
+        """Replace all registrations of `pool`. `answer` has all keys below its prefix."""
+        known = self._known[pool]
+        if known.prefix != prefix:
+            known = self._known[pool] = Registrations(prefix)
+        known.replace(answer.kvs)
+        self._save_soon(pool)
+        self._stir(pool)
+
+    def _apply(self, pool: str, event: Event) -> None:
+        """Update the registrations of `pool` after one key has changed."""
+        known = self._known[pool]
+        changed = known.delete(event.kv.key) if event.type is EventType.DELETE else known.put(event.kv)
+        if changed or known.has_problems:
+            self._stir(pool)
+        if known.more and len(known) < KEYS_MAX:
+            raise ReadAgainError
+
+    def _stir(self, pool: str) -> None:
+        if not self._changed:  # one message of the cluster can have thousands of events, and each list costs O(keys)
+            asyncio.get_running_loop().call_soon(self._publish)
+        self._changed.add(pool)
+
+    def _publish(self) -> None:
+        pools, self._changed = self._changed, set()
+        for pool in pools:
+            if (known := self._known.get(pool)) is not None:
+                self._found.replace(pool, known.backends, left_out=known.left_out, wrong=known.wrong)
+                if known.has_problems:
+                    self._news.set()
+
+    async def _report_problems(self) -> None:
+        while True:
+            await self._news.wait()
+            self._news.clear()
+            for pool, known in self._known.items():
+                problems, further = known.take_problems()
+                for key, problem in problems:
+                    log.warning(events.REGISTRATION_REFUSED, pool=pool, key=key, problem=problem)
+                if further:
+                    log.warning(events.REGISTRATION_REFUSED, pool=pool, key="", problem=f"and {further:,} more keys")
+            await asyncio.sleep(REPORT_EVERY)
+
+    # ---- data for the next start
+
+    async def follow_saved(self) -> None:
+        """Use the registrations that another daemon saves, until this daemon owns the file."""
+        while not self.owns_file:
+            await asyncio.sleep(FOLLOW_EVERY)
+            for pool, known in self._load().items():
+                if known.prefix == self._prefixes.get(pool):
+                    self._known[pool] = known
+                    self._stir(pool)
+
+    def _save_soon(self, pool: str) -> None:
+        """A reload has applied the first keys of a new prefix already, so no change will save them."""
+        if self._saving is not None:
+            self._saving.cancel()
+        self._saving = asyncio.get_running_loop().call_later(FOLLOW_EVERY, self._save, [pool])
+
+    def _save(self, pools: Collection[str]) -> None:
+        if not self.owns_file or not any(pool in self._known for pool in pools):
+            return
+        data = to_bytes(self._known)
+        if data == self._saved:
+            return
+        try:
+            replace_file(self._path, data if any(known.backends for known in self._known.values()) else None)
+        # The daemon continues: the backends stay in use, and the next daemon reads them from the cluster.
+        except OSError as error:
+            log.warning(events.REGISTRATIONS_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
+        self._saved = data
+
+    def _load(self) -> dict[str, Registrations]:
+        """Return the saved registrations, or nothing if the file has not changed."""
+        try:
+            before, self._saved = self._saved, self._path.read_bytes()
+            if not before or before != self._saved:
+                return from_bytes(self._saved)
+        except FileNotFoundError:
+            pass
+        except (OSError, UnreadableJsonError) as error:
+            if str(error) != self._read_error:
+                log.warning(events.REGISTRATIONS_UNREADABLE, path=str(self._path), error=str(error))
+            self._read_error = str(error)
+        return {}
+
+
+def _prefixes(config: Config) -> dict[str, str]:
+    sources = ((pool.name, pool.backends_from) for pool in config.pools)
+    return {name: source.prefix for name, source in sources if source is not None and source.prefix}
