@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.clients.frame_client import FrameClient
 from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, frame
-from tests.support.multiplexed.http2_origin import Http2Call
+from tests.support.origins.manual_http2 import Http2Call
 from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.http2_peers import Http2Backend

@@ -5,7 +5,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from tests.support.daemons.scripted import request
-from tests.support.multiplexed.http2_origin import Http2Call
+from tests.support.origins.manual_http2 import Http2Call
 from tests.support.running.tiers import others_in_ci
 from tests.support.virtual.backends import HOLD, RESET
 from tests.support.virtual.daemon import VirtualDaemon

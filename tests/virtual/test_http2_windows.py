@@ -62,7 +62,7 @@ def test_the_window_of_a_client_that_never_reads_stays(virtual, backend, monkeyp
 
 def test_clients_that_stop_reading_hold_at_most_the_budget(virtual, backend) -> None:
     clients = [stop_after(virtual, MIB) for _ in range(12)]
-    unread = [len(BODY) - len(call._unsent) - len(one.buffer) for call, one in zip(backend.calls, clients, strict=True)]
+    unread = [len(BODY) - len(call.unsent) - len(one.buffer) for call, one in zip(backend.calls, clients, strict=True)]
     assert max(unread) > 3 * FIRST_WINDOW
     assert sum(unread) <= BUDGET + len(clients) * 3 * FIRST_WINDOW  # the first window, the socket, and one write
     assert 0 <= free(virtual) < BUDGET / 2
@@ -76,7 +76,7 @@ def test_clients_that_stop_reading_hold_at_most_the_budget(virtual, backend) -> 
 def test_what_has_arrived_is_delivered_before_the_connection_ends(virtual, backend, size: int) -> None:
     client = stop_after(virtual, size)
     assert free(virtual) < BUDGET
-    sent = len(BODY) - len(backend.calls[0]._unsent)
+    sent = len(BODY) - len(backend.calls[0].unsent)
     assert (sent == len(BODY)) == (size > MIB)
     backend.links[0].transport.close()
     virtual.advance(1)
@@ -97,4 +97,4 @@ def test_the_window_of_a_slow_client_shrinks_again(virtual, backend) -> None:
         client.buffer = b""
         client.more()
         virtual.advance(0.1)
-    assert backend.calls[0]._unsent
+    assert backend.calls[0].unsent

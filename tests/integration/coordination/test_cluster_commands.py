@@ -7,9 +7,8 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from balancer.client import Coordination
 from balancer.cluster.store.responses import KeyValue
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
+from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.pausing import pause
 from tests.support.network.cables import Cable
 
@@ -66,13 +66,6 @@ def revoke(etcd: Etcd, lease: int) -> None:
     body = json.dumps({"ID": str(lease)}).encode()
     with urllib.request.urlopen(f"{etcd.urls[0]}/v3/lease/revoke", body, timeout=PATIENCE) as answer:
         answer.read()
-
-
-def until(holds: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not holds():
-        assert time.monotonic() < end
-        time.sleep(0.01)
 
 
 def run(etcd: Etcd, *words: str, stdin: bytes = b"", environ: dict[str, str] | None = None) -> Result:
@@ -360,7 +353,7 @@ def test_a_waiting_command_names_what_blocks_it(etcd: Etcd) -> None:
         started(etcd, "lock", "l", "--", *inner) as holding,
         started(etcd, "elect", "e", "--", "cat") as leading,
     ):
-        until(lambda: len(keys(etcd, "l/")) == 2 and keys(etcd, "e/"))
+        assert wait_until(lambda: len(keys(etcd, "l/")) == 2 and keys(etcd, "e/"), PATIENCE)
         with started(etcd, "lock", "l", "--", "true") as third, started(etcd, "elect", "e", "--", "true") as candidate:
             assert error_line(candidate).startswith(f"waiting for {socket.gethostname()}:{leading.pid} (e/")
             assert error_line(third).startswith(f"waiting for process {holding.pid} on {socket.gethostname()} (l/")
@@ -437,7 +430,7 @@ def test_an_interrupted_command_leaves_the_queue_of_the_lock(etcd: Etcd, number:
     with started(etcd, "lock", "l", "--", "sh", "-c", "echo on; cat") as holding:
         line(holding)
         with started(etcd, "lock", "l", "--", "echo", "mine") as waiting:
-            until(lambda: len(keys(etcd)) == 2)
+            assert wait_until(lambda: len(keys(etcd)) == 2, PATIENCE)
             waiting.send_signal(number)
             assert ended(waiting) == (code, "", "")
         assert len(keys(etcd)) == 1
@@ -449,7 +442,7 @@ def test_a_second_interrupt_does_not_wait_for_a_silent_cluster(etcd: Etcd) -> No
         cable = await Cable.to(etcd.urls[0].removeprefix("http://"))
         async with Coordination(etcd.urls) as client, client.lock("l", ttl=60):
             with started(etcd, "lock", "l", "--endpoints", cable.address, "--", "true") as waiting:
-                await asyncio.to_thread(until, lambda: len(keys(etcd)) == 2)
+                assert await asyncio.to_thread(wait_until, lambda: len(keys(etcd)) == 2, PATIENCE)
                 cable.hold()
                 while waiting.poll() is None:
                     waiting.send_signal(signal.SIGINT)
@@ -510,7 +503,7 @@ def test_a_job_ends_if_the_process_that_holds_its_lock_is_killed_or_paused(etcd:
     with started(etcd, "lock", "l", "--ttl", "3", "--grace", "0.2", "--", "sh", "-c", _STUBBORN) as holding:
         pids = [int(line(holding)), int(line(holding))]
         os.killpg(holding.pid, number)
-        until(lambda: not any(map(alive, pids)))
+        assert wait_until(lambda: not any(map(alive, pids)), PATIENCE)
         holding.send_signal(signal.SIGCONT)
         assert ended(holding)[0] == (123 if number == signal.SIGSTOP else -number)
 
@@ -522,7 +515,7 @@ def test_the_lock_is_held_until_the_program_of_a_stopped_script_has_ended(etcd: 
         script = int(line(holding))
         assert line(holding) == "on"
         holding.terminate()
-        until(lambda: not alive(script))
+        assert wait_until(lambda: not alive(script), PATIENCE)
         assert ended(holding)[0] == 143
     assert [kv.key for kv in keys(etcd)] == [b"late"]
 
@@ -568,11 +561,11 @@ def test_a_guarded_change_is_made_only_while_the_lock_is_held(etcd: Etcd) -> Non
 @pytest.mark.ci
 def test_register_restores_its_key_until_it_is_stopped(etcd: Etcd) -> None:
     with started(etcd, "register", "/api/a", "127.0.0.1:1") as registering:
-        until(lambda: keys(etcd, "/api/"))
+        assert wait_until(lambda: keys(etcd, "/api/"), PATIENCE)
         (first,) = keys(etcd, "/api/")
         assert (first.key, first.value) == (b"/api/a", b"127.0.0.1:1")
         revoke(etcd, first.lease)
-        until(lambda: keys(etcd, "/api/"))
+        assert wait_until(lambda: keys(etcd, "/api/"), PATIENCE)
         registering.terminate()
         assert ended(registering)[0] == 143
     assert keys(etcd) == ()

@@ -18,6 +18,7 @@ from balancer.cluster.store.requests import PutRequest, RangeRequest
 from balancer.config.model import ClusterTls
 from tests.support.cluster.engines import chosen_engine
 from tests.support.network.certificates import issued, tls_files
+from tests.support.running.polling import until
 
 PATIENCE = 60.0
 SECRET = b"a secret of the members of a test"
@@ -42,12 +43,6 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(bounded())
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 class Cluster:

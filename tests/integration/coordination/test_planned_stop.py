@@ -20,9 +20,10 @@ from balancer.config.model import Bind, ClusterTls, ZooKeeper
 from balancer.transport.api.http_rules import QUIET
 from balancer.transport.tls.member_tls import MemberTls
 from tests.support.cluster.engines import chosen_engine
-from tests.support.etcd.etcd_grpc import DEADLINE, RawClient, eventually
+from tests.support.etcd.etcd_grpc import DEADLINE, RawClient
 from tests.support.etcd.etcd_memory_service import MemoryService
 from tests.support.network.certificates import issued, tls_files
+from tests.support.running.polling import until
 
 pytestmark = pytest.mark.ci
 
@@ -51,7 +52,7 @@ async def one_of_three(folder: Path, *, leads: bool) -> AsyncIterator[Member]:
     peers = {name: listening() for name in "abc"}
     members = [Member(name, peers, folder) for name in peers]
     try:
-        await eventually(lambda: all(each.service for each in members) and any(each.leads for each in members))
+        await until(lambda: all(each.service for each in members) and any(each.leads for each in members))
         yield next(each for each in members if each.leads == leads)
     finally:
         for each in members:
@@ -90,9 +91,7 @@ def test_a_running_write_is_answered(
             return_exceptions=True,
         )
         await watch.read()
-        await eventually(
-            lambda: (service.hub.watchers, service.machine.range(RangeRequest(b"a", b"b")).count) == (2, 3)
-        )
+        await until(lambda: (service.hub.watchers, service.machine.range(RangeRequest(b"a", b"b")).count) == (2, 3))
         if protocol == "grpc":
             await channel.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"k").SerializeToString())
         else:

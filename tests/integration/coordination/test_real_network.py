@@ -18,6 +18,7 @@ from tests.integration.coordination.real_disks import Disk, Limited, make_disks
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError, links_of
 from tests.integration.coordination.real_relays import Relays
 from tests.support.daemons.daemon import wait_until
+from tests.support.running.polling import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="cuts networks and fills disks as Linux has them")
 
@@ -59,9 +60,7 @@ class Chatter:
 
     async def hears(self) -> None:
         before = self.heard
-        async with asyncio.timeout(PATIENCE):
-            while self.heard < before + 3:
-                await asyncio.sleep(PACE)
+        await until(lambda: self.heard >= before + 3, PATIENCE)
 
     async def hears_nothing(self) -> None:
         """Wait until no datagram arrives any more. Datagrams that were sent before the cut may still arrive."""

@@ -19,6 +19,7 @@ from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from tests.simulation.operations.commands import BackupFile, Commands
 from tests.simulation.operations.laws import PREFIX
 from tests.simulation.operations.machine import Machine
+from tests.support.running.polling import until
 
 if TYPE_CHECKING:
     from tests.simulation.operations.world import World
@@ -89,11 +90,7 @@ class Operator:
         task.result()
 
     async def _until(self, promise: str, kept: Callable[[], object]) -> None:
-        async def poll() -> None:
-            while not kept():
-                await asyncio.sleep(0.1)
-
-        await self._within(promise, poll())
+        await self._within(promise, until(kept, None, pause=0.1))
 
     async def _settle(self) -> None:
         """Wait until `status` exits with 0. All members must then catch up."""

@@ -168,11 +168,6 @@ class GrpcMember(MemoryService):
         return client
 
 
-async def eventually(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)
-
-
 def run(scenario: Callable[[GrpcMember, RawClient], Awaitable[None]]) -> None:
     """Run a scenario. It fails if the server reports an error, or keeps memory or watches after its end."""
 

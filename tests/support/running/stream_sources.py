@@ -40,12 +40,10 @@ from balancer.telemetry.registry import Registry
 from balancer.transport.scheduling.timers import Deadlines, TimerWheel
 from balancer.transport.sockets.socket_state import RESET
 from tests.support.clients.raw_messages import read_request
-from tests.support.multiplexed.frames import Frame
-from tests.support.multiplexed.http2_origin import Http2Call, Http2Origin
-from tests.support.multiplexed.origin import Call, MultiplexedOrigin
-from tests.support.multiplexed.streams import MultiplexedConnections
+from tests.support.origins.manual_http2 import Http2Call, Http2Origin
+from tests.support.running.polling import until
 from tests.support.samples import cache_store
-from tests.support.samples.cache_store import DEADLINE, until
+from tests.support.samples.cache_store import DEADLINE
 
 SHORT = b"5\r\nlooks\r\n0\r\n\r\n"  # like framing, so that decoding it twice shows as well as not decoding it
 LONG = SHORT + Random(1).randbytes(1024 * 1024)  # several reads, pieces and windows
@@ -213,51 +211,6 @@ class Backend(Source):
 def _backend_at(port: int) -> BackendState:
     address = Address("127.0.0.1", port)
     return BackendState(pool="p", name="a", address=address, slot=0, weight=1, max_connections=None)
-
-
-class Multiplexed(Backend):
-    _call: Call
-
-    async def open(self) -> BackendStream:
-        self._origin = MultiplexedOrigin()
-        await self._origin.start()
-        self.connections = MultiplexedConnections(_backend_at(self._origin.port), Registry(), self.wheel)
-        return await self.connections.connect(DEADLINE, None)
-
-    async def arrived(self) -> None:
-        await until(lambda: self._origin.calls)
-        self._call = self._origin.calls[0]
-
-    async def play(self) -> None:
-        call = self._call
-        if self.answer is Answer.SHORT:
-            call.answer(SHORT)
-        elif self.answer is Answer.LONG:
-            call.flow.send(Frame.HEAD, _EARLY_HINTS)
-            call.begin()
-            call.end(LONG, TRAILERS)
-        else:
-            call.begin(SHORT)
-        if self.answer is Answer.BROKEN:
-            call.flow.send(Frame.RESET)
-
-    def upload(self) -> tuple[bytes, bytes] | None:
-        return None if self._call.trailers is None else (bytes(self._call.body), self._call.trailers)
-
-    def set_reading(self, reads: bool) -> None:
-        if reads:
-            self._call.read_on()
-        else:
-            self._call.reads = False
-
-    def saw_cancel(self) -> bool:
-        return self._call.was_reset
-
-    def cut(self) -> None:
-        self._origin.cut()
-
-    def close(self) -> None:
-        self._origin.close()
 
 
 class Http2(Backend):

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-from collections.abc import Callable
 from typing import Any
 
 from balancer.cache.store.entry import Entry
@@ -44,12 +43,6 @@ def start(size: int = 8 * MIB, largest: int = 0) -> tuple[OpenStore, list[Store]
     _waiting.append(asyncio.create_task(asyncio.sleep(3600)))
     _waiting[-1].add_done_callback(close)
     return supervisor, workers
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(DEADLINE):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 class Client:

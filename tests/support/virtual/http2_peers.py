@@ -12,7 +12,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from tests.support.clients.frames import frame
-from tests.support.multiplexed.http2_origin import Fields, Http2Call, Http2Origin, Http2Peer
+from tests.support.origins.manual_http2 import Fields, Http2Call, Http2Origin, Http2Peer
 from tests.support.virtual.backends import Backend
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.network import MemorySocket

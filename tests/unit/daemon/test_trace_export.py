@@ -15,6 +15,7 @@ from balancer.daemon.trace_export import BATCH_MAX, TraceExport
 from balancer.telemetry.request_record import Recorded
 from tests.support.daemons.scripted import PATIENCE, Origin, ok
 from tests.support.monitoring.request_records import TRACE, record
+from tests.support.running.polling import until
 
 Logged = list[tuple[str, dict[str, Any]]]
 
@@ -47,9 +48,7 @@ def export(collector: Origin, answers: list[bytes], count: int, untraced: int = 
         traces.configure(Tracing(collector=f"http://127.0.0.1:{collector.port}/v1/traces"))
         traces.add(Recorded((record(), *[record(trace=TRACE)] * count), untraced=untraced))
         running = asyncio.create_task(traces.run())
-        async with asyncio.timeout(PATIENCE):
-            while answers:
-                await asyncio.sleep(0.005)
+        await until(lambda: not answers, PATIENCE)
         await traces.finish()
         running.cancel()
 

@@ -2,7 +2,6 @@ import os
 import resource
 import signal
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,15 +11,8 @@ from structlog.testing import capture_logs
 from balancer.telemetry import events, log_writer
 from balancer.telemetry.access_log import AccessLog
 from balancer.telemetry.log_writer import PIPE_BYTES
+from tests.support.daemons.daemon import wait_until
 from tests.unit.telemetry.test_access_line import line_of
-
-
-def eventually(condition: Callable[[], bool]) -> None:
-    """Wait until another thread has made `condition` true, but not longer than a deadline."""
-    deadline = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < deadline, "did not happen within 10 s"
-        threading.Event().wait(0.005)
 
 
 def test_lines_arrive_complete_and_in_order(tmp_path: Path) -> None:
@@ -39,7 +31,7 @@ def test_a_line_is_written_without_waiting_for_further_lines(tmp_path: Path) -> 
     log = AccessLog(str(path), lambda *_: None)
     for number in range(3):
         log.append(b"%d\n" % number)
-        eventually(lambda number=number: path.read_bytes().endswith(b"%d\n" % number))
+        assert wait_until(lambda number=number: path.read_bytes().endswith(b"%d\n" % number), 10)
     log.close()
 
 
@@ -47,12 +39,12 @@ def test_after_a_reopen_lines_go_to_the_new_file_and_none_is_lost(tmp_path: Path
     path, rotated = tmp_path / "access.log", tmp_path / "access.log.1"
     log = AccessLog(str(path), lambda *_: None)
     log.append(b"one\n")
-    eventually(lambda: path.read_bytes() == b"one\n")
+    assert wait_until(lambda: path.read_bytes() == b"one\n", 10)
     path.rename(rotated)
     log.append(b"two\n")
     with capture_logs() as logged:
         log.reopen()
-        eventually(path.exists)
+        assert wait_until(path.exists, 10)
         log.append(b"three\n")
         log.close(10)
     assert rotated.read_bytes() + path.read_bytes() == b"one\ntwo\nthree\n"
@@ -68,7 +60,7 @@ def test_a_reopen_that_fails_keeps_the_old_file(tmp_path: Path) -> None:
     folder.rename(moved)
     with capture_logs() as logged:
         log.reopen()
-        eventually(lambda: bool(logged))
+        assert wait_until(lambda: bool(logged), 10)
     log.append(b"still here\n")
     log.close(10)
     assert logged[0]["event"] == events.ACCESS_LOG_REOPEN_FAILED
@@ -149,7 +141,7 @@ def test_a_pipe_without_a_reader_is_logged_once_and_lost_lines_are_counted(pipe:
         os.close(gone)
         for expected in range(1, 4):
             log.append(b"lost\n")
-            eventually(lambda expected=expected: log.dropped == expected)
+            assert wait_until(lambda expected=expected: log.dropped == expected, 10)
         log.close(10)
     assert (sum(count for count, _ in dropped), {reason for _, reason in dropped}) == (3, {"EPIPE"})
     assert [entry["event"] for entry in logged] == [events.ACCESS_LOG_WRITE_FAILED]
@@ -174,9 +166,9 @@ def test_after_a_full_disk_the_log_continues_on_a_new_line(tmp_path: Path, limit
         limit(10)
         log.append(b"first\n")
         log.append(b"second\n")
-        eventually(lambda: log.dropped == 1)
+        assert wait_until(lambda: log.dropped == 1, 10)
         log.append(b"third\n")
-        eventually(lambda: log.dropped == 2)
+        assert wait_until(lambda: log.dropped == 2, 10)
         limit(1000)
         other.append(b"fourth\n")
         other.close(10)
@@ -227,7 +219,7 @@ def test_a_partial_line_of_another_process_is_ended_first(tmp_path: Path, monkey
     path = tmp_path / "access.log"
     log = AccessLog(str(path), lambda *_: None)
     log.append(b"first\n")
-    eventually(lambda: path.read_bytes() == b"first\n")
+    assert wait_until(lambda: path.read_bytes() == b"first\n", 10)
     with path.open("ab") as other:
         other.write(b"seco")
     log.append(b"third\n")

@@ -10,7 +10,7 @@ from balancer.clock import monotonic
 from balancer.telemetry import access_logs
 from balancer.telemetry.access_log import QUEUE_BYTES
 from balancer.telemetry.access_logs import ALL_QUEUES_BYTES, OPEN_MAX, AccessLogs
-from tests.unit.telemetry.test_access_log import eventually
+from tests.support.daemons.daemon import wait_until
 
 
 class Clock:
@@ -48,7 +48,7 @@ def test_a_log_closes_when_no_request_needs_it_any_more(tmp_path: Path, clock: C
     assert a in logs.by_path, "a request of generation 1 is under way"
     logs.sweep(2)
     assert list(logs.by_path) == [b]
-    eventually(lambda: writers() == before + 1)
+    assert wait_until(lambda: writers() == before + 1, 10)
     logs.sweep(2)
     assert Path(a).read_text() == "late\n"
     logs.close(5)

@@ -13,7 +13,8 @@ from balancer.cache.store.messages import ARRIVING, BROKEN, COMPLETE, Report
 from balancer.cache.store.space import VARIANTS_MAX
 from balancer.cache.store.store import Store
 from balancer.transport.ipc.message_channel import pair
-from tests.support.samples.cache_store import MIB, Client, complete, has, put, settled, start, until
+from tests.support.running.polling import until
+from tests.support.samples.cache_store import MIB, Client, complete, has, put, settled, start
 
 PIECE = b"p" * FOLLOW_FROM
 

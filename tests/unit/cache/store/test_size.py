@@ -21,8 +21,9 @@ from balancer.cache.store.store import Store
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.daemon.cache.open_store import OpenStore
+from tests.support.running.polling import until
 from tests.support.running.tiers import others_in_ci
-from tests.support.samples.cache_store import MIB, Client, connect, has, put, settled, start, until
+from tests.support.samples.cache_store import MIB, Client, connect, has, put, settled, start
 
 KERNEL_NODES = 3 * 576  # bytes for each entry
 

@@ -26,6 +26,7 @@ from balancer.cluster.store.requests import DeleteRangeRequest, PutRequest, Requ
 from balancer.cluster.store.revision_log import Changes
 from balancer.cluster.store.snapshot import Reader, View
 from balancer.cluster.store.state_machine import StateMachine
+from tests.support.running.polling import until
 from tests.unit.cluster.member import trio
 
 DEADLINE = 20.0
@@ -154,11 +155,6 @@ def run(scenario: Callable[[Follower], Coroutine[Any, Any, None]]) -> None:
             follower.driver.close()
 
     asyncio.run(whole())
-
-
-async def until(done: Callable[[], bool]) -> None:
-    while not done():
-        await asyncio.sleep(0.001)
 
 
 @pytest.mark.parametrize("changes", [1, 1000])

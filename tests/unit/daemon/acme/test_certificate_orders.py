@@ -17,6 +17,7 @@ from balancer.daemon.acme.messages import Answer, Failed, Made, MakePlaceholder,
 from balancer.daemon.reloading.plan import NotUsableError
 from balancer.telemetry import metrics
 from tests.support.network.certificates import issued
+from tests.support.running.polling import until
 from tests.unit.daemon.acme.scene import Scene
 
 PATIENCE = 20.0
@@ -34,11 +35,6 @@ def run(scene: Callable[[], Scene], work: Callable[[Scene], Awaitable[None]]) ->
         await asyncio.gather(task, return_exceptions=True)
 
     asyncio.run(all_of_it())
-
-
-async def until(holds: Callable[[], object]) -> None:
-    while not holds():
-        await asyncio.sleep(0.005)
 
 
 def test_a_certificate_replaces_the_placeholder_and_is_kept(tmp_path: Path) -> None:

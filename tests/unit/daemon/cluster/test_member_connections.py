@@ -10,6 +10,7 @@ import uvloop
 from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.daemon.cluster.member_messages import MemberConnection, MemberMessage, MemberPrefixes
 from balancer.transport.ipc.message_channel import Channel, Received, pair
+from tests.support.running.polling import until
 
 
 class Member:
@@ -53,11 +54,6 @@ def run(scenario: Callable[[MemberConnections, Member], Awaitable[None]]) -> Non
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(running())
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 def test_a_connection_opens_as_soon_as_the_member_serves() -> None:

@@ -20,6 +20,7 @@ from balancer.daemon.cluster.member_connections import MemberConnections
 from balancer.transport.api.http_client import Response as Answer
 from balancer.transport.api.http_server import Request
 from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.running import polling
 from tests.support.running.virtual_loop import run_virtually
 
 URL = "http://127.0.0.1:1"
@@ -173,12 +174,8 @@ def run(scenario: Callable[[Store], Awaitable[None]]) -> None:
 
 async def until(condition: Callable[[], object], seconds: float = 10.0) -> float:
     """Wait until the condition is true, and return the time of the loop. Fail if this takes longer than `seconds`."""
-    now = asyncio.get_running_loop().time
-    deadline = now() + seconds
-    while not condition():
-        assert now() < deadline, "it does not come about"
-        await asyncio.sleep(0.005)
-    return now()
+    await polling.until(condition, seconds, pause=0.005)
+    return asyncio.get_running_loop().time()
 
 
 def _request(path: str, body: bytes) -> Request:

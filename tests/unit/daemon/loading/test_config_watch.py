@@ -9,6 +9,7 @@ import pytest
 
 from balancer.daemon.loading import config_watch
 from balancer.daemon.loading.config_watch import ConfigWatch, Look, look
+from tests.support.running.polling import until
 from tests.support.virtual.clock import SteppedLoop
 
 
@@ -128,18 +129,13 @@ def test_changes_made_while_the_watch_was_off_do_not_count(tmp_path: Path, monke
         nonlocal times
         times += 1
 
-    async def until(holds: int) -> None:
-        async with asyncio.timeout(10):
-            while times < holds:
-                await asyncio.sleep(0.001)
-
     async def work() -> None:
         nonlocal wanted
         each = ConfigWatch(str(path), changed, lambda: wanted)
         running = asyncio.ensure_future(each.run())
         await asyncio.sleep(0.1)
         path.write_text("ab")
-        await until(1)
+        await until(lambda: times >= 1, 10, pause=0.001)
         wanted = False
         await asyncio.sleep(0.05)
         path.write_text("abc")
@@ -148,7 +144,7 @@ def test_changes_made_while_the_watch_was_off_do_not_count(tmp_path: Path, monke
         await asyncio.sleep(0.1)
         assert times == 1
         path.write_text("abcd")
-        await until(2)
+        await until(lambda: times >= 2, 10, pause=0.001)
         running.cancel()
 
     with closing(SteppedLoop()) as loop:

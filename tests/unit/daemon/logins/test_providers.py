@@ -5,7 +5,7 @@ import base64
 import json
 import ssl
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from datetime import UTC, datetime
 from email.utils import formatdate
@@ -26,6 +26,7 @@ from balancer.health.standing import Standing
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, Redeemed, Stage, WantProvider
 from balancer.transport.ipc.message_channel import Channel, pair
 from balancer.transport.tls.certificate_authority import Authority
+from tests.support.running.polling import until
 
 DISCOVERY = "/.well-known/openid-configuration"
 CALLBACK = "https://shop.test/oauth2/callback"
@@ -47,12 +48,6 @@ def metadata(base: str, **changes: object) -> dict[str, object]:
 
 def keys(name: str) -> tuple[int, object]:
     return 200, {"keys": [{"kty": "RSA", "kid": name}]}
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 class Scene:

@@ -15,6 +15,7 @@ from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, room_
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Sample
+from tests.support.running.polling import until
 
 
 def config_of(backends: str, listeners: str = "w") -> Config:
@@ -79,12 +80,6 @@ def run(monkeypatch: pytest.MonkeyPatch, work: Callable[[Scene], Awaitable[None]
             it.memory.close()
 
     asyncio.run(all_of_it())
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not holds():
-            await asyncio.sleep(0.001)
 
 
 async def some_turns() -> None:

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 import pytest
@@ -24,6 +25,7 @@ from balancer.transport.tls.handshake_queue import HANDSHAKES_PER_TURN
 from tests.support.network.certificates import issued
 from tests.support.network.readable import is_readable
 from tests.support.network.wire_peer import NAME, WirePeer, peer_context
+from tests.support.running import polling
 
 pytestmark = pytest.mark.skipif(bool(TLS_MISSING), reason=TLS_MISSING)
 
@@ -77,11 +79,7 @@ def hello(sock: socket.socket) -> WirePeer:
     return WirePeer(sock, peer_context("1.3", server_side=False))
 
 
-async def until(condition: Callable[[], object]) -> None:
-    """Check after each turn of the event loop."""
-    async with asyncio.timeout(PATIENCE):
-        while not condition():
-            await asyncio.sleep(0)
+until = partial(polling.until, pause=0)
 
 
 def run(story: Callable[[Worker], Awaitable[None]]) -> None:

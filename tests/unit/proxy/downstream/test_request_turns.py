@@ -6,6 +6,7 @@ import pytest
 
 from balancer.protocols.http2.session import CLOSED, DATA, REQUEST
 from balancer.proxy.downstream.request_turns import AT_ONCE, PER_TURN, Event, RequestTurns, put_off
+from tests.support.running.polling import until
 
 
 def test_only_a_few_requests_begin_at_once_and_the_others_wait_in_order() -> None:
@@ -90,9 +91,7 @@ def test_requests_of_slow_clients_begin_after_those_of_other_clients() -> None:
         turns = RequestTurns(asyncio.get_running_loop())
         turns.enter(Connection("behind", 3, log, behind=True))
         turns.enter(Connection("a", 10 * PER_TURN, log))
-        async with asyncio.timeout(30):
-            while turns.busy:
-                await asyncio.sleep(0)
+        await until(lambda: not turns.busy, 30, pause=0)
         return " ".join(log)
 
     log = asyncio.run(main())

@@ -34,6 +34,7 @@ from balancer.telemetry.registry import Known, Registry
 from balancer.transport.sockets.listening import bind_sockets
 from balancer.transport.tls.listener_context import ListenerContext
 from tests.support.network.certificates import authority, issued
+from tests.support.running.polling import until
 
 BIND = model.Bind(host="127.0.0.1", port=0)
 ANSWER = model.RespondAction(status=403)
@@ -560,9 +561,7 @@ def test_idle_connections_to_a_removed_backend_are_closed_at_once() -> None:
             await client.get()
         assert [it.origins[name].open for name in "ab"] == [1, 1]
         it.use(it.config("b"))
-        async with asyncio.timeout(PATIENCE):
-            while it.origins["a"].open:
-                await asyncio.sleep(0.005)
+        await until(lambda: not it.origins["a"].open, PATIENCE)
         assert it.origins["b"].open == 1
 
     run(work)

@@ -1,8 +1,6 @@
 """Responses that are compressed while more data arrives, the client leaves or the backend fails."""
 
-import asyncio
 import threading
-from collections.abc import Callable
 
 import pytest
 
@@ -17,6 +15,7 @@ from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.in_memory import Proxy, end_wire, run, wire_of
 from tests.support.origins.random_answers import streaming_decoder
+from tests.support.running.polling import until
 from tests.unit.proxy.fake_client import FakeClient
 
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nTE: trailers\r\nConnection: TE\r\n\r\n"
@@ -86,12 +85,6 @@ class Scene:
 @pytest.fixture
 def gate(monkeypatch: pytest.MonkeyPatch) -> Gate:
     return Gate(monkeypatch)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not holds():
-            await asyncio.sleep(0.001)
 
 
 async def settle(proxy: Proxy) -> None:

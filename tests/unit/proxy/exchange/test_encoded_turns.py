@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable
 
 from balancer.proxy.exchange.encoded_turns import THREADS, TURN_BYTES, EncodingTurns
+from tests.support.running.polling import until
 
 PATIENCE = 30.0
 
@@ -31,12 +32,6 @@ class FakePiece:
     def spoiled(self) -> None:
         self.is_spoiled = True
         self.order.append(self.name)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not holds():
-            await asyncio.sleep(0.001)
 
 
 async def turn() -> None:

@@ -1,4 +1,4 @@
-"""A real worker passes the requests of HTTP/1.1 clients to backends that have many streams on one connection."""
+"""A real worker passes the requests of HTTP/1.1 clients to HTTP/2 backends, with many streams on one connection."""
 
 import asyncio
 import socket
@@ -8,21 +8,24 @@ from typing import Any
 
 import pytest
 import uvloop
+from h2.errors import ErrorCodes
 
 from balancer.balancing.backend import LoadTable
 from balancer.config import model
 from balancer.errors import UPSTREAM_RESET, UPSTREAM_TRUNCATED, Outcome
+from balancer.proxy.server import ProxyServer
 from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.connections import http2_window
 from balancer.telemetry.registry import Registry
 from balancer.transport.sockets.listening import bind_sockets
+from tests.support.clients.frames import DATA, END_STREAM, frame
 from tests.support.clients.raw_messages import Message, read_response
-from tests.support.multiplexed.frames import WINDOW_SIZE
-from tests.support.multiplexed.origin import Call, MultiplexedOrigin
-from tests.support.multiplexed.streams import MultiplexingServer
-from tests.support.samples.cache_store import until
+from tests.support.origins.manual_http2 import Http2Call, Http2Origin
+from tests.support.running.polling import until
 
 BIND = model.Bind(host="127.0.0.1", port=0)
 STREAMS = 100
+WINDOW_SIZE = 65_535  # of a new stream (RFC 9113 section 6.9.2)
 LARGE = bytes(range(256)) * 8192
 BUFFER = 64 * 1024  # of the sockets between a client and the worker; left alone, the kernel could take all of LARGE
 
@@ -56,12 +59,12 @@ class Client(asyncio.Protocol):
 
 
 class Scene:
-    """A worker with one pool of multiplexed backends."""
+    """A worker with one pool of HTTP/2 backends."""
 
     def __init__(self, backends: int) -> None:
-        self.origins = [MultiplexedOrigin() for _ in range(backends)]
+        self.origins = [Http2Origin() for _ in range(backends)]
         self.clients: list[Client] = []
-        self.server = MultiplexingServer(
+        self.server = ProxyServer(
             loads=LoadTable([0] * backends),
             connections=LoadTable([0, 0]),
             registry=Registry(),
@@ -80,10 +83,12 @@ class Scene:
                     pool="p", name=name, host=BIND.host, address=address, slot=slot, weight=1, max_connections=None
                 )
             )
+        shared = model.PoolHttp2(share=True)
+        pool = model.Pool(name="p", backends=tuple(backends), protocol="http2", http2=shared, outlier_detection=None)
         config = model.Config(
             listeners=(model.Listener(name="web", bind=(BIND,), routes=("all",)),),
             routes=(model.Route(name="all", action=model.PoolAction(pool="p")),),
-            pools=(model.Pool(name="p", backends=tuple(backends), outlier_detection=None),),
+            pools=(pool,),
         )
         self.server.commit(self.server.prepare(config, resolved, {}))
         [sock] = bind_sockets(BIND, 1)
@@ -105,10 +110,10 @@ class Scene:
         transport.write(request)
         return client
 
-    def calls(self) -> list[Call]:
+    def calls(self) -> list[Http2Call]:
         return [call for origin in self.origins for call in origin.calls]
 
-    async def open_streams(self, count: int, method: bytes = b"GET") -> list[tuple[Client, Call]]:
+    async def open_streams(self, count: int, method: bytes = b"GET") -> list[tuple[Client, Http2Call]]:
         """Return clients whose requests all wait at the backends, each with its call."""
         before = len(self.calls())
         targets = [b"/%d" % number for number in range(before, before + count)]
@@ -147,16 +152,17 @@ def run(work: Callable[[Scene], Awaitable[None]], backends: int = 1) -> None:
     assert errors == []
 
 
-async def answer_each(streams: list[tuple[Client, Call]]) -> None:
+async def answer_each(streams: list[tuple[Client, Http2Call]]) -> None:
     """Answer in parts that alternate between the streams, and check that each client gets its own response."""
     for _, call in streams:
-        call.begin(b"for ")
+        call.head()
+        call.send(b"for ")
     for _, call in reversed(streams):
         call.end(call.target)
     for client, call in streams:
         response = await client.response()
         assert (response.status, response.body) == (200, b"for " + call.target)
-        assert not call.was_reset
+        assert call.reset is None
 
 
 def test_a_hundred_streams_share_one_connection() -> None:
@@ -165,28 +171,30 @@ def test_a_hundred_streams_share_one_connection() -> None:
         assert scene.server.in_flight() == scene.active() == STREAMS
         await answer_each(streams)
         await answer_each(await scene.open_streams(1))
-        assert len(scene.origins[0].connections) == 1
+        assert len(scene.origins[0].peers) == 1
 
     run(work)
 
 
-def test_a_client_that_reads_nothing_pauses_only_its_own_stream() -> None:
+def test_a_client_that_reads_nothing_pauses_only_its_own_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http2_window, "BUDGET", 0)  # otherwise, the timing decides whether the window grows
+
     async def work(scene: Scene) -> None:
         (slow, call), *others = await scene.open_streams(10)
         slow.transport.pause_reading()
-        call.begin()
+        call.head()
         call.end(LARGE)
         await until(scene.paused)
 
         await answer_each(others)
         await until(scene.paused)
-        assert len(call.flow.waiting) > len(LARGE) // 2
+        assert len(call.unsent) > len(LARGE) // 2
         assert scene.paused() == scene.server.in_flight() == 1
 
         slow.transport.resume_reading()
         await until(lambda: slow.received.endswith(b"\r\n0\r\n\r\n"))
         assert (await slow.response()).body == LARGE
-        assert len(scene.origins[0].connections) == 1
+        assert len(scene.origins[0].peers) == 1
 
     run(work)
 
@@ -214,14 +222,15 @@ def test_a_backend_that_reads_nothing_of_one_upload_still_gets_the_other_request
 def test_a_client_that_leaves_cancels_only_its_own_stream() -> None:
     async def work(scene: Scene) -> None:
         (leaving, call), *others = await scene.open_streams(10)
-        call.begin(b"first")
+        call.head()
+        call.send(b"first")
         await until(lambda: b"first" in leaving.received)
         leaving.transport.abort()
-        await until(lambda: call.flow.put(b"more") or call.was_reset)  # only a write shows that the client is gone
+        await until(lambda: call.send(b"more") or call.reset)  # only a write shows that the client is gone
         assert scene.server.in_flight() == len(others)
-        call.end(b"crosses the reset")
+        call.peer.write(frame(DATA, END_STREAM, call.number, b"crosses the reset"))
         await answer_each(others)
-        assert len(scene.origins[0].connections) == 1
+        assert len(scene.origins[0].peers) == 1
 
     run(work)
 
@@ -236,13 +245,14 @@ def test_trailers_pass_both_ways() -> None:
         [call] = scene.calls()
         client.transport.write(b"4\r\nload\r\n0\r\nX-Sum: 1\r\nX-Count: 2\r\n\r\n")
         await until(lambda: call.trailers is not None)
-        assert (call.body, call.trailers) == (b"upload", b"X-Sum: 1\r\nX-Count: 2\r\n")
-        assert b"chunked" not in call.head
+        assert (call.body, call.trailers) == (b"upload", b"x-sum: 1\r\nx-count: 2\r\n")
+        assert b"transfer-encoding" not in call.fields
 
-        call.begin(b"down")
-        call.end(b"load", b"Grpc-Status: 0\r\n")
+        call.head()
+        call.send(b"down")
+        call.end(b"load", [(b"grpc-status", b"0")])
         assert (await client.response()).body == b"download"
-        assert client.received.endswith(b"\r\n0\r\nGrpc-Status: 0\r\n\r\n")
+        assert client.received.endswith(b"\r\n0\r\ngrpc-status: 0\r\n\r\n")
 
     run(work)
 
@@ -253,14 +263,14 @@ def test_a_refused_post_is_sent_again_to_the_same_backend(backends: int) -> None
         client = await scene.send(b"POST /order HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody")
         await until(lambda: scene.calls() and scene.calls()[0].trailers is not None)
         [refused] = scene.calls()
-        refused.refuse()
+        refused.abort(ErrorCodes.REFUSED_STREAM)
         await until(lambda: client.received or sum(call.trailers is not None for call in scene.calls()) == 2)
         assert not client.received
         [second] = [call for call in scene.calls() if call is not refused]
-        assert (second.method, second.target, second.body) == (b"POST", b"/order", b"body")
-        assert b"X-Balancer-Attempt" not in second.head
+        assert (second.fields[b":method"], second.target, second.body) == (b"POST", b"/order", b"body")
+        assert b"x-balancer-attempt" not in second.fields
         await answer_each([(client, second)])
-        assert sum(len(origin.connections) for origin in scene.origins) == 1
+        assert sum(len(origin.peers) for origin in scene.origins) == 1
 
     run(work, backends)
 
@@ -279,9 +289,10 @@ def test_a_lost_connection_ends_each_stream_once(monkeypatch: pytest.MonkeyPatch
         streams = await scene.open_streams(STREAMS, b"POST")
         begun, waiting = streams[::2], streams[1::2]
         for _, call in begun:
-            call.begin(b"first")
+            call.head()
+            call.send(b"first")
         await until(lambda: all(b"first" in client.received for client, _ in begun))
-        scene.origins[0].cut()
+        scene.origins[0].peers[0].cut()
 
         for client, _ in waiting:
             assert (await client.response()).status == 502
@@ -296,6 +307,6 @@ def test_a_lost_connection_ends_each_stream_once(monkeypatch: pytest.MonkeyPatch
         assert len(scene.calls()) == STREAMS  # the backend may have processed them, so none is sent again
 
         await answer_each(await scene.open_streams(2))
-        assert len(scene.origins[0].connections) == 2
+        assert len(scene.origins[0].peers) == 2
 
     run(work)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from balancer import errors
 from balancer.balancing.backend import Address, BackendState
@@ -10,6 +11,7 @@ from balancer.health.retry import failure_reason
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.outcome_reports import EVERY, FailureReport, OutcomeReports, SuccessReport
 from balancer.telemetry.registry import Registry
+from tests.support.running import polling
 
 Told = list[tuple[list[FailureReport], list[SuccessReport]]]
 
@@ -30,10 +32,7 @@ def run(test: Callable[[OutcomeReports, Told], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(5):
-        while not condition():
-            await asyncio.sleep(0)
+until = partial(polling.until, seconds=5, pause=0)
 
 
 def test_failures_in_one_iteration_of_the_event_loop_are_sent_together() -> None:

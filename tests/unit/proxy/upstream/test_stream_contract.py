@@ -29,10 +29,9 @@ from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.local_stream import LocalStream
 from balancer.proxy.upstream.stream import PAUSED_CHECK, BackendStream, ResponseReceiver
 from balancer.transport.scheduling.timers import TimerWheel
-from tests.support.multiplexed.streams import MultiplexedStream
 from tests.support.running import stream_sources as sources
+from tests.support.running.polling import until
 from tests.support.running.stream_sources import LONG, SHORT, TRAILERS, Answer, Backend, Source
-from tests.support.samples.cache_store import until
 
 ABILITIES = {
     "head": "the response begins with `on_head`; the other kinds are tunnels",
@@ -58,16 +57,15 @@ class Kind(NamedTuple):
 
 # fmt: off
 KINDS = (
-    Kind("http1",       Http1Upstream,     sources.Http1,       "head interim trailers parts backend deadline breaks"),
-    Kind("http2",       Http2Stream,       sources.Http2,       "head interim trailers parts backend deadline breaks"),
-    Kind("multiplexed", MultiplexedStream, sources.Multiplexed, "head interim trailers parts backend deadline breaks"),
+    Kind("http1",     Http1Upstream, sources.Http1,     "head interim trailers parts backend deadline breaks"),
+    Kind("http2",     Http2Stream,   sources.Http2,     "head interim trailers parts backend deadline breaks"),
     Kind("fastcgi",     FastCgiUpstream,   sources.FastCgi,     "head                  parts backend deadline breaks"),
-    Kind("websocket",   Http1Upstream,     sources.WebSocket,   "                      parts backend deadline breaks"),
-    Kind("tcp",         TcpUpstream,       sources.Tcp,         "                      parts backend deadline breaks"),
-    Kind("memory",      LocalStream,       sources.Memory,      "head         trailers               deadline breaks"),
-    Kind("file",        FileStream,        sources.File,        "head                  parts         deadline breaks"),
-    Kind("cache",       EntryStream,       sources.Cache,       "head                  parts                  breaks"),
-    Kind("follower",    Follower,          sources.Following,   "head                  parts                        "),
+    Kind("websocket", Http1Upstream, sources.WebSocket, "                      parts backend deadline breaks"),
+    Kind("tcp",       TcpUpstream,   sources.Tcp,       "                      parts backend deadline breaks"),
+    Kind("memory",    LocalStream,   sources.Memory,    "head         trailers               deadline breaks"),
+    Kind("file",      FileStream,    sources.File,      "head                  parts         deadline breaks"),
+    Kind("cache",     EntryStream,   sources.Cache,     "head                  parts                  breaks"),
+    Kind("follower",  Follower,      sources.Following, "head                  parts                        "),
 )
 # fmt: on
 ABSTRACT = (BackendStream, Upstream)
@@ -257,7 +255,7 @@ def test_every_stream_class_of_the_product_is_a_kind() -> None:
     found = {BackendStream.__name__}
     while more := {name for name, parents in bases if parents & found} - found:
         found |= more
-    covered = {kind.stream for kind in KINDS} - {MultiplexedStream}
+    covered = {kind.stream for kind in KINDS}
     assert found == {each.__name__ for each in (*covered, *ABSTRACT)}
 
 

@@ -20,6 +20,7 @@ from balancer.transport.sockets.connection_balancing import (
     pair,
 )
 from balancer.transport.sockets.listening import queued
+from tests.support.running.polling import until
 from tests.support.running.rows import failing
 
 DEADLINE = 10.0
@@ -280,9 +281,7 @@ def test_connections_in_their_handshake_count_as_load() -> None:
         listening.setblocking(False)
         server = Acceptor(listening, partial(accept_socket, listening, partial(handover.arrived, "secure")), print)
         clients = [socket.create_connection(listening.getsockname()) for _ in range(20)]
-        async with asyncio.timeout(DEADLINE):
-            while loads.given[0][0] + loads.given[0][1] < 20:
-                await asyncio.sleep(0)
+        await until(lambda: loads.given[0][0] + loads.given[0][1] >= 20, DEADLINE, pause=0)
         assert loads.given[0][0] <= 10 + SLACK_MIN
         handshake.set()
         await settle()
@@ -314,14 +313,10 @@ def test_workers_accept_connections_again_after_a_lack_of_descriptors() -> None:
         listening.setblocking(False)
         server = Acceptor(listening, partial(accept_socket, listening, accepted.append), failures.append)
         client = socket.create_connection(listening.getsockname())
-        async with asyncio.timeout(DEADLINE):
-            while len(failures) < 2:
-                await asyncio.sleep(0.01)
+        await until(lambda: len(failures) >= 2, DEADLINE)
         assert loop.time() > 0
         listening.fail = False
-        async with asyncio.timeout(DEADLINE):
-            while not accepted:
-                await asyncio.sleep(0.01)
+        await until(lambda: accepted, DEADLINE)
         assert len(failures) <= 4, "it pauses between two tries"
         server.close()
         client.close()

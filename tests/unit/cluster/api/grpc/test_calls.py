@@ -17,7 +17,8 @@ from balancer.cluster.store.refusals import ANSWER_TOO_LARGE, EMPTY_KEY, NO_LEAD
 from balancer.cluster.store.requests import LeaseGrantRequest, LockRequest, PutRequest, RangeRequest
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.protocols.http2 import session
-from tests.support.etcd.etcd_grpc import GrpcMember, RawClient, eventually, framed, run
+from tests.support.etcd.etcd_grpc import GrpcMember, RawClient, framed, run
+from tests.support.running.polling import until
 
 pytestmark = pytest.mark.ci
 
@@ -36,7 +37,7 @@ def test_large_values_pass_in_both_directions() -> None:
         value = bytes(range(256)) * 6000
         assert (await client.call("KV/Put", pb.PutRequest(key=b"k", value=value))).status == OK
         assert (await (await client.call("KV/Range", GET)).next(pb.RangeResponse)).kvs[0].value == value
-        await eventually(lambda: not member.budget.held)
+        await until(lambda: not member.budget.held)
 
     run(scenario)
 
@@ -118,12 +119,12 @@ def test_unfinished_requests_count_in_the_budget() -> None:
         member.budget.size_max = 400_000
         first, second = client.begin("KV/Put"), client.begin("KV/Put")
         await first.write(prefix(1_000_000) + LARGE)
-        await eventually(lambda: member.budget.held > len(LARGE))
+        await until(lambda: member.budget.held > len(LARGE))
         await second.write(prefix(1_000_000) + LARGE)
         assert await second.end() == TOO_MANY_REQUESTS
         assert (await client.call("KV/Put", PUT)).status == OK
         first.cancel()
-        await eventually(lambda: not member.budget.held)
+        await until(lambda: not member.budget.held)
 
     run(scenario)
 
@@ -140,7 +141,7 @@ def test_unread_answers_count_in_the_budget() -> None:
         assert (await client.call("KV/Put", pb.PutRequest(key=b"k", prev_kv=True))).status == ANSWER_TOO_LARGE
         assert (await client.call("KV/Range", GET)).status == OK
         unread.cancel()
-        await eventually(lambda: not member.budget.held)
+        await until(lambda: not member.budget.held)
 
     run(scenario)
 
@@ -157,8 +158,8 @@ def test_a_client_that_does_not_read_loses_its_answer(monkeypatch: pytest.Monkey
             client.wire.increment_flow_control_window(1 << 24, call.number)
             client.transport.pause_reading()
         await call.send(GET, end=True)
-        await eventually(lambda: member.budget.held)
-        await eventually(lambda: not member.budget.held)
+        await until(lambda: member.budget.held)
+        await until(lambda: not member.budget.held)
         assert not call.messages
         if stops != "reading":
             assert await call.end() == (-1, str(session.INTERNAL_ERROR)), "etcd's Go client gives up after CANCEL"
@@ -171,7 +172,7 @@ def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(connection, name, 0.01)
 
     async def scenario(member: GrpcMember, client: RawClient) -> None:
-        await eventually(lambda: client.closed)
+        await until(lambda: client.closed)
         assert (client.goaway, member.refusals) == (0, [])
 
     run(scenario)
@@ -199,9 +200,9 @@ def test_a_cancelled_call_leaves_the_queue_of_its_lock() -> None:
         await member.lock(LockRequest(b"job"))
         call = client.begin("/v3lockpb.Lock/Lock")
         await call.send(b"\x0a\x03job\x10\x07", end=True)
-        await eventually(lambda: claims() == 2)
+        await until(lambda: claims() == 2)
         call.cancel()
-        await eventually(lambda: claims() == 1)
+        await until(lambda: claims() == 1)
 
     run(scenario)
 

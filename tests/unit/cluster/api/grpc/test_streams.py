@@ -13,7 +13,8 @@ from balancer.cluster.store import requests_of_users as users
 from balancer.cluster.store.command import ANYONE, Caller
 from balancer.cluster.store.refusals import COMPACTED, INVALID_TOKEN, NO_LEADER, USER_EMPTY
 from balancer.protocols import grpc_health
-from tests.support.etcd.etcd_grpc import GrpcMember, RawCall, RawClient, eventually, run
+from tests.support.etcd.etcd_grpc import GrpcMember, RawCall, RawClient, run
+from tests.support.running.polling import until
 
 pytestmark = pytest.mark.ci
 
@@ -39,7 +40,7 @@ def test_watches_share_a_stream_and_outlive_its_requests() -> None:
         await member.put(requests.PutRequest(b"k", b"v"))
         assert (await call.next(pb.WatchResponse)).events[0].kv.value == b"v"
         call.cancel()
-        await eventually(lambda: not member.hub.watchers)
+        await until(lambda: not member.hub.watchers)
 
     run(scenario)
 

@@ -1,7 +1,7 @@
 """Pools follow their Services by the rules of the API, and keep their backends whatever the API server does."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -22,6 +22,7 @@ from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.containers.kubernetes_api import ScriptedApi, kubeconfig, pod, scripted_api, slice_of
 from tests.support.network.certificates import authority, issued
+from tests.support.running.polling import until
 
 A, B = pod("a", "10.0.0.1"), pod("b", "10.0.0.2")
 PATIENCE = 60.0
@@ -35,14 +36,6 @@ def _short_pauses_and_long_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("balancer.client.http._CONNECT_SECONDS", PATIENCE)
     for name in ("TIMEOUT", "LATE"):
         monkeypatch.setattr(api_module, name, PATIENCE)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while True:
-            if condition():
-                return
-            await asyncio.sleep(0.002)
 
 
 def pool(api: ScriptedApi, name: str = "shop", **keys: Any) -> Pool:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import msgspec
 import pytest
@@ -20,8 +21,10 @@ from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.registry import Sample
 from tests.support.network.name_server import Resolver
+from tests.support.running import polling
 
 PATIENCE = 10.0
+until = partial(polling.until, seconds=PATIENCE)
 
 
 class Scene:
@@ -58,11 +61,6 @@ class Scene:
         self.names.use(self.config, found)
         self.used = {name: [address[0] for address in addresses] for (_, name), addresses in found.addresses.items()}
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(PATIENCE):
-            while not condition():
-                await asyncio.sleep(0.005)
-
 
 def run(work: Callable[[Scene], Awaitable[None]]) -> None:
     async def all_of_it() -> None:
@@ -88,7 +86,7 @@ def test_new_addresses_are_used_even_after_a_refused_change() -> None:
     async def work(it: Scene) -> None:
         it.refusals = 3
         it.resolver.known |= {"app": ["10.0.0.2"], "late": ["10.0.0.3"]}
-        await it.until(lambda: it.used["app"] == ["10.0.0.2"] and it.used["late"] == ["10.0.0.3"])
+        await until(lambda: it.used["app"] == ["10.0.0.2"] and it.used["late"] == ["10.0.0.3"])
         assert it.refusals == 0
 
     run(work)
@@ -102,7 +100,7 @@ def test_a_server_that_refuses_connections_is_tried_at_its_other_address() -> No
         await asyncio.sleep(0.3)
         assert it.used["both"] == ["fd00::1"], "nothing is tried while connections work"
         it.counted.add(SUPERVISOR, [Sample(metrics.UPSTREAM_CONNECTS, ("p", "both", "failed"), [1.0])])
-        await it.until(lambda: it.used["both"] == ["10.0.0.1"])
+        await until(lambda: it.used["both"] == ["10.0.0.1"])
 
     run(work)
 
@@ -119,7 +117,7 @@ def test_a_dead_address_that_the_grace_period_keeps_gives_way_to_the_other_ip_ve
         it.dead.configure(it.config, [backend])
         it.resolver.known["both"], it.accepting = ["10.0.0.1"], {"10.0.0.1"}
         it.refresh.unreachable(7)
-        await it.until(lambda: it.used["both"] == ["10.0.0.1"])
+        await until(lambda: it.used["both"] == ["10.0.0.1"])
 
     run(work)
 
@@ -128,9 +126,9 @@ def test_lookups_are_logged_when_they_begin_to_fail_and_when_they_work_again() -
     async def work(it: Scene) -> None:
         with capture_logs() as logged:
             it.resolver.failing = {"app", "both"}
-            await it.until(lambda: len(it.refresh._failing) == 2)
+            await until(lambda: len(it.refresh._failing) == 2)
             it.resolver.failing = set()
-            await it.until(lambda: not it.refresh._failing)
+            await until(lambda: not it.refresh._failing)
         assert [line["event"] for line in logged] == [events.LOOK_UPS_FAIL, events.LOOK_UPS_WORK]
         assert it.used["app"] == ["10.0.0.1"]
 

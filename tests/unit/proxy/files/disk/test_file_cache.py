@@ -3,7 +3,6 @@
 import asyncio
 import os
 import threading
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -17,14 +16,9 @@ from balancer.proxy.files.disk.file_cache import Entries, Entry, FileCache
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing
 from balancer.proxy.files.disk.stubs import COPIED_MAX
 from balancer.proxy.files.disk.threads import THREADS_MAX
+from tests.support.running.polling import until
 
 PATIENCE = 20.0
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 class Folder:

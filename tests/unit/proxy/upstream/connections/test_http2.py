@@ -41,9 +41,10 @@ from tests.fuzz.http2_frames import literal
 from tests.fuzz.http2_responses import goaway, setting
 from tests.support.clients.frames import DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, frame
 from tests.support.clients.raw_messages import Message, read_response
-from tests.support.multiplexed.http2_origin import Http2Call, Http2Origin
 from tests.support.network.certificates import issued
-from tests.support.samples.cache_store import DEADLINE, until
+from tests.support.origins.manual_http2 import Http2Call, Http2Origin
+from tests.support.running.polling import until
+from tests.support.samples.cache_store import DEADLINE
 
 pytestmark = pytest.mark.ci
 

@@ -24,7 +24,8 @@ from balancer.transport.scheduling.timers import TimerWheel
 from balancer.transport.sockets.socket_state import RESET
 from balancer.transport.tls.contexts import client_context
 from tests.support.network.certificates import issued
-from tests.support.samples.cache_store import DEADLINE, until
+from tests.support.running.polling import until
+from tests.support.samples.cache_store import DEADLINE
 
 HEAD = b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 9\r\n\r\n"
 HEAD_WITHOUT_LENGTH = b"HTTP/1.1 413 Content Too Large\r\n\r\n"

@@ -27,15 +27,19 @@ class Http2Call:
         self.reset: int | None = None
         self.reads = True
         self._unread = 0
-        self._unsent = b""
+        self.unsent = b""
         self._ending: Fields | None = None
+
+    @property
+    def target(self) -> bytes:
+        return self.fields[b":path"]
 
     def head(self, status: int = 200, fields: Fields = (), *, last: bool = False) -> None:
         self.peer.h2.send_headers(self.number, [(b":status", b"%d" % status), *fields], end_stream=last)
         self.peer.flush_soon()
 
     def send(self, content: bytes) -> None:
-        self._unsent += content
+        self.unsent += content
         self.send_more()
 
     def end(self, content: bytes = b"", trailers: Fields = ()) -> None:
@@ -55,10 +59,10 @@ class Http2Call:
         h2 = self.peer.h2
         if self.reset is not None:
             return
-        while self._unsent and (size := min(h2.local_flow_control_window(self.number), h2.max_outbound_frame_size)):
-            h2.send_data(self.number, self._unsent[:size])
-            self._unsent = self._unsent[size:]
-        if not self._unsent and self._ending is not None:
+        while self.unsent and (size := min(h2.local_flow_control_window(self.number), h2.max_outbound_frame_size)):
+            h2.send_data(self.number, self.unsent[:size])
+            self.unsent = self.unsent[size:]
+        if not self.unsent and self._ending is not None:
             if self._ending:
                 h2.send_headers(self.number, self._ending, end_stream=True)
             else:

@@ -1,0 +1,11 @@
+"""Waits for a condition in an event loop, real or virtual. Code without an event loop uses `daemon.wait_until`."""
+
+import asyncio
+from collections.abc import Callable
+
+
+async def until(condition: Callable[[], object], seconds: float | None = 60.0, *, pause: float = 0.002) -> None:
+    """Fail unless `condition` holds within `seconds`. With a `pause` of 0, check it after each turn of the loop."""
+    async with asyncio.timeout(seconds):
+        while not condition():
+            await asyncio.sleep(pause)
