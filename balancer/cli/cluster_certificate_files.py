@@ -14,7 +14,7 @@ from typing import Final
 
 import click
 
-from balancer.cli.replaced_file import replacing
+from balancer.atomic_file import replacing
 from balancer.config.load import Loaded
 from balancer.config.model import Config, EmbeddedCluster
 from balancer.config.schema.addresses import backend_address
@@ -105,7 +105,7 @@ class CertificateFiles:
             return b""
 
     def _write(self, name: str, content: bytes, mode: int) -> None:
-        with replacing(str(self.folder / name)) as file:
+        with replacing(str(self.folder / name), durable=True) as file:
             self._keep_owner(name, file.fileno())
             file.write(content)
             os.fchmod(file.fileno(), mode)

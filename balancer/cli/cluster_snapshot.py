@@ -9,8 +9,8 @@ from typing import BinaryIO
 import click
 import msgspec
 
+from balancer.atomic_file import replacing
 from balancer.cli.cluster_client import with_client
-from balancer.cli.replaced_file import replacing
 from balancer.client.coordination import Coordination
 from balancer.client.errors import NotReachedError
 from balancer.cluster.member.backups import Survivor, backup_of, count_nodes, read_survivor
@@ -145,7 +145,7 @@ def restore(file: str, config: str) -> None:
 def _new_file(path: str) -> Iterator[BinaryIO]:
     """Open a new file. If the block ends without an error, this file replaces the file at `path`."""
     try:
-        with replacing(path) as file:
+        with replacing(path, durable=True) as file:
             yield file
     except OSError as error:
         raise click.ClickException(f"{path} was not saved: {error.strerror or error}") from None

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from balancer.atomic_file import replacing
 from balancer.config.model import Config
 from balancer.daemon.acme.messages import Account
 from balancer.daemon.acme.schedule import VERSION, Schedule
@@ -41,13 +42,8 @@ def read_named(path: str) -> str:
 def write(path: str, content: bytes) -> None:
     """Replace a file, and create its folder. The content is on the disk when this returns. Raises OSError."""
     os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
-    partial = f"{path}.new"
-    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
+    with replacing(path, durable=True, temporary=f"{path}.new") as file:
         file.write(content)
-        file.flush()
-        os.fsync(descriptor)
-    os.replace(partial, path)
 
 
 def read_schedule(wanted: Wanted) -> Schedule | None:

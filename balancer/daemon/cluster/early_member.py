@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from balancer import python_process
+from balancer.atomic_file import replacing
 from balancer.clock import monotonic
 from balancer.config.model import Bind, Config
 from balancer.daemon.cluster.member_messages import MemberStart
@@ -112,10 +113,8 @@ def save(config: Config, source: str, orders: MemberStart) -> None:
             os.unlink(path)
             return
         saved = msgspec.json.encode(SavedOrders(source, not config.listeners, orders.without_descriptors()))
-        partial = f"{path}.new"
-        with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
+        with replacing(path, durable=False, temporary=f"{path}.new") as file:
             file.write(saved)
-        os.replace(partial, path)
 
 
 def start(config_path: str) -> EarlyMember | None:

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
+from balancer.atomic_file import replacing
 from balancer.clock import monotonic
 from balancer.daemon.privileges.privileges import as_starter, is_out_of_reach, make_folder
 from balancer.errors import BalancerError
@@ -167,11 +168,8 @@ class RuntimeDir:
         with suppress(FileNotFoundError):
             if (self.path / name).read_bytes() == text.encode():
                 return
-        partial = self.path / f".{name}.new"
-        fd = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        with os.fdopen(fd, "w") as file:
-            file.write(text)
-        os.replace(partial, self.path / name)
+        with replacing(self.path / name, durable=False, temporary=self.path / f".{name}.new") as file:
+            file.write(text.encode())
 
     def close(self) -> None:
         """Remove this daemon's files and unlock the folder. The folder stays if the configuration names it."""

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
+from balancer.atomic_file import replacing
 from balancer.errors import BalancerError
 
 T = TypeVar("T")
@@ -35,11 +36,11 @@ def decode(data: bytes, kind: type[T], version: int) -> T:
         raise UnreadableJsonError(str(error)) from None
 
 
-def replace_file(path: Path, data: bytes | None) -> None:
+def replace_file(path: Path, data: bytes | None, mode: int = 0o666) -> None:
     """Replace the content of the file at `path` with `data`. If `data` is None, delete the file. Raises OSError."""
     if data is None:
         path.unlink(missing_ok=True)
         return
-    written = path.with_suffix(".new")
-    written.write_bytes(data)
-    written.replace(path)
+    # A wait for the disk would delay changes of backends. The daemon can start without these files.
+    with replacing(path, durable=False, mode=mode, temporary=path.with_suffix(".new")) as file:
+        file.write(data)

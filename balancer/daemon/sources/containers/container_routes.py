@@ -338,8 +338,7 @@ class ContainerRoutes:
             return
         try:
             # Only the owner may read the file, because labels can contain hashes of passwords.
-            self._path.with_suffix(".new").touch(mode=0o600)
-            replace_file(self._path, data)
+            replace_file(self._path, data, mode=0o600)
         except OSError as error:
             log.warning(events.CONTAINERS_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
         self._saved = data
