@@ -19,6 +19,7 @@ PROJECT = HERE.parent.parent
 CLIENT = PROJECT / "balancer" / "client"
 
 SHARED = {
+    "balancer.backoff": "backoff",
     "balancer.cluster.reports": "reports",
     "balancer.cluster.store.errors": "errors",
     "balancer.cluster.store.refusals": "refusals",
@@ -29,7 +30,7 @@ SHARED = {
     "balancer.transport.tls.key_pairs": "key_pairs",
     "balancer.transport.tls.x509": "x509",
 }
-"""The messages and formats that client and server share, with their names in `balancer_client._shared`."""
+"""The modules that client and server share, with their names in `balancer_client._shared`."""
 
 SUBSTITUTED = {
     "balancer.errors": "base_error",

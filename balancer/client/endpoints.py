@@ -12,6 +12,7 @@ from functools import partial
 from itertools import count
 from random import Random
 
+from balancer.backoff import exponential
 from balancer.client.connect import OpenSocket
 from balancer.client.errors import ClosedError, NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.http import ExchangeError, Headers, Lines, Server
@@ -22,9 +23,9 @@ from balancer.cluster.store.errors import Code
 from balancer.cluster.store.refusals import ALREADY_ANSWERED, ANSWER_TOO_LARGE, UNHEALTHY, UNKNOWN_SESSION
 from balancer.transport.api.http_client import HttpClientError
 
-# Seconds to wait after a round in which no server answered. The wait doubles with each round, up to _BACK_OFF_MOST.
-_BACK_OFF = 0.02
-_BACK_OFF_MOST = 1.0
+# Seconds to wait after a round in which no server answered. The wait doubles with each round, up to _BACKOFF_MAX.
+_BACKOFF_FIRST = 0.02
+_BACKOFF_MAX = 1.0
 _ATTEMPT_LEAST = 0.25
 # The time limit around a log-in is this many seconds longer than the timeout of its request. So the request times out
 # first, with an error that explains the reason.
@@ -288,14 +289,14 @@ class Endpoints:
         """Return the last failure at each server, and how long the client tried in total."""
         return f"{'; '.join(failures.values())} (tried for {self._clock() - began:.2g} s)"
 
-    async def pause(self, attempt: int, most: float = _BACK_OFF_MOST) -> None:
+    async def pause(self, attempt: int, most: float = _BACKOFF_MAX) -> None:
         """Wait if `attempt` was the last attempt of a round. In each round, every server is asked once.
 
         The wait gets longer with each round, but it takes at most `most` seconds.
         """
         rounds, more = divmod(attempt, len(self.servers))
         if not more:
-            wait = self._rng.uniform(0.5, 1) * min(_BACK_OFF_MOST, _BACK_OFF * 2 ** min(rounds, 10))
+            wait = self._rng.uniform(0.5, 1) * exponential(_BACKOFF_FIRST, _BACKOFF_MAX, rounds)
             await asyncio.sleep(max(0.0, min(wait, most)))
 
     def close(self) -> None:

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from balancer import __version__
+from balancer.backoff import exponential
 from balancer.client.http import Server
 from balancer.client.tls import Tls
 from balancer.clock import monotonic, wall
@@ -109,14 +110,18 @@ class TraceExport:
                 self._lost[QUEUE_FULL] += 1
 
     async def run(self) -> None:
-        pause = PAUSE
+        failures = 0
         while True:
+            pause = None
+            if self._collector is not None:
+                pause = exponential(PAUSE, PAUSE_MAX, failures) * self._rng.uniform(0.8, 1.2)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(None if self._collector is None else pause * self._rng.uniform(0.8, 1.2)):
+                async with asyncio.timeout(pause):
                     await self._changed.wait()
-                pause = PAUSE
+                failures = 0
             self._changed.clear()
-            pause = PAUSE if await self._send_batches(BATCHES_MAX) else min(2 * pause, PAUSE_MAX)
+            is_sent = await self._send_batches(BATCHES_MAX)
+            failures = 0 if is_sent else failures + 1
             self._log_losses()
 
     async def finish(self) -> None:

@@ -19,6 +19,7 @@ from typing import ClassVar
 
 import msgspec
 
+from balancer.backoff import Backoff
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.engine.log_entry import EntryKind
 from balancer.cluster.member.bootstrap_rules import Agree, Begin, Origin, Own, Refuse, Wait, answer_of, decide
@@ -192,7 +193,8 @@ class Bootstrap:
 
     async def run(self) -> Begin:
         """Ask the other members until this member may found or join a cluster. Raises StartRefusedError."""
-        pause = 0.0  # the first round of questions needs no pause
+        backoff = Backoff(_PAUSE_FIRST, _PAUSE_MAX, jitter=self._rng)
+        needs_pause = False
         while True:
             match decide(self.own, self._answers):
                 case Begin() as begin:
@@ -202,14 +204,15 @@ class Bootstrap:
                 case Agree(origin):
                     await self._save(origin)
                     log.info(events.FOUNDING_AGREED, name=origin.name, cluster=f"{origin.cluster_id:x}")
-                    pause = 0.0  # the other members may have agreed in the meantime
+                    backoff.reset()
+                    needs_pause = False  # the other members may have agreed in the meantime
                 case Wait(words):
-                    if pause:
+                    if needs_pause:
                         self._log_wait(words)
                         with contextlib.suppress(TimeoutError):
-                            async with asyncio.timeout(pause * self._rng.uniform(0.5, 1)):
+                            async with asyncio.timeout(backoff.next_pause()):
                                 await self._news.wait()
-                    pause = min(2 * pause, _PAUSE_MAX) or _PAUSE_FIRST
+                    needs_pause = True
             self._news.clear()
             await self._ask_all()
 

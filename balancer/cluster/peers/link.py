@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
+from balancer.backoff import Backoff
 from balancer.cluster.peers.certificate_checks import explained, is_alert
 from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
 from balancer.cluster.peers.frames import Member, frame_bytes
@@ -138,18 +139,18 @@ class PeerLink:
     # ---- connecting
 
     async def _keep_up(self) -> None:
-        limits, clock = self._limits, asyncio.get_running_loop().time
-        pause = limits.backoff_first
+        limits = self._limits
+        clock = asyncio.get_running_loop().time
+        backoff = Backoff(limits.backoff_first, limits.backoff_max, jitter=self._dialing.rng)
         while not self._closed:
             self._hurry.clear()
             self._since = clock()
             self._log_ending(await self._connect())
             if clock() - self._since >= limits.backoff_max:  # the link worked for a while, so this is a new problem
-                pause = limits.backoff_first
+                backoff.reset()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause * self._dialing.rng.uniform(0.5, 1)):
+                async with asyncio.timeout(backoff.next_pause()):
                     await self._hurry.wait()
-            pause = min(2 * pause, limits.backoff_max)
 
     async def _connect(self) -> Ending:
         over: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()

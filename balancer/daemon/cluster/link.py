@@ -14,6 +14,7 @@ from functools import partial
 from itertools import groupby
 from pathlib import Path
 
+from balancer.backoff import Backoff
 from balancer.client.coordination import Coordination
 from balancer.client.errors import CompactedError, NotReachedError
 from balancer.client.tls import Tls
@@ -121,8 +122,9 @@ class ClusterLink:
         part of the balancer in the log. The log reports when this part has lost the cluster for PATIENCE, and when it
         is connected again. The attempts in between are not logged.
         """
-        pause = RETRY_FIRST
-        cut_off, starts_until = False, self._starts_until
+        backoff = Backoff(RETRY_FIRST, RETRY_MAX)
+        cut_off = False
+        starts_until = self._starts_until
         reporting: asyncio.Task[None] | None = None
 
         async def report() -> None:
@@ -133,11 +135,12 @@ class ClusterLink:
             log.warning(events.CLUSTER_CUT_OFF, part=part, error=self.failures.get(part, ""))
 
         def reached() -> None:
-            nonlocal pause, cut_off, starts_until, reporting
+            nonlocal cut_off, starts_until, reporting
             if reporting is not None:
                 reporting.cancel()
                 reporting = None
-            pause, starts_until = RETRY_FIRST, 0.0
+            backoff.reset()
+            starts_until = 0.0
             self.failures.pop(part, None)
             if cut_off:
                 cut_off = False
@@ -156,8 +159,7 @@ class ClusterLink:
                     starts = isinstance(error, NotReachedError) and asyncio.get_running_loop().time() < starts_until
                     if reporting is None and not starts:
                         reporting = asyncio.create_task(report())
-                await asyncio.sleep(pause)
-                pause = min(pause * 2, RETRY_MAX)
+                await asyncio.sleep(backoff.next_pause())
         finally:
             if reporting is not None:
                 reporting.cancel()

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from balancer.admin.problem_kinds import PROVIDER_UNUSABLE, Problem
+from balancer.backoff import Backoff
 from balancer.clock import monotonic, wall
 from balancer.config.model import Provider
 from balancer.daemon.logins import documents
@@ -105,7 +106,7 @@ class KnownProvider:
         return self.state
 
     async def run(self) -> None:
-        backoff = BACKOFF_MIN
+        backoff = Backoff(BACKOFF_MIN, BACKOFF_MAX)
         while True:
             self._wanted.clear()
             self._reconfigured.clear()
@@ -116,9 +117,10 @@ class KnownProvider:
             async with self._progress:
                 self._progress.notify_all()
             if self.failure is not None:
-                pause, backoff = backoff, min(2 * backoff, BACKOFF_MAX)
+                pause = backoff.next_pause()
             else:
-                pause, backoff = BACKOFF_MAX if self.problems() else RENEW_EVERY, BACKOFF_MIN
+                backoff.reset()
+                pause = BACKOFF_MAX if self.problems() else RENEW_EVERY
             await _wait(self._reconfigured, min(pause, RENEW_GAP))
             await _wait(self._wanted, max(pause - RENEW_GAP, 0.0))
             if not self.is_in_use:

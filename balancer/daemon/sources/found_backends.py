@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from balancer.admin.changes import ReloadResult
+from balancer.backoff import Backoff
 from balancer.config.model import Backend, BackendsFrom, Config, Pool, ResolvedBackend
 from balancer.daemon.workers.shared_memory import REGISTERED_MAX
 from balancer.telemetry import events, metrics
@@ -139,22 +140,23 @@ class FoundBackends:
     async def run(self, update: UpdatePools) -> None:
         """Apply new lists as soon as possible. The longer a change takes, the longer the pause after it."""
         now = asyncio.get_running_loop().time
-        again = AGAIN_FIRST
+        backoff = Backoff(AGAIN_FIRST, AGAIN_MAX)
         while True:
             await self._wake.wait()
             self._wake.clear()
-            began, pause = now(), 0.0
+            began = now()
+            pause = 0.0
             pools = {pool for pool in self._changed if pool in self._in_use}  # the others wait for their reload
             self._changed -= pools
             if pools and (await update(pools)).ok:
-                again = AGAIN_FIRST
+                backoff.reset()
                 self._unreported |= pools
                 for callback in self._on_applied:
                     callback(pools)
             elif pools:
                 self._changed |= pools
                 self._wake.set()
-                pause, again = again, min(again * 2, AGAIN_MAX)
+                pause = backoff.next_pause()
             self._settle()
             await asyncio.sleep(max(pause, min(REST * (now() - began), REST_MAX)))
 

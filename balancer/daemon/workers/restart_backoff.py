@@ -1,5 +1,7 @@
 """The delay before a dead worker is started again. This module reads no clock: the callers pass the time."""
 
+from balancer.backoff import exponential
+
 FIRST = 0.1
 LONGEST = 30.0
 # Once a worker has served for this many seconds, the earlier deaths in its slot are forgotten.
@@ -30,5 +32,4 @@ class RestartBackoff:
         self.quick_deaths += 1
         if self.quick_deaths == 1:
             return 0.0
-        # Limit the exponent, because the number of deaths can grow without end. 2 ** 20 is far above the longest delay.
-        return min(LONGEST, FIRST * 2.0 ** min(self.quick_deaths - 2, 20))
+        return exponential(FIRST, LONGEST, self.quick_deaths - 2)

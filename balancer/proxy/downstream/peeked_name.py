@@ -3,6 +3,7 @@
 import asyncio
 import socket
 
+from balancer.backoff import Backoff
 from balancer.errors import ProtocolError
 from balancer.transport.tls.client_hello import HELLO_BYTES, ClientHelloReader
 
@@ -18,7 +19,7 @@ async def peeked_name(connection: socket.socket) -> str:
     """
     reader = ClientHelloReader()
     seen = 0
-    pause = FIRST_PAUSE
+    backoff = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
     while True:
         data = connection.recv(HELLO_BYTES, socket.MSG_PEEK)
         if not data:
@@ -30,5 +31,4 @@ async def peeked_name(connection: socket.socket) -> str:
         if name is not None:
             return name
         seen = len(data)
-        await asyncio.sleep(pause)
-        pause = min(pause * 2, LONGEST_PAUSE)
+        await asyncio.sleep(backoff.next_pause())

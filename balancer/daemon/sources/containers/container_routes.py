@@ -16,6 +16,7 @@ import msgspec
 
 from balancer.admin.changes import ReloadResult
 from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
+from balancer.backoff import Backoff
 from balancer.config.labels.container import Container
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
@@ -44,7 +45,7 @@ daemon uses the saved containers.
 REST: Final = 2.0  # after a change, the supervisor pauses this many times as long as the change took
 REST_MAX: Final = 2.0  # the maximum length of this pause in seconds
 # After a refused change or a failure of the API, we try again. These are the first and the longest pause in seconds.
-AGAIN_FIRST, AGAIN_MAX = 0.2, 2.0
+BACKOFF_FIRST, BACKOFF_MAX = 0.2, 2.0
 _LOGGED_MAX: Final = 20  # a log event lists at most this many problems; `balancer containers` shows all
 
 
@@ -236,11 +237,10 @@ class ContainerRoutes:
         known = self._known
         if known is None:  # a reload removed the section `containers` before this task began
             return
-        again = AGAIN_FIRST
+        backoff = Backoff(BACKOFF_FIRST, BACKOFF_MAX)
 
         def reached() -> None:
-            nonlocal again
-            again = AGAIN_FIRST
+            backoff.reset()
             if self._lost or not self._saved:
                 log.info(events.CONTAINERS_REACHED, api=settings.api, count=len(known))
             self._lost = ""
@@ -256,8 +256,7 @@ class ContainerRoutes:
                 self._lost = repr(error)
             finally:
                 close()
-            await asyncio.sleep(again)
-            again = min(again * 2, AGAIN_MAX)
+            await asyncio.sleep(backoff.next_pause())
 
     def _lose(self, api: str, error: Exception) -> None:
         """Log that the API does not answer. This is logged once per outage."""
@@ -269,7 +268,7 @@ class ContainerRoutes:
     async def _apply_changes(self, file: Callable[[], Config], reapply: Callable[[], Awaitable[ReloadResult]]) -> None:
         """Apply changes as soon as possible. The longer a change takes, the longer the pause after it."""
         now = asyncio.get_running_loop().time
-        again = AGAIN_FIRST
+        backoff = Backoff(BACKOFF_FIRST, BACKOFF_MAX)
         while True:
             end = None if self._known is None else self._known.next_end()
             with suppress(TimeoutError):
@@ -291,7 +290,7 @@ class ContainerRoutes:
             if self._known is not known:
                 continue
             if is_applied:
-                again = AGAIN_FIRST
+                backoff.reset()
                 self._good = containers
                 if self.owns_file:
                     self._save()
@@ -300,8 +299,7 @@ class ContainerRoutes:
             else:
                 known.changed = self._holds_back = True
                 self._wake.set()
-                await asyncio.sleep(again)
-                again = min(again * 2, AGAIN_MAX)
+                await asyncio.sleep(backoff.next_pause())
 
     # ---- what operators see
 

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
+from balancer.backoff import Backoff
 from balancer.daemon.sources.names.connection_test import accepts
 
 TIMEOUT: Final = 1.0  # seconds for one connection
@@ -62,10 +63,9 @@ class OpenPorts:
         self._tests.clear()
 
     async def _test(self, port: Port) -> None:
-        pause = PAUSE_FIRST
+        backoff = Backoff(PAUSE_FIRST, PAUSE_MAX)
         while not await accepts(port.host, port.port, TIMEOUT):
-            await asyncio.sleep(pause)
-            pause = min(pause * 2, PAUSE_MAX)
+            await asyncio.sleep(backoff.next_pause())
         self._open |= {port}
         del self._tests[port]
         self._opened()

@@ -13,6 +13,7 @@ from contextlib import closing
 from random import Random
 from typing import Final
 
+from balancer.backoff import Backoff
 from balancer.daemon.sources.kubernetes.api import ApiError, Scope, SliceApi
 from balancer.daemon.sources.kubernetes.credentials import CredentialsError
 from balancer.daemon.sources.kubernetes.slices import Slice
@@ -57,10 +58,9 @@ class SliceWatch:
     def __init__(self, scope: Scope, rng: Random, changed: Callable[[str], None] = lambda _: None) -> None:
         self._services = scope.services
         self._api = SliceApi(scope)
-        self._rng = rng
         self._changed = changed
         self._copy = _Copy(())
-        self._backoff = 0.0  # 0 unless the last watch or list has failed
+        self._backoff = Backoff(BACKOFF_FIRST, BACKOFF_MAX, jitter=rng)
         self.error = ""
         self.is_refused = False  # whether `error` is about the login or its rights, so that waiting does not help
 
@@ -89,15 +89,14 @@ class SliceWatch:
                     await self._follow()
             except ApiError as error:
                 retry_after = min(error.retry_after, RETRY_AFTER_MAX)
-                if error.status != _GONE or self._backoff:  # it is normal that a version leaves the history
+                if error.status != _GONE or self._backoff.failures:  # it is normal that a version leaves the history
                     self._report(error)
             except (HttpClientError, CredentialsError) as error:
                 self._report(error)
             except Exception as error:
                 log.exception(events.KUBERNETES_LOST, namespace=self.namespace, error=repr(error))
                 self.error = f"internal error: {error!r}"
-            self._backoff = min(self._backoff * 2 or BACKOFF_FIRST, BACKOFF_MAX)
-            await asyncio.sleep(retry_after + self._backoff * self._rng.uniform(0.5, 1))
+            await asyncio.sleep(retry_after + self._backoff.next_pause())
 
     async def _follow(self) -> None:
         now = asyncio.get_running_loop().time
@@ -105,12 +104,14 @@ class SliceWatch:
             version = await self._list()
             for _ in range(WATCHES_PER_LIST):
                 began = now()
-                version = await self._api.watch(version, TRIAL_SECONDS if self._backoff else WATCH_SECONDS, self._apply)
+                seconds = TRIAL_SECONDS if self._backoff.failures else WATCH_SECONDS
+                version = await self._api.watch(version, seconds, self._apply)
                 if now() - began < WATCH_MIN:
                     raise ApiError("the API server has ended the watch at once")
                 if self.error:
                     log.info(events.KUBERNETES_RECOVERED, namespace=self.namespace)
-                self.error, self._backoff = "", 0.0
+                self.error = ""
+                self._backoff.reset()
 
     async def _list(self) -> str:
         copy, version = _Copy(self._services), ""

@@ -6,6 +6,7 @@
 
 import asyncio
 
+from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.daemon.sources.found_backends import AGAIN_FIRST, AGAIN_MAX, REST, REST_MAX, UpdatePools
 from balancer.daemon.sources.names.address_groups import Server
@@ -122,7 +123,7 @@ class NameRefresh:
 
     async def _put_into_use(self) -> None:
         """Apply each change as soon as possible. The longer a change takes, the longer the pause after it."""
-        again = AGAIN_FIRST
+        backoff = Backoff(AGAIN_FIRST, AGAIN_MAX)
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -130,12 +131,11 @@ class NameRefresh:
                 continue  # a reload has already applied the change
             began = monotonic()
             if (await self._update(set(self._names.outdated))).ok:
-                again = AGAIN_FIRST
+                backoff.reset()
                 rest = min(REST * (monotonic() - began), REST_MAX)
                 await asyncio.sleep(rest if self._names.is_complete else ROOM_AGAIN)
             else:
-                await asyncio.sleep(again)
-                again = min(again * 2, AGAIN_MAX)
+                await asyncio.sleep(backoff.next_pause())
                 self._changed.set()
 
     async def _save(self) -> None:
