@@ -20,7 +20,7 @@ from balancer.client.http import Server
 from balancer.client.tls import Tls
 from balancer.clock import monotonic, wall
 from balancer.config.model import Tracing
-from balancer.protocols.http1.dates import date_of
+from balancer.protocols.http1.dates import retry_after_seconds
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import MINUTE
 from balancer.telemetry.logs import get_logger
@@ -167,7 +167,8 @@ class TraceExport:
         if not 200 <= response.status < 300:
             self._note(collector, f"the collector answers {response.status} {answer.message[:_MESSAGE_MAX]}".rstrip())
             if response.status in _RETRYABLE:
-                collector.backoff_until = monotonic() + min(_seconds_asked(response.retry_after), RETRY_AFTER_MAX)
+                asked = retry_after_seconds(response.retry_after, wall())
+                collector.backoff_until = monotonic() + min(asked, RETRY_AFTER_MAX)
                 return False
             self._lost[REFUSED] += len(batch)
         elif _HTML.match(response.body):
@@ -212,12 +213,3 @@ def _read(body: bytes) -> _Answer:
         return msgspec.json.decode(body, type=_Answer, strict=False)  # 64-bit numbers arrive as strings
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return _Answer()  # some collectors answer with plain text or with nothing
-
-
-def _seconds_asked(retry_after: bytes) -> float:
-    """Return the pause that a value of Retry-After asks for, or 0."""
-    value = retry_after.strip()
-    if value.isdigit():
-        return float(value)
-    end = date_of([value])
-    return 0.0 if end is None else max(end - wall(), 0.0)

@@ -24,6 +24,15 @@ def date_of(values: Sequence[bytes]) -> int | None:
     return seconds_of(values[0]) if values else None
 
 
+def retry_after_seconds(value: bytes, now: float) -> float:
+    """Return the pause that Retry-After asks for (RFC 9110 section 10.2.3), or 0. `now` is a Unix time."""
+    value = value.strip(b" \t")
+    if value.isdigit():
+        return float(value)
+    end = seconds_of(value)
+    return 0.0 if end is None else max(end - now, 0.0)
+
+
 def seconds_of(date: bytes, *, strict: bool = False) -> int | None:
     """Return the seconds since 1970, or None if `date` is not a date. `strict` allows only the forms of the RFC."""
     for form in _FORMS if strict else (*_FORMS, _MIXED):

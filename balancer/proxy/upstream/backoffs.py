@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from balancer.balancing.backend import BackendState
 from balancer.balancing.queue_tables import QueueTables
 from balancer.clock import monotonic, wall
-from balancer.protocols.http1.dates import date_of
+from balancer.protocols.http1.dates import date_of, retry_after_seconds
 from balancer.telemetry import events, metrics
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.timers import Deadline, Deadlines
@@ -41,15 +41,11 @@ def seconds_asked(head: bytes, time: float) -> float:
     If Retry-After is a date, the seconds are counted from the Date field of the response, because the backend's clock
     may be wrong. Without a Date field, they are counted from `time`, which is the current Unix time.
     """
-    found = _RETRY_AFTER.findall(head)
-    if len(found) != 1:
+    values = _RETRY_AFTER.findall(head)
+    if len(values) != 1:
         return 0.0
-    value = found[0].strip(b" \t")
-    if value.isdigit():
-        return float(value)
-    end = date_of([value])
     sent = date_of([each.strip(b" \t") for each in _DATE.findall(head)])
-    return 0.0 if end is None else max(end - (time if sent is None else sent), 0.0)
+    return retry_after_seconds(values[0], time if sent is None else sent)
 
 
 class Backoffs:

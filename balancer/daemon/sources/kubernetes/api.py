@@ -15,9 +15,11 @@ import msgspec
 from balancer import __version__
 from balancer.client.http import ExchangeError, Headers, Server
 from balancer.client.tls import Tls
+from balancer.clock import wall
 from balancer.daemon.sources.kubernetes import credentials
 from balancer.daemon.sources.kubernetes.credentials import CA, CERT, KEY, Credentials
 from balancer.daemon.sources.kubernetes.slices import SERVICE_LABEL, Slice
+from balancer.protocols.http1.dates import retry_after_seconds
 from balancer.transport.api.http_client import HttpClientError
 
 TIMEOUT = 10.0  # seconds for a page of a list, or for the head of a watch
@@ -43,7 +45,7 @@ class Scope(NamedTuple):
 
 
 class ApiError(HttpClientError):
-    def __init__(self, message: str, status: int = 0, retry_after: int = 0) -> None:
+    def __init__(self, message: str, status: int = 0, retry_after: float = 0.0) -> None:
         super().__init__(message)
         self.status = status
         self.retry_after = retry_after
@@ -171,5 +173,5 @@ def _refusal(body: bytes, status: int = 0, retry_after: bytes = b"") -> ApiError
         told = _Status()
     status = status or told.code
     reason = f" ({' '.join(told.message.split()):.300})" if told.message else ""
-    seconds = int(retry_after[:9]) if retry_after.isdigit() else (told.details or _Details()).retry_after_seconds
+    seconds = retry_after_seconds(retry_after, wall()) or (told.details or _Details()).retry_after_seconds
     return ApiError(f"the API server answers {status}{reason}{_ADVICE.get(status, '')}", status, seconds)

@@ -83,7 +83,7 @@ class SliceWatch:
 
     async def run(self) -> None:
         while True:
-            retry_after = 0
+            retry_after = 0.0
             try:
                 with closing(self._api):
                     await self._follow()
