@@ -3,13 +3,14 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-import msgspec
-from msgspec.structs import replace
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
 from balancer.config.model import Config, Listener, Route, TokenLogins
 from balancer.config.model.tokens import token_logins
 from balancer.config.model.value_names import named, needed_values, needs_login
 
+_NUMBERS: Final = frozenset((bool, int, float))
 NO_ROUTE: Final = "-"
 USUAL_FIELDS: Final = (
     *(
@@ -63,12 +64,13 @@ def _fields(listener: Listener, route: Route, usual: Sequence[str]) -> Iterator[
 def routing_logins(listener: Listener, routes: Sequence[Route]) -> TokenLogins | None:
     """Return the logins of the listener if the conditions of `routes` need its user."""
     own = token_logins(listener, listener)
-    is_needed = own and needs_login(msgspec.json.encode([route.match for route in routes]).decode(), listener.maps)
-    return own if is_needed else None
+    if own and any(needs_login(text, listener.maps) for text in _templates([route.match for route in routes])):
+        return own
+    return None
 
 
 def named_claims(config: Config) -> frozenset[str]:
-    return _claims(named(msgspec.json.encode(config).decode()))
+    return _claims(name for text in _templates(config) for name in named(text))
 
 
 def claims_by_route(config: Config) -> dict[tuple[str, str], frozenset[str]]:
@@ -91,7 +93,27 @@ def claims_by_route(config: Config) -> dict[tuple[str, str], frozenset[str]]:
 
 
 def _claims_in(settings: object, listener: Listener) -> frozenset[str]:
-    return _claims(needed_values(msgspec.json.encode(settings).decode(), listener.maps))
+    return _claims(needed_values(" ".join(_templates(settings)), listener.maps))
+
+
+def _templates(settings: object) -> set[str]:
+    """Return the texts that may have placeholders. All fields are visited, so that a new one cannot be forgotten."""
+    texts = set()
+    parts = [settings]
+    for part in filter(None, parts):  # the list grows
+        if type(part) in _NUMBERS:  # most parts; this is faster than failing each test below
+            continue
+        if isinstance(part, str):
+            if "{" in part:
+                texts.add(part)
+        elif isinstance(part, Struct):
+            parts += astuple(part)
+        elif isinstance(part, dict):
+            parts += part.keys()
+            parts += part.values()
+        elif isinstance(part, (tuple, list, set, frozenset)):
+            parts += part
+    return texts
 
 
 def _claims(names: Iterable[str]) -> frozenset[str]:
