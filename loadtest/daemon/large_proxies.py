@@ -7,6 +7,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -16,6 +17,7 @@ from loadtest.harness.proxies import OURS
 from loadtest.harness.templates import fill
 
 BACKENDS = 3  # of each pool
+_CLIENTS = 16
 _PATIENCE = 120.0
 
 
@@ -59,8 +61,10 @@ class LargeProxy(ABC):
 
     def visit_backends(self) -> None:
         """Send one request to each backend."""
-        for pool in range(self._pools):
-            if len(self._answering_ports(pool)) != BACKENDS:
+        with ThreadPoolExecutor(_CLIENTS) as clients:
+            answers = list(clients.map(self._answering_ports, range(self._pools)))
+        for pool, ports in enumerate(answers):
+            if len(ports) != BACKENDS:
                 raise RunError(f"{self.name} does not use all backends of pool p{pool}")
 
     def scrape(self) -> None:

@@ -1,7 +1,7 @@
 """What a site with many pools costs beside HAProxy: doing nothing, a scrape, the status, a reload, and memory.
 
 Each pool has a host and three backends. Costs are the CPU time of all processes, and for `balancer status` also that of
-the command. Each backend gets a request before the idle time, and before each scrape. Memory is the PSS.
+the command. Backends without checks get a request before the idle time, and before each scrape. Memory is the PSS.
 """
 
 import resource
@@ -82,6 +82,8 @@ def _values(balancer: Sequence[str], haproxy: str, pools: int, rounds: int, peri
             Balancer(stack, balancer, ports, size, checks=checks),
             HAProxy(stack, [haproxy], ports, size, checks=checks),
         ]
+        if checks:
+            return proxies
         for proxy in proxies:
             proxy.visit_backends()
             proxy.scrape()  # the first scrape loads a library, and writes the labels
