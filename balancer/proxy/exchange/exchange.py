@@ -156,7 +156,7 @@ class Exchange(BaseExchange):
             if route.gates and not self.pass_gates(route):
                 return
             # The action of the route. If only its gates make it `special`, forward as usual.
-            if not route.only_forwards or self._changes or head.rare is not PLAIN:
+            if self._needs_action(route):
                 self.act()
                 return
 
@@ -164,6 +164,9 @@ class Exchange(BaseExchange):
         destination = route.destination
         assert destination is not None
         self.forward(destination, now)
+
+    def _needs_action(self, route: "RoutePlan") -> bool:
+        return not route.only_forwards or len(self._changes) > 0 or self.head.rare is not PLAIN
 
     def route_again(self) -> None:
         """Go on with a request whose token had to be verified before its route was known. Raises ProtocolError."""
