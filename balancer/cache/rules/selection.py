@@ -5,12 +5,12 @@ from typing import Final, NamedTuple
 
 from balancer.cache.rules.stored import Stored
 from balancer.protocols.http1.answers import STATUS_LINE
-from balancer.protocols.http1.conditions import Verdict, judge, range_is_current
+from balancer.protocols.http1.conditions import SELECTING, Verdict, judge, range_is_current
 from balancer.protocols.http1.dates import seconds_of
+from balancer.protocols.http1.field_lines import has_field
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.ranges import UnsatisfiableError, content_range, requested
 
-_SELECTS: Final = re.compile(rb"\n(?:if-|range:)", re.IGNORECASE)
 # The fields of a 304 (RFC 9110 section 15.4.5). Set-Cookie is never stored, so it reaches only the client that caused
 # the fetch.
 _FOR_304: Final = re.compile(
@@ -36,7 +36,7 @@ class Part(NamedTuple):
 
 def selects(head: RequestHead) -> bool:
     """Whether a request has a condition or a range. O(head)."""
-    return _SELECTS.search(head.raw) is not None
+    return has_field(head.raw, SELECTING)
 
 
 def part_for(head: RequestHead, stored: Stored, size: int) -> Part | None:

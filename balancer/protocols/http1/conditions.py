@@ -16,6 +16,8 @@ from balancer.protocols.http1.dates import date_of
 from balancer.protocols.http1.message import RequestHead
 
 _ENTITY_TAG = re.compile(rb'(?:(?P<weak>W/)?(?P<tag>"[^"]*"))')
+SELECTING = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"range")
+"""A request without these fields gets the whole representation."""
 
 
 class Verdict(Enum):

@@ -77,7 +77,7 @@ class CachedRoute:
         """Answer with a complete entry."""
         head, route, response = exchange.head, exchange.route, response_of(entry)
         assert route is not None
-        same_for_all = route.edits.varying is None and exchange.edits.edit_response is route.edits.edit_response
+        same_for_all = exchange.edits.edit_response is route.edits.edit_response
         if same_for_all and response.stored.status == 200 and head.minor and not selects(head):
             ready = response.ready(exchange, entry, self._plan, self._encoding, now)
             if ready is not None:

@@ -108,6 +108,9 @@ class ResponseEncoding:
         encoded.begin(content)
         return True
 
+    def covers_type(self, lines: bytes) -> bool:
+        return self._types.matches(ResponseFields(lines).content_type)
+
     def preferred_by(self, request: RequestHead) -> bytes:
         """Return the name of the coding for the client of `request`, or b"". Event streams may use a
         different coding.

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 from balancer.errors import COMPLETED, Outcome
 from balancer.protocols.http1.answers import STATUS_LINE
-from balancer.protocols.http1.conditions import Verdict, judge, range_is_current
+from balancer.protocols.http1.conditions import SELECTING, Verdict, judge, range_is_current
+from balancer.protocols.http1.field_lines import has_field
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.protocols.http1.ranges import Span, UnsatisfiableError, content_range, part_heads, requested
 from balancer.proxy.files.disk.file_lookup import Found
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from balancer.protocols.http1.forwarding import Edit
 
 READING: Final = (b"GET", b"HEAD")  # the methods with which clients can read files
-_SELECTS: Final = re.compile(rb"\n(?:if-|range:)", re.IGNORECASE)  # conditions and ranges
 _ACCEPT_ENCODING: Final = re.compile(rb"\naccept-encoding:[ \t]*([^\r]*)", re.IGNORECASE)
 
 
@@ -66,17 +66,17 @@ class ReadyForms:
     """The ready responses for one file. A file has several forms if there are precompressed copies of it.
 
     Each form in memory has a ready response. But the uncompressed form has none if the route may compress it on the
-    fly. There are no ready responses if the header changes of the route depend on the request.
+    fly. The responses fit only requests whose header changes are `edit`.
     """
 
     __slots__ = ("_found", "_replies")
 
-    def __init__(self, found: Found, edit: "Edit | None", *, varies: bool, is_filtered: bool) -> None:
+    def __init__(self, found: Found, edit: "Edit | None", *, is_filtered: bool) -> None:
         self._found = found
         self._replies = {
             file.coding: ReadyFile(_before_date(found, file, edit), file.content)
             for file in found.all_files()
-            if file.content is not None and not varies and (file.coding or not is_filtered)
+            if file.content is not None and (file.coding or not is_filtered)
         }
 
     def reply(self, head: RequestHead) -> ReadyFile | None:
@@ -88,7 +88,7 @@ class ReadyForms:
 
 def takes_ready(head: RequestHead) -> bool:
     """Whether a request asks for a whole file, without conditions."""
-    return head.method in READING and head.minor > 0 and _SELECTS.search(head.raw) is None
+    return head.method in READING and head.minor > 0 and not has_field(head.raw, SELECTING)
 
 
 def _before_date(found: Found, file: StoredFile, edit: "Edit | None") -> bytes:

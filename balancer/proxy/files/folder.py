@@ -11,6 +11,7 @@ from urllib.parse import unquote_to_bytes
 from balancer.clock import monotonic
 from balancer.config.model import FilesAction
 from balancer.protocols.http1.target import normalise_path, split_query
+from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.files.disk.file_cache import Entries, Entry
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.file_responses import READING, ReadyFile, ReadyForms, Refusal, respond, takes_ready
@@ -23,6 +24,7 @@ from balancer.telemetry.logs import get_logger
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
+    from balancer.proxy.exchange.route_plan import RoutePlan
     from balancer.proxy.upstream.pool_plan import Destination
 
 log = get_logger()
@@ -42,9 +44,18 @@ def _below_root(exchange: "Exchange") -> bytes:
     return unquote_to_bytes(path)
 
 
+def _is_filtered(route: "RoutePlan", found: Found) -> bool:
+    """Compression leaves most images alone. The header changes of the route can give a file another type."""
+    if not isinstance(route.filter, ResponseEncoding):
+        return route.filter is not None
+    lines = b"\r\nContent-Type: " + found.media_type
+    edit = route.edits.edit_response
+    return route.filter.covers_type(lines if edit is None else edit(lines))
+
+
 def _has_route_edits(exchange: "Exchange") -> bool:
-    """Whether the header changes are the same as for all other requests of the route."""
-    return exchange.route is not None and exchange.edits is exchange.route.edits
+    """Whether the response gets just those header changes of its route that need no values of a request."""
+    return exchange.route is not None and exchange.edits.edit_response is exchange.route.edits.edit_response
 
 
 def _name(exchange: "Exchange", path: bytes) -> bytes:
@@ -229,8 +240,7 @@ class Folder:
         if is_first:
             route = exchange.route
             assert route is not None
-            varies, is_filtered = route.edits.varying is not None, route.filter is not None
-            entry.keep(ReadyForms(found, route.edits.edit_response, varies=varies, is_filtered=is_filtered))
+            entry.keep(ReadyForms(found, route.edits.edit_response, is_filtered=_is_filtered(route, found)))
         # `begin` did not find this entry, because the target has a query or escapes.
         reply = entry.ready.reply(head) if _has_route_edits(exchange) else None
         if reply is not None:

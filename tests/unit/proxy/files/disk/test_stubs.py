@@ -15,6 +15,7 @@ from balancer.proxy.files.disk import file_cache, file_lookup, private_files, st
 from balancer.proxy.files.disk.file_cache import FileCache
 from balancer.proxy.files.disk.file_lookup import Lookup
 from balancer.proxy.files.folder import Folder
+from balancer.routing.edits import RouteEdits
 from tests.support.running.kernel_cache import KERNEL_CACHE, PATIENCE
 from tests.unit.proxy.files.test_folder import Exchange
 
@@ -40,7 +41,7 @@ class Site:
         raw = f"{method} {target} HTTP/1.1\r\nHost: a\r\n{field}\r\n\r\n".encode()
         exchange.head, exchange.server.files = parse_request_head(raw, ListenerLimits()), self.files
         if gated:
-            exchange.edits = object()
+            exchange.edits = RouteEdits(None, bytes.strip, None)
         self.looked_up = False
         self.folder.begin(exchange)
         return str(await exchange.done)
