@@ -33,7 +33,6 @@ from balancer.proxy.plans.snapshot import BackendKey, Snapshot
 from balancer.proxy.plans.snapshot_builder import SnapshotBuilder, Steps, at_once, in_slices
 from balancer.proxy.udp.ports import UdpPorts
 from balancer.proxy.upstream.active_pools import ActivePools
-from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.fastcgi import FastCgiUpstream
 from balancer.proxy.upstream.connections.fastcgi_parameters import Parameters
 from balancer.proxy.upstream.connections.http1 import Http1Upstream
@@ -42,6 +41,7 @@ from balancer.proxy.upstream.connections.http2_window import WindowBudget
 from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
 from balancer.proxy.upstream.connections.script_errors import ScriptErrors
 from balancer.proxy.upstream.connections.upstream import Upstream
+from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.hedge import rescue
 from balancer.proxy.upstream.silence_watch import SilenceWatch
 from balancer.telemetry import metrics
@@ -393,23 +393,23 @@ class ProxyServer(ConnectionServer):
         for backend in (*self._snapshot.backends.values(), *self.retired.backends().values()):
             if backend.slot in slots:
                 backend.connections.cut_unused()
-        self._leave_fetches(Attempt.leave_former_role, slots)
-        self._leave(Attempt.leave_former_role, slots, list(self.downstreams), LEAVING_PER_TURN)
+        self._leave_fetches(Dispatch.leave_former_role, slots)
+        self._leave(Dispatch.leave_former_role, slots, list(self.downstreams), LEAVING_PER_TURN)
 
-    def _leave_fetches(self, leave: Callable[[Attempt], None], slots: Collection[int]) -> None:
+    def _leave_fetches(self, leave: Callable[[Dispatch], None], slots: Collection[int]) -> None:
         """Call `leave` for the cache's fetches at these backends. Fetches belong to no client connection."""
         for fetch in list(self.fetches):
-            if fetch in self.fetches and fetch.attempt.is_at(slots):
-                leave(fetch.attempt)
+            if fetch in self.fetches and fetch.dispatch.is_at(slots):
+                leave(fetch.dispatch)
 
     def _leave(
-        self, leave: Callable[[Attempt], None], slots: Collection[int], left: list[ClientConnection], per_turn: int
+        self, leave: Callable[[Dispatch], None], slots: Collection[int], left: list[ClientConnection], per_turn: int
     ) -> None:
         """Call `leave` for each exchange at the backends in `slots`. `left` holds the client connections that are still
         to be checked. Each turn of the event loop takes `per_turn` connections from `left`.
         """
         for exchange in _under_way(left[-per_turn:], slots):
-            leave(exchange.attempt)
+            leave(exchange.dispatch)
         del left[-per_turn:]
         if left:
             self.loop.call_soon(self._leave, leave, slots, left, per_turn)
@@ -495,7 +495,7 @@ def _under_way(downstreams: Sequence[ClientConnection], slots: Collection[int]) 
     """Yield the exchanges of these client connections whose backend is in `slots`. The caller may end each exchange."""
     for downstream in downstreams:
         for exchange in downstream.under_way():
-            if exchange.attempt.is_at(slots):
+            if exchange.dispatch.is_at(slots):
                 yield exchange
 
 

@@ -11,7 +11,7 @@ COUNTED = "counted for each request or response: a call would cost more than the
 RECORD = "a record that only this module makes and uses"
 FREED = "two objects refer to each other: without this they would stay until the garbage collector runs"
 ALLOWED_CHANGES = {
-    ("attempt", "budget.requests"): COUNTED,
+    ("picker", "budget.requests"): COUNTED,
     ("accounting", "counters.succeeded_at"): COUNTED,
     ("accounting", "backend.answering"): COUNTED,
     ("accounting", "self._backend.answering"): COUNTED,
@@ -96,6 +96,21 @@ def test_only_the_account_tells_a_pool_about_an_attempt(project: Path) -> None:
     files = [file for folder in ("proxy", "diagnosis") for file in (project / "balancer" / folder).rglob("*.py")]
     lines = ((file.name, line) for file in files for line in file.read_text(encoding="utf-8").splitlines())
     assert {name for name, line in lines if tells.search(line)} == {"accounting.py"}
+
+
+def test_no_class_of_the_backend_side_has_more_than_60_methods(project: Path) -> None:
+    """Inherited methods count too, because a base class is no split."""
+    files = (project / "balancer/proxy/upstream").rglob("*.py")
+    nodes = [node for file in files for node in ast.parse(file.read_bytes()).body]
+    classes = [node for node in nodes if isinstance(node, ast.ClassDef)]
+
+    def methods(node: ast.ClassDef) -> set[str]:
+        own = {each.name for each in node.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+        bases = [each for each in classes if each.name in map(ast.unparse, node.bases)]
+        return own.union(*map(methods, bases))
+
+    largest = max(classes, key=lambda node: len(methods(node)))
+    assert len(methods(largest)) <= 60, f"move a part of {largest.name} out, together with its state"
 
 
 def test_the_check_finds_changes_to_fields_of_other_objects() -> None:

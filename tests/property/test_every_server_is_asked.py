@@ -48,7 +48,7 @@ from balancer.health.recent_failures import KEPT, TRUSTED
 from balancer.health.retry import ATTEMPTS_MAX
 from balancer.health.retry_budget import LIFETIME, TOKEN
 from balancer.proxy.server import ProxyServer
-from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.wait_queue import WaitQueue
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import Registry
@@ -194,19 +194,19 @@ class World:
 
     def _watch(self, patch: pytest.MonkeyPatch) -> None:
         """Notice each choice of a strategy, each attempt and each request that waits."""
-        start, join = Attempt._start, WaitQueue.join
+        start, join = Dispatch._start, WaitQueue.join
 
-        def noted_start(attempt: Attempt, backend: BackendState, *arguments: Any, **more: Any) -> None:
+        def noted_start(dispatch: Dispatch, backend: BackendState, *arguments: Any, **more: Any) -> None:
             self._picked(self.servers[backend.slot])
-            start(attempt, backend, *arguments, **more)
+            start(dispatch, backend, *arguments, **more)
 
         def noted_join(*arguments: Any, **more: Any) -> bool:
             self.waited = True
             self.seen["waits"] += 1
-            self._comes_to(arguments[1]._pool.name)
+            self._comes_to(arguments[1].picker.pool.name)
             return join(*arguments, **more)
 
-        patch.setattr(Attempt, "_start", noted_start)
+        patch.setattr(Dispatch, "_start", noted_start)
         patch.setattr(WaitQueue, "join", noted_join)
         for strategy in STRATEGIES.values():
 

@@ -30,6 +30,7 @@ from balancer.config.model import ResolvedBackend
 from balancer.daemon.workers.shared_memory import Area
 from balancer.health.standing import Standing
 from balancer.proxy.upstream import wait_queue
+from balancer.proxy.upstream.dispatch import AWAITING_RESTART
 
 if TYPE_CHECKING:
     from balancer.proxy.downstream.downstream import Downstream
@@ -186,7 +187,9 @@ class RequestLaws:
             world.broken(f"of {len(worker.clients)} requests {len(here)} wait and {sum(cells)} are in flight")
         self._line = here
         self._whose = {exchange: _client(exchange) for exchange in here}
-        self._retries = {each for each in here if line and line._order.tickets[each.attempt].lane is wait_queue.RETRIES}
+        self._retries = {
+            each for each in here if line and line._order.tickets[each.dispatch].lane is wait_queue.RETRIES
+        }
 
     def _look_at_line(self, here: "list[Exchange]") -> None:
         if here != self._line:
@@ -234,7 +237,7 @@ class RequestLaws:
                 self._world.broken("somebody waits whose client is gone")
 
     def _look_at_exit(self, exchange: "Exchange", client: "Client", overtaken: "list[Exchange]") -> None:
-        if client.busy and exchange.attempt in self._displaced:
+        if client.busy and exchange.dispatch in self._displaced:
             return
         if _awaits_restart(client) and not self._anybody():
             self._world.happened["waited for nobody"] += 1
@@ -256,7 +259,7 @@ class RequestLaws:
     def _look_at_turn(self, exchange: "Exchange", overtaken: "list[Exchange]") -> None:
         attempt = exchange.attempt
         tickets = self._worker.server.live._queues["p"]._order.tickets
-        overtaken = [other for other in overtaken if tickets[other.attempt].level != wait_queue.LATE]
+        overtaken = [other for other in overtaken if tickets[other.dispatch].level != wait_queue.LATE]
         first_retries = [other for other in overtaken if _failed_at(other)][:1]
         if attempt.number > 1:
             self._world.happened["turn of a retry"] += 1
@@ -269,7 +272,7 @@ class RequestLaws:
             if not self._held_up:
                 avoided = self._unreliable()
                 overtaken += [other for other in first_retries if attempt.backend not in _failed_at(other) | avoided]
-        if overtaken and not attempt.trial:
+        if overtaken and not attempt.account.trial:
             self._world.broken("somebody is served before who came earlier")
 
     def _look_at_newcomer(self, client: "Client", here: "list[Exchange]", no_line: bool) -> None:
@@ -346,19 +349,19 @@ class RequestLaws:
 
 def sorted_by_arrival(line: "wait_queue.WaitQueue") -> "list[Exchange]":
     tickets = line._order.tickets
-    return [attempt.requester for attempt in sorted(tickets, key=lambda one: tickets[one].since)]
+    return [dispatch.requester for dispatch in sorted(tickets, key=lambda one: tickets[one].since)]
 
 
 def _failed_at(exchange: "Exchange") -> set[BackendState]:
     """Return the backends at which a waiting request has failed. The result is empty for a first attempt."""
-    attempt = getattr(exchange, "attempt", None)  # `Exchange.free` deletes it when the client is gone
-    failover = None if attempt is None else attempt._failover
+    dispatch = getattr(exchange, "dispatch", None)  # `Exchange.free` deletes it when the client is gone
+    failover = None if dispatch is None else dispatch.picker.history
     return set() if failover is None else failover.tried
 
 
 def _awaits_restart(client: "Client") -> bool:
     exchange = client.protocol.exchange
-    return client.busy and exchange is not None and exchange.attempt._task is not None and not exchange.attempt.running
+    return client.busy and exchange is not None and exchange.dispatch.state == AWAITING_RESTART
 
 
 def _client(exchange: "Exchange") -> "Client":

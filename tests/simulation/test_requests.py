@@ -16,6 +16,7 @@ from balancer.health.standing import Standing
 from balancer.proxy.downstream.retired_generations import RetiredGenerations
 from balancer.proxy.plans.live_states import LiveStates
 from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.pool_plan import Destination, PoolPlan
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.wait_queue import WaitQueue
@@ -64,14 +65,14 @@ def test_the_simulation_finds_a_pick_of_a_removed_backend(monkeypatch: pytest.Mo
 
 @pytest.mark.ci
 def test_the_simulation_finds_a_trial_of_more_than_one_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = Attempt._start
+    right = Dispatch._start
 
-    def goes_on(attempt: Attempt, backend: BackendState, now: float, *flags: bool) -> None:
-        right(attempt, backend, now, *flags)
-        if attempt.trial:
-            attempt._pool.state.offer_trial(backend, now, 0.0)
+    def goes_on(dispatch: Dispatch, backend: BackendState, now: float, *flags: bool) -> None:
+        right(dispatch, backend, now, *flags)
+        if dispatch.attempt.account.trial:
+            dispatch.picker.pool.state.offer_trial(backend, now, 0.0)
 
-    monkeypatch.setattr(Attempt, "_start", goes_on)
+    monkeypatch.setattr(Dispatch, "_start", goes_on)
     found("which is not eligible")
 
 
@@ -172,7 +173,7 @@ def test_the_simulation_finds_an_attempt_whose_end_is_counted_twice(monkeypatch:
 
 
 def test_the_simulation_finds_an_attempt_that_goes_on_without_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Attempt, "give_up", lambda attempt: None)
+    monkeypatch.setattr(Dispatch, "give_up", lambda dispatch: None)
     found("in flight, there are", "wait and")
 
 
@@ -201,22 +202,22 @@ def test_the_simulation_finds_a_queue_in_the_wrong_order(monkeypatch: pytest.Mon
 
 
 def test_the_simulation_finds_a_new_request_that_overtakes_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = Attempt.first
+    right = Dispatch.enter_pool
 
     def pushes_in(
-        attempt: Attempt, destination: Destination, request: BackendRequest, now: float, fallback: bool = False
+        dispatch: Dispatch, destination: Destination, request: BackendRequest, now: float, fallback: bool = False
     ) -> Outcome | None:
         pool = destination.pool
         line, pool.queue, pool.policy.queue = pool.queue, None, None
-        before = attempt._context.rng.getstate()
-        nobody = right(attempt, destination, request, now, fallback)
+        before = dispatch._context.rng.getstate()
+        nobody = right(dispatch, destination, request, now, fallback)
         pool.queue = pool.policy.queue = line
         if nobody is None or line is None:
             return nobody
-        attempt._context.rng.setstate(before)
-        return right(attempt, destination, request, now, fallback)
+        dispatch._context.rng.setstate(before)
+        return right(dispatch, destination, request, now, fallback)
 
-    monkeypatch.setattr(Attempt, "first", pushes_in)
+    monkeypatch.setattr(Dispatch, "enter_pool", pushes_in)
     found("came later is served first")
 
 
@@ -267,11 +268,11 @@ def test_the_simulation_finds_a_request_that_leaves_the_queue_twice(monkeypatch:
 
 
 def test_the_simulation_finds_a_request_that_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = Attempt.fail
+    right = Dispatch.fail
 
-    def forgets(attempt: Attempt, outcome: Outcome, detail: str = "", answered: int = 0) -> None:
+    def forgets(dispatch: Dispatch, outcome: Outcome, detail: str = "", answered: int = 0) -> None:
         if outcome is not QUEUE_TIMEOUT:
-            right(attempt, outcome, detail, answered)
+            right(dispatch, outcome, detail, answered)
 
-    monkeypatch.setattr(Attempt, "fail", forgets)
+    monkeypatch.setattr(Dispatch, "fail", forgets)
     found("wait and")

@@ -31,6 +31,7 @@ from balancer.proxy.cache.answers import send_stored
 from balancer.proxy.cache.cached_response import ONLY_FOR_CACHE, packed, response_of
 from balancer.proxy.cache.entry_stream import EntryStream
 from balancer.proxy.exchange.exchange import Exchange
+from balancer.proxy.upstream.dispatch import QUEUED
 from balancer.proxy.upstream.long_responses import SMALL_BYTES
 from balancer.proxy.upstream.request import BackendRequest, backend_request
 from balancer.proxy.upstream.requester import Requester
@@ -134,7 +135,7 @@ class Fetch(Requester):
             return
         if self._route.timeout is not None:
             self.limit_time(self._route.timeout)
-        self.attempt.start(self._home, request, now)
+        self.dispatch.start(self._home, request, now)
 
     def request_for(self, destination: "Destination") -> BackendRequest:
         head, rewrite = self.head, self._route.rewrite
@@ -168,21 +169,21 @@ class Fetch(Requester):
         return not self._cache.covers_error(self._stale, monotonic())
 
     def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
-        if head.status >= 400 and self.attempt.replace_response(head, content, last, trailers):
+        if head.status >= 400 and self.dispatch.replace_response(head, content, last, trailers):
             return
-        if self.attempt.hedge is not None:
-            self.attempt.hedge.answered(monotonic())
+        if self.dispatch.hedge is not None:
+            self.dispatch.hedge.answered(monotonic())
         self._decide(head, content, last, trailers)
 
     def _decide(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
         status, now = head.status, monotonic()
         at_home, stale = self.destination is self._home, self._stale  # a fallback pool serves different content
         if (status in ERRORS or not at_home) and self._cache.covers_error(stale, now):
-            self.attempt.drop_response(status, now)
+            self.dispatch.drop_response(status, now)
             self.status = status
             self._finish(COMPLETED)
         elif status == 304 and stale is not None and response_of(stale).stored.has_validator:
-            self.attempt.drop_response(status, now)
+            self.dispatch.drop_response(status, now)
             own = renewed(response_of(stale).stored, head) if at_home and not head.names_file else None
             if own is None:
                 self._ask_again(stale, now)
@@ -210,13 +211,13 @@ class Fetch(Requester):
 
     def _ask_again(self, stale: Entry, now: float) -> None:
         """Ask for the whole response, because the 304 does not confirm the entry."""
-        attempt, destination = self.attempt, self.destination
+        destination = self.destination
         assert destination is not None
         if destination is self._home:
             self._server.cache.drop(stale)
         self._stale = None
-        self.open_journal().decide(attempt.number, "sent again: the 304 does not fit the stored response")
-        unavailable = attempt.first(destination, self.request_for(destination), now, True)
+        self.open_journal().decide(self.attempt.number, "sent again: the 304 does not fit the stored response")
+        unavailable = self.dispatch.enter_pool(destination, self.request_for(destination), now, True)
         if unavailable is not None:
             self._finish(unavailable)
 
@@ -238,7 +239,7 @@ class Fetch(Requester):
         """Begin to store the response. Return False if the store refuses it. The attempt is then still running."""
         fill, stream, now = self._fill, self.attempt.stream, monotonic()
         if stream is not None and stream.failure:
-            self.attempt.fail(BAD_RESPONSE, stream.failure, head.status)
+            self.dispatch.fail(BAD_RESPONSE, stream.failure, head.status)
             return True
         length = len(content) if last else max(head.length, -1)
         selected = self._cache.rules.keys.variant(self.head, stored.vary)
@@ -253,7 +254,7 @@ class Fetch(Requester):
 
     def _accept(self, head: ResponseHead, last: bool, now: float) -> None:
         self.status, self._has_length = head.status, head.length >= 0
-        self.attempt.accept(now)
+        self.dispatch.accept(now)
         if not last:
             self.watch_body(head)
 
@@ -273,7 +274,7 @@ class Fetch(Requester):
             self._let_range_pass()
         exchange = self._take_client()
         if exchange is None:
-            self.attempt.drop_response(head.status, monotonic())
+            self.dispatch.drop_response(head.status, monotonic())
         self._finish(COMPLETED)
         if exchange is None:
             return
@@ -385,7 +386,7 @@ class Fetch(Requester):
         an overloaded pool would work only for clients that have left.
         """
         queue = None if self.destination is None else self.destination.pool.queue
-        if self.attempt.queue is not None:
+        if self.dispatch.state == QUEUED:
             self._server.loop.call_soon(self._cancel_if_running)
         elif queue is not None:
             queue.turn_wasted(self.attempt, monotonic())
@@ -397,11 +398,11 @@ class Fetch(Requester):
             self._cancel()
 
     def _cancel(self) -> None:
-        self.attempt.cancel(CLIENT_GONE, monotonic())
+        self.dispatch.cancel(CLIENT_GONE, monotonic())
         self._finish(CLIENT_GONE)
 
     def _complete(self) -> None:
-        self.attempt.complete(monotonic())
+        self.dispatch.complete(monotonic())
         if self.journal is not None:  # the client may get another status, such as 304
             self.journal.end_attempt(self.attempt, COMPLETED, self.status)
         if self._fill is not None:
@@ -412,7 +413,7 @@ class Fetch(Requester):
         self._finish(outcome)
 
     def _finish(self, outcome: Outcome) -> None:
-        self.attempt.forget()
+        self.dispatch.forget()
         self.stop_timers()
         self._server.fetches.discard(self)
         self._server.loop.call_soon(self.free)

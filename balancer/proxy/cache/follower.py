@@ -94,7 +94,7 @@ class CatchUp(Fetch):
             self._accept(head, last, monotonic())
             self._add(content, ended=last)
         else:
-            self.attempt.drop_response(head.status, monotonic())
+            self.dispatch.drop_response(head.status, monotonic())
             self._finish(COMPLETED)
 
     def _is_same_version(self, head: ResponseHead) -> bool:

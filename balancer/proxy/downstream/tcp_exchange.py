@@ -67,7 +67,7 @@ class TcpExchange(BaseExchange):
         assert self.route is not None
         destination = self.destination = self.route.destination
         assert destination is not None
-        self.attempt.start(destination, tcp_request(self.head.target), monotonic())
+        self.dispatch.start(destination, tcp_request(self.head.target), monotonic())
 
     def is_repeatable(self) -> bool:
         return True

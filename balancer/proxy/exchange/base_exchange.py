@@ -29,6 +29,7 @@ from balancer.proxy.exchange.report import count_request, report
 from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.proxy.upstream.accounting import TUNNEL
 from balancer.proxy.upstream.connections.login_connections import LoginConnections
+from balancer.proxy.upstream.dispatch import QUEUED
 from balancer.proxy.upstream.requester import Requester
 from balancer.routing.values import RequestValues
 from balancer.telemetry import events
@@ -102,7 +103,7 @@ class BaseExchange(Requester):
 
     def before_waiting(self) -> None:
         """Prepare for a time without an attempt."""
-        self.attempt.clear()
+        self.dispatch.clear()
 
     def refusal(self, outcome: Outcome, fields: bytes = b"") -> LocalReply:
         """Return our own response for `outcome`. `fields` are additional header fields, each ended by CRLF."""
@@ -226,7 +227,7 @@ class BaseExchange(Requester):
 
     def will_resume(self) -> bool:
         """Whether the exchange has paused reading from the client, and will resume it later."""
-        return self._wait is not None or self.attempt.will_resume()
+        return self._wait is not None or self.dispatch.will_resume()
 
     def is_stream(self) -> bool:
         """Whether the request is a call of gRPC or a stream of Connect, which may be silent and last for days."""
@@ -295,7 +296,7 @@ class BaseExchange(Requester):
     def _open_tunnel(self, tunnel: Tunnel) -> None:
         now = monotonic()
         self.status = TUNNEL
-        self.attempt.accept(now)
+        self.dispatch.accept(now)
         self.count_long(now)
         self.stop_timers()  # a tunnel has its own timeout
         self.tunnel = tunnel
@@ -316,15 +317,15 @@ class BaseExchange(Requester):
         if call is not None:
             if outcome.status == 499 and call.is_due(now):  # the client cancels before our own timer runs
                 outcome = DEADLINE_IN_RESPONSE if self.status else DEADLINE_EXCEEDED
-                self.attempt.time_out(outcome, now)
+                self.dispatch.time_out(outcome, now)
             call.end_with(grpc.own_status(outcome, outcome.status))
-        self.attempt.give_up()
+        self.dispatch.give_up()
         self.ended(outcome)
 
     def _client_gone(self) -> Outcome:
         if self.status:
             return CLIENT_GONE_IN_RESPONSE
-        if self.attempt.queue is not None:
+        if self.dispatch.state == QUEUED:
             return CLIENT_GONE_IN_QUEUE
         return CLIENT_GONE_IN_REQUEST if self.uploading else CLIENT_GONE
 
@@ -333,13 +334,13 @@ class BaseExchange(Requester):
         now = monotonic()
         self.tunnel = None
         if self.status == TUNNEL:
-            self.attempt.end_tunnel(outcome, now)
+            self.dispatch.end_tunnel(outcome, now)
         else:
             self.attempt.end(outcome, self.status, now)
         self.outcome = outcome
         self._finish(now)
 
     def _finish(self, now: float) -> None:
-        self.attempt.forget()
+        self.dispatch.forget()
         self.stop_timers()
         report(self, now - self.started)

@@ -90,9 +90,9 @@ class EncodedBody(ResponseReceiver):
             self._go_on()
 
     def end(self, content: bytes, trailers: bytes, *, whole: bool) -> None:
-        """Free the backend, although the client may still wait. `whole` is as in `Attempt.complete`."""
+        """Free the backend, although the client may still wait. `whole` is as in `Dispatch.complete`."""
         self._trailers = self._response.trailers(trailers)
-        self._exchange.attempt.complete(monotonic(), whole)
+        self._exchange.dispatch.complete(monotonic(), whole)
         self._add(content, ended=True)
 
     def _add(self, content: bytes, *, ended: bool) -> None:

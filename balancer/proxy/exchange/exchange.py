@@ -3,7 +3,7 @@
 The code follows the life of an exchange:
 
 1. `begin` shows the phases of a request: route, early answers, gates, action. The usual action is `forward`.
-2. `Attempt.start` chooses a backend, gets a stream to it, and sends the request.
+2. `Dispatch.start` picks a backend. Its `Attempt` gets a stream to it, and sends the request.
 3. `request_data` sends the rest of the request's body.
 4. `on_head` sends the head of the response to the client, unless `_intercept` replaces the response.
 5. `on_data` and `on_end` send its body.
@@ -277,7 +277,7 @@ class Exchange(BaseExchange):
             self.limit_time(self.call.timeout, DEADLINE_EXCEEDED)
         if head.rare.continues:
             self._expectation = Expectation(self.server.deadlines, self._send_continue, now)
-        self.attempt.start(destination, request, now)
+        self.dispatch.start(destination, request, now)
 
     def _answers_itself(self, route: "RoutePlan") -> bool:
         """Answer a request that no backend may get because of a rare header field. Return whether it was answered."""
@@ -287,11 +287,11 @@ class Exchange(BaseExchange):
             return True
         loops = downstream.forwarder.loops(head)
         if loops or (head.rare.destination and webdav.copies_elsewhere(self, route)):
-            self.attempt.clear()
+            self.dispatch.clear()
             self.reply(LOOP if loops else DESTINATION_ELSEWHERE)
             return True
         if head.rare.login and not downstream.may_log_in:
-            self.attempt.clear()
+            self.dispatch.clear()
             self._require_http1()
             return True
         return False
@@ -340,6 +340,7 @@ class Exchange(BaseExchange):
         """Use the attempts of `other` when the access log and `balancer why` describe this exchange."""
         self.destination, self.journal = other.destination, other.journal
         self.attempt.show(other.attempt, monotonic())
+        self.dispatch.picker.set_session(other.dispatch.picker.session)
 
     # Header changes.
 
@@ -376,7 +377,7 @@ class Exchange(BaseExchange):
             self.route = self.destination = None
             self.edits = self.downstream.listener.edits
         self.uploading = True
-        self.attempt.clear()
+        self.dispatch.clear()
         self.reply(outcome)
 
     def reply(self, outcome: Outcome) -> None:
@@ -385,7 +386,7 @@ class Exchange(BaseExchange):
 
     def reply_at_once(self, reply: "LocalReply | ReadyFile") -> None:
         """Answer without an attempt. The connection stays open if the complete request has arrived."""
-        self.attempt.clear()
+        self.dispatch.clear()
         if self.head.length:
             self._received()
         self.send_reply(reply)
@@ -405,7 +406,7 @@ class Exchange(BaseExchange):
                 reply = call_errors.as_status(reply, self.call, self.head, self._reset_code())
         self.downstream.send_reply(reply)
         self._drop_request()
-        self.attempt.forget()
+        self.dispatch.forget()
         self.report_response(monotonic())
 
     def _reset_code(self) -> int:
@@ -442,11 +443,11 @@ class Exchange(BaseExchange):
         if self._wait is not None:
             self._early += content  # reading is paused, so this is at most one more read
         elif content or last:
-            self.attempt.send_body(content, last, self._trailers)
+            self.dispatch.send_body(content, last, self._trailers)
 
     def splice_request(self, source: asyncio.Transport, most: int) -> int:
         """Like `request_data` with at most `most` bytes of `source`. Return their number, or 0 if they must be read."""
-        return self.attempt.splice_body(source, most) if self._wait is None and self._copies is None else 0
+        return self.dispatch.splice_body(source, most) if self._wait is None and self._copies is None else 0
 
     def _note_content(self, content: bytes, last: bool) -> None:
         if self.head.length == CHUNKED:
@@ -533,14 +534,17 @@ class Exchange(BaseExchange):
         self._has_length = head.length >= 0
         self._relay = relay
         self._web = None
-        self.attempt.accept(now)
+        self.dispatch.accept(now)
         self.watch_body(head)
 
     def _intercept(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         """Look at a redirect, an error, the answer to a login, or a response that names a file or passes a cache.
         Return True if something else replaces it: a retry, an error page, or the file.
         """
-        request, route, attempt, status = self.head, self.route, self.attempt, head.status
+        request = self.head
+        route = self.route
+        attempt = self.attempt
+        status = head.status
         assert route is not None
         passed_on = self.cached is None or self.cached.passed_on
         if self.cached is not None and passed_on and route.on_uncached is not None and attempt.running:
@@ -553,13 +557,14 @@ class Exchange(BaseExchange):
         if request.rare.login:
             self.begin_login().reserve(attempt.stream)
         if asks_for_login(head):
-            attempt.expect_logins()
+            if attempt.running and attempt.backend is not None:
+                attempt.backend.connections.expect_logins()
             if not self.downstream.may_log_in:
-                attempt.drop_response(status, monotonic())
+                self.dispatch.drop_response(status, monotonic())
                 self._require_http1()
                 return True
         if status >= 400:
-            if passed_on and attempt.replace_response(head, content, last, trailers):
+            if passed_on and self.dispatch.replace_response(head, content, last, trailers):
                 return True
             if self.call is None and self._show_page(route, head):
                 return True
@@ -567,11 +572,11 @@ class Exchange(BaseExchange):
 
     def _show_page(self, route: "RoutePlan", head: ResponseHead) -> bool:
         pages = route.error_pages
-        if pages is None or not pages.replaces(head.status) or self.attempt.is_maintenance(head.status):
+        if pages is None or not pages.replaces(head.status) or self.is_maintenance(head.status):
             return False
         if self.head.rare.login:  # dropping the response could close the connection to which the login is bound
             return False
-        self.attempt.drop_response(head.status, monotonic())
+        self.dispatch.drop_response(head.status, monotonic())
         self.send_reply(local_replies.with_page(self, pages, head))
         return True
 
@@ -582,8 +587,8 @@ class Exchange(BaseExchange):
         if not named_files.is_meant(self.head, head):
             head.hide_file()
         elif route.send_file is not None:
-            self.attempt.drop_response(head.status, monotonic())
-            self.attempt.forget()
+            self.dispatch.drop_response(head.status, monotonic())
+            self.dispatch.forget()
             route.send_file(self, head)
             return True
         elif not self.downstream.trusted:
@@ -631,7 +636,7 @@ class Exchange(BaseExchange):
 
     def complete(self, now: float, whole: bool = False) -> None:
         """Called when the response was sent. `whole` means that it came with `on_head`."""
-        self.attempt.complete(now, whole)
+        self.dispatch.complete(now, whole)
         self.report_response(now)
 
     def report_response(self, now: float) -> None:

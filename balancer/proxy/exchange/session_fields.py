@@ -20,7 +20,7 @@ class SessionFields:
         destination, backend = exchange.destination, exchange.attempt.backend
         affinity = None if destination is None else destination.pool.affinity
         cookies = None if affinity is None else affinity.cookies
-        sent = exchange.attempt.session
+        sent = exchange.dispatch.picker.session
         if cookies is not None and backend is not None and cookies.needs_change(sent, backend):
             request = exchange.head
             secure = exchange.downstream.view(request).scheme == b"https"

@@ -1,8 +1,11 @@
 """The backend side: gets a response from a pool. It knows nothing of exchanges, routes or the protocols of clients.
 
-    Requester <-- events -- Attempt <-- events -- BackendStream (`connections`, `local_stream`)
+    Requester -- request --> Dispatch -- each try --> Attempt <--> BackendStream (`connections`, `local_stream`)
+        ^                       ^------- failure --------+
+        +------------------------------- response -------+
 
-Read `stream`, `requester` and `attempt` first. `request` is what they send, and `pool_plan` has their settings.
+Read `requester`, `dispatch`, `attempt` and `stream` first. `request` is what they send, and `pool_plan` has their
+settings. `picker` finds the backends for a dispatch, and `replay` keeps its request between attempts.
 
 - Other requesters: `hedge` sends a copy of a late request, and `own_request` asks a login service.
 - Before the pick: `buffered_upload` collects a body in a `body_buffer`. `affinity` and `session_cookies` find the

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from balancer.clock import monotonic
+from balancer.errors import UPLOAD_NOT_STORED, Outcome
 from balancer.protocols.http1.message import CHUNKED
 from balancer.proxy.upstream.body_buffer import MEMORY_BYTES, BodyBuffer, folder
 from balancer.proxy.upstream.request import BackendRequest
@@ -31,6 +32,9 @@ log: Final = get_logger()
 _unlogged: Final = LineLimit(1)
 _EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
 
+Callback = Callable[[], None]
+OnFailure = Callable[[Outcome, str], None]
+
 
 class BufferedUpload:
     """The body of `request`, which keeps only its head. `source` is paused and resumed.
@@ -38,11 +42,13 @@ class BufferedUpload:
     `lacks_length` means that the backend gets chunks, because they were not collected completely.
     """
 
-    __slots__ = ("_buffer", "_chunked", "_drained", "_source", "lacks_length")
+    __slots__ = ("_buffer", "_chunked", "_drained", "_loop", "_sending", "_source", "lacks_length")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, request: BackendRequest, source: ResponseReceiver) -> None:
         self._buffer = BodyBuffer(loop)
+        self._loop = loop
         self._source = source
+        self._sending: asyncio.Task[None] | None = None
         self._chunked = request.length == CHUNKED
         self._drained = asyncio.Event()
         self.lacks_length = False
@@ -52,6 +58,10 @@ class BufferedUpload:
     @property
     def is_complete(self) -> bool:
         return self._buffer.complete
+
+    @property
+    def is_sending(self) -> bool:
+        return self._sending is not None
 
     def add(self, content: bytes, *, last: bool) -> None:
         self._buffer.add(content, last=last)
@@ -83,10 +93,13 @@ class BufferedUpload:
         if self._chunked and self._buffer.complete:
             request.set_length(self._buffer.size)
 
-    async def send(self, stream: BackendStream, progress: Callable[[], None]) -> bool:
-        """Send the body at the speed of the backend, and call `progress` after each piece of a complete one. Return
-        False if the stream closed first. Raises OSError.
+    def start_sending(self, stream: BackendStream, progress: Callback, sent: Callback, failed: OnFailure) -> None:
+        """Send the body at the speed of the backend, and call `progress` after each piece of a complete one. `sent` or
+        `failed` follows, unless the stream closes first.
         """
+        self._sending = self._loop.create_task(self._send(stream, progress, sent, failed))
+
+    async def _send(self, stream: BackendStream, progress: Callback, sent: Callback, failed: OnFailure) -> None:
         buffer = self._buffer
         try:
             async for piece in buffer.pieces():
@@ -94,7 +107,7 @@ class BufferedUpload:
                     self._drained.clear()
                     await self._drained.wait()
                 if stream.closed:
-                    return False
+                    return
                 if piece:
                     stream.send_data(piece)
                 if buffer.complete:
@@ -103,16 +116,24 @@ class BufferedUpload:
                     self._source.resume_upload()
         except OSError as error:
             _log_not_stored(error)
-            raise
-        if stream.closed:
-            return False
-        stream.send_end(b"", b"")
-        return True
+            self._sending = None
+            failed(UPLOAD_NOT_STORED, str(error))
+            return
+        if not stream.closed:
+            stream.send_end(b"", b"")
+            self._sending = None
+            sent()
+
+    def stop_sending(self) -> None:
+        if self._sending is not None:
+            self._sending.cancel()
+            self._sending = None
 
     def backend_caught_up(self) -> None:
         self._drained.set()
 
     def close(self) -> None:
+        self.stop_sending()
         self._buffer.close()
 
 

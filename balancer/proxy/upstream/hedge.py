@@ -28,6 +28,7 @@ from balancer.health.retry import SAFE, TOO_MANY_REQUESTS
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.login_connections import LoginConnections
+from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.local_stream import LocalStream
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.requester import Requester
@@ -63,14 +64,14 @@ class HedgePlan:
         return Hedge(requester, destination, self.delay, now)
 
 
-def rescue(attempt: Attempt) -> None:
-    """Send a copy, because the backend of `attempt` answers no health checks."""
-    requester = attempt.requester
+def rescue(dispatch: Dispatch) -> None:
+    """Send a copy, because the backend of the running attempt answers no health checks."""
+    requester = dispatch.requester
     destination = requester.destination
-    if requester.status or attempt.stream is None or requester.is_gone():
+    if requester.status or dispatch.attempt.stream is None or requester.is_gone():
         return
     if destination is not None and _may_copy(requester, destination):
-        hedge = attempt.hedge or Hedge(requester, destination, HedgeDelay(math.inf), monotonic())
+        hedge = dispatch.hedge or Hedge(requester, destination, HedgeDelay(math.inf), monotonic())
         hedge.rescue()
 
 
@@ -82,7 +83,9 @@ def _may_copy(requester: Requester, destination: "Destination") -> bool:
         return False
     # A body can be sent twice only if it is in memory.
     fallback = destination.fallback
-    may_be_stored = requester.attempt.stores_body or (fallback is not None and fallback.pool.stores_bodies)
+    dispatch = requester.dispatch
+    is_stored = dispatch.replay.upload is not None or dispatch.picker.pool.stores_bodies
+    may_be_stored = is_stored or (fallback is not None and fallback.pool.stores_bodies)
     return not requester.uploading and not (head.length and may_be_stored)
 
 
@@ -127,7 +130,7 @@ class Hedge:
         if not self._can_race():
             return
         now = monotonic()
-        found = self._requester.attempt.failover().for_copy(now)
+        found = self._requester.dispatch.picker.failover().for_copy(now)
         if isinstance(found, GiveUp):
             self._count("no_budget" if found is GiveUp.BUDGET else "no_backend")
         else:
@@ -137,8 +140,9 @@ class Hedge:
         if not self._can_race():
             return
         now = monotonic()
-        first = self._requester.attempt
-        backend = first.backend_for_rescue(now)
+        first = self._requester.dispatch
+        is_victim = first.attempt.account.is_behind_another()
+        backend = first.picker.failover().for_rescue(now, first.attempt.asked, is_victim=is_victim)
         if backend is None:
             return
         self.stop()  # the planned copy
@@ -152,7 +156,11 @@ class Hedge:
         first = requester.attempt
         if self._copy is not None or self._held is not None or self._is_rescue:
             return False
-        if not first.running or first.request is None or requester.destination is not self._destination:
+        if (
+            not first.running
+            or requester.dispatch.replay.request is None
+            or requester.destination is not self._destination
+        ):
             return False
         if first.stream is not None and first.stream.has_unread():
             return False  # the response has arrived, but this worker has not read it yet
@@ -161,7 +169,7 @@ class Hedge:
 
     def _race(self, backend: BackendState, now: float) -> None:
         self._copy = copy = Copy(self._requester, self)
-        copy.attempt.repeat(self._requester.attempt, backend, now)
+        copy.dispatch.repeat(self._requester.dispatch, backend, now)
 
     # The race ends.
 
@@ -173,7 +181,7 @@ class Hedge:
 
     def stop(self) -> None:
         """Cancel the copy, whether it is planned or already running, and drop a held response."""
-        self._requester.attempt.set_hedge(None)
+        self._requester.dispatch.set_hedge(None)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -188,11 +196,12 @@ class Hedge:
         """Called when the copy's attempt has ended before the first attempt."""
         copy, self._copy = self._copy, None
         assert copy is not None
-        first, journal = self._requester.attempt, copy.open_journal()
-        journal.decide(first.number, _COPY)
-        first.count_copy(copy.attempt)
+        first = self._requester.dispatch
+        journal = copy.open_journal()
+        journal.decide(first.attempt.number, _COPY)
+        first.count_copy(copy.dispatch)
         if result == "lost":
-            journal.decide(first.number, _LATE)
+            journal.decide(first.attempt.number, _LATE)
         self._count(result)
         copy.free()
 
@@ -218,10 +227,10 @@ class Hedge:
         copy, self._copy = self._copy, None
         assert copy is not None
         requester = self._requester
-        first = requester.attempt
+        first = requester.dispatch
         first.set_hedge(None)
-        requester.open_journal().decide(first.number, _LATE)
-        copy.attempt.failover().merge(first.failover())
+        requester.open_journal().decide(first.attempt.number, _LATE)
+        copy.dispatch.picker.failover().merge(first.picker.failover())
         requester.adopt(copy)
         self._count("won")
 
@@ -229,24 +238,25 @@ class Hedge:
 
     def takes_error(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         """Called for an error response to the requester's attempt. Return whether the race has replaced it."""
-        attempt, now = self._requester.attempt, monotonic()
+        dispatch = self._requester.dispatch
+        now = monotonic()
         if self._copy is None:
             if not self._is_failure(head.status) or not self.has_answer(None):
                 return False
-            attempt.drop_response(head.status, now)
+            dispatch.drop_response(head.status, now)
             return self.pass_held(None, now)
         if not self._destination.pool.policy.loses_race(head.status):
             return False
         if head.status >= 500:
-            attempt.drop_response(head.status, now)
+            dispatch.drop_response(head.status, now)
             self.continue_with_copy()
             return True
         if not self._is_failure(head.status):
-            self._delay.observe(now - attempt.started)
+            self._delay.observe(now - dispatch.attempt.started)
         self._is_timed = False
         held = self._hold(self._requester, head, now)
         self.continue_with_copy()
-        self._requester.attempt.set_hedge(self)
+        self._requester.dispatch.set_hedge(self)
         held.on_head(head, content, last, trailers)
         return True
 
@@ -255,7 +265,7 @@ class Hedge:
         copy, now = self._copy, monotonic()
         assert copy is not None
         if head.status >= 500:
-            copy.attempt.drop_response(head.status, now)
+            copy.dispatch.drop_response(head.status, now)
             self.copy_ended("failed")
         else:
             held = self._hold(copy, head, now)
@@ -282,7 +292,7 @@ class Hedge:
             return False
         self._held, self._is_timed, self.is_passing = None, False, True
         requester.open_journal().decide(requester.attempt.number, _REPLACED)
-        requester.attempt.set_hedge(None)
+        requester.dispatch.set_hedge(None)
         requester.redirect(self._destination)  # a retry may have gone to the fallback pool
         held.pass_to(requester, now)
         return True
@@ -326,7 +336,7 @@ class Copy(Requester):
         assert self.destination is not None
         now = monotonic()
         if self.destination.pool.policy.loses_race(head.status):
-            self.attempt.back_off(head, now)
+            self.dispatch.back_off(head, now)
             self._hedge.copy_has_error(head, content, last, trailers)
         else:
             self._hedge.copy_answered(now).on_head(head, content, last, trailers)
@@ -383,8 +393,8 @@ class HeldResponse(Requester):
         self.request_id, self.started = holder.request_id, holder.started
         self.status = head.status
         self.adopt(holder)
-        self.attempt.set_hedge(None)
-        self.attempt.accept(now)
+        self.dispatch.set_hedge(None)
+        self.dispatch.accept(now)
         self.open_journal().end_attempt(self.attempt, COMPLETED, head.status, until=now)
 
     @property
@@ -405,23 +415,27 @@ class HeldResponse(Requester):
     def on_end(self, content: bytes, trailers: bytes) -> None:
         self._collected += content
         self._trailers = trailers
-        self.attempt.complete(monotonic())
+        self.dispatch.complete(monotonic())
 
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         self._hedge.held_broke_off()
         self.free()
 
     def drop(self, now: float) -> None:
-        self.attempt.cancel(COMPLETED, now)
+        self.dispatch.cancel(COMPLETED, now)
         self.free()
 
     def pass_to(self, requester: Requester, now: float) -> None:
         """Let `requester`, whose own attempt has ended, continue with this response."""
-        attempt, head, content, ended = self.attempt, self._response, bytes(self._collected), requester.attempt
+        dispatch = self.dispatch
+        attempt = self.attempt
+        head = self._response
+        content = bytes(self._collected)
+        ended = requester.dispatch
         attempt.resume()
         requester.adopt(self)
-        attempt.count_copy(ended)
-        attempt.set_hedge(self._hedge)
+        dispatch.count_copy(ended)
+        dispatch.set_hedge(self._hedge)
         if not self.is_complete:
             requester.on_head(head, content, False, b"")
             return
@@ -431,7 +445,7 @@ class HeldResponse(Requester):
 
 
 def _overtake(requester: Requester, now: float, outcome: Outcome = OVERTAKEN) -> None:
-    requester.attempt.cancel(outcome, now)
+    requester.dispatch.cancel(outcome, now)
     requester.open_journal().end_attempt(requester.attempt, outcome, 0)
 
 

@@ -131,7 +131,7 @@ class MirrorCopy(Requester):
         self._body = bytearray()
         self.started = now = monotonic()
         self.limit_time(self._plan.settings.timeout)
-        self.attempt.start(self._plan.destination, request, now)
+        self.dispatch.start(self._plan.destination, request, now)
 
     def fail(self, outcome: Outcome, detail: str = "") -> None:
         if self._is_collecting:
@@ -147,7 +147,7 @@ class MirrorCopy(Requester):
 
     def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
         self.status = head.status
-        self.attempt.accept(monotonic())
+        self.dispatch.accept(monotonic())
         if last:
             self.on_end(content, trailers)
         else:
@@ -159,7 +159,7 @@ class MirrorCopy(Requester):
             self.on_end(b"", b"")
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
-        self.attempt.complete(monotonic())
+        self.dispatch.complete(monotonic())
         self._finish("answered" if self.status < 500 else "error")
 
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
@@ -170,7 +170,7 @@ class MirrorCopy(Requester):
             return
         self._is_collecting, self._is_over = False, True
         self._request, self._body = None, bytearray()
-        self.attempt.forget()
+        self.dispatch.forget()
         self.stop_timers()
         self.context.mirrors.end(self._plan.settings.pool, self._bytes)
         self._plan.count(result)

@@ -68,12 +68,12 @@ class OwnRequest(Requester):
         self.limit_time(seconds)
         if self._values.head.rare.login:
             request.expect_login()
-        self.attempt.start(self.destination, request, now)
+        self.dispatch.start(self.destination, request, now)
         try:
             return await self._result
         except asyncio.CancelledError:
             self.status = 0  # an incomplete response does not count as a failure of the backend
-            self.attempt.cancel(CLIENT_GONE, monotonic())
+            self.dispatch.cancel(CLIENT_GONE, monotonic())
             self._finish(CLIENT_GONE)
             raise
         finally:
@@ -98,12 +98,12 @@ class OwnRequest(Requester):
     def on_head(self, head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> None:
         if self._values.head.rare.login:  # the client may now be logged in on this connection
             KEEPS_NONE.reserve(self.attempt.stream)
-        if head.status >= 400 and self.attempt.replace_response(head, content, last, trailers):
+        if head.status >= 400 and self.dispatch.replace_response(head, content, last, trailers):
             return
         if head.names_file:
             head.hide_file()
         self._response, self.status = head, head.status
-        self.attempt.accept(monotonic())
+        self.dispatch.accept(monotonic())
         if last:
             self.on_end(content, trailers)
         else:
@@ -117,14 +117,14 @@ class OwnRequest(Requester):
 
     def on_end(self, content: bytes, trailers: bytes) -> None:
         self._body += content
-        self.attempt.complete(monotonic())
+        self.dispatch.complete(monotonic())
         self._finish(OwnResponse(self._response, bytes(self._body) if len(self._body) <= BODY_MAX else None))
 
     def on_error(self, outcome: Outcome, detail: str, status: int) -> None:
         self._finish(outcome)
 
     def _finish(self, result: OwnResponse | Outcome) -> None:
-        self.attempt.forget()
+        self.dispatch.forget()
         self.stop_timers()
         if not self._result.done():
             self._result.set_result(result)

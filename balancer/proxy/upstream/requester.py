@@ -1,25 +1,27 @@
 """Whoever sends a request to a pool: the exchange of a client, a hedge, a fetch of the cache, or forward auth.
 
-A requester is the receiver behind its `Attempt`. It gets the events of one response, however many attempts that takes,
-and `on_error` only if no further attempt follows. `on_head` must lead to one of these calls of the attempt:
+A requester gives its request to its `Dispatch`. It gets the events of one response, however many attempts that takes,
+and `on_error` only if no further attempt follows. `on_head` must lead to one of these calls of the dispatch:
 
 - `accept`, if a body follows. `complete` then ends the attempt, in `on_end`.
 - `complete`, if the response is whole.
 - `replace_response` with the result True, or `drop_response`.
 """
 
+import math
 from typing import TYPE_CHECKING, ClassVar
 
 from balancer.balancing.backend import BackendState
 from balancer.clock import monotonic
 from balancer.errors import EXCHANGE_TIMEOUT, Outcome
 from balancer.health.retry import IDEMPOTENT
-from balancer.protocols.grpc import Call
+from balancer.protocols.grpc import TIMEOUT_LINE, Call
 from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.upstream import long_responses
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.login_connections import KEEPS_NONE, LoginConnections
 from balancer.proxy.upstream.context import UpstreamContext
+from balancer.proxy.upstream.dispatch import Dispatch
 from balancer.proxy.upstream.journal import Journal
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.stream import NO_OWNER, ResponseReceiver
@@ -35,6 +37,7 @@ class Requester(ResponseReceiver):
     """The methods about the client have defaults for a requester without one.
 
     - `head` is the request as the client sent it. `uploading` means that a part of its body is still missing.
+    - `attempt` is short for `dispatch.attempt`.
     - `destination` is None while the request goes to no pool.
     - `status` is the status of the response that the requester has accepted, or 0. A tunnel has 101.
     - `call` is None unless the request is a call of gRPC. `status` is then what the status of the call counts as.
@@ -48,6 +51,7 @@ class Requester(ResponseReceiver):
         "call",
         "context",
         "destination",
+        "dispatch",
         "head",
         "journal",
         "request_id",
@@ -55,7 +59,7 @@ class Requester(ResponseReceiver):
         "status",
         "uploading",
     )
-    __deletable__ = ("attempt",)  # for mypyc
+    __deletable__ = ("attempt", "dispatch")  # for mypyc
 
     retries: ClassVar[bool] = True  # whether another attempt may follow a failure
 
@@ -72,12 +76,12 @@ class Requester(ResponseReceiver):
         self.uploading = False
         self._timer: Deadline | None = None
         self._body_timer: Deadline | None = None
-        self.attempt = Attempt(self, context)
+        self.dispatch: Dispatch = Dispatch(self, context)
+        self.attempt: Attempt = self.dispatch.attempt
 
     def free(self) -> None:
-        """Break the cycle of references with the attempt, because workers rarely collect garbage. The requester cannot
-        be used afterwards.
-        """
+        """Break the cycles of references, because workers rarely collect garbage. The requester is then unusable."""
+        del self.dispatch
         del self.attempt
 
     # The request.
@@ -89,6 +93,22 @@ class Requester(ResponseReceiver):
     def request_for(self, destination: "Destination") -> BackendRequest:
         """Return the head for another pool. Only a requester whose destination has a fallback needs this."""
         raise NotImplementedError
+
+    def for_backend(self, request: BackendRequest, backend: BackendState, backend_host: bool) -> BackendRequest:
+        """Return `request`, or a copy with the parts that differ between attempts. Most requests have none."""
+        head = self.head
+        if backend_host or not head.host_field or head.rare.destination:  # HTTP/1.0 may omit Host
+            request = request.copy()
+            request.name_backend(backend.host_field)
+            if head.rare.destination:
+                self.translate_urls(request, backend)
+        call = self.call
+        if call is not None:
+            now = monotonic()
+            if call.timeout < math.inf and now - self.started >= 0.001:
+                request = request.copy()
+                request.replace_lines(TIMEOUT_LINE, call.timeout_line(now))
+        return request
 
     def translate_urls(self, request: BackendRequest, backend: BackendState) -> None:
         """Adapt the URLs in the fields of a WebDAV request to `backend`."""
@@ -105,6 +125,13 @@ class Requester(ResponseReceiver):
         """Whether the request may be silent and last for days."""
         return self.call is not None
 
+    def is_own_request(self) -> bool:
+        return self.destination is None or not self.destination.route
+
+    def is_maintenance(self, status: int) -> bool:
+        """Whether a response is a maintenance page, which does not count as a failure: a 503 from a fallback pool."""
+        return status == 503 and self.destination is not None and self.destination.is_fallback
+
     def redirect(self, destination: "Destination") -> None:
         self.destination = destination
 
@@ -117,9 +144,12 @@ class Requester(ResponseReceiver):
         return self.journal
 
     def adopt(self, other: "Requester") -> None:
-        """Continue with the running attempt of `other`, which has the same request. Our own attempt must have ended."""
-        ended, self.attempt, self.journal = self.attempt, other.attempt, other.journal
-        self.attempt.move_to(self)
+        """Continue with the dispatch of `other`, which has the same request. Our own attempt must have ended."""
+        ended = self.attempt
+        self.dispatch = other.dispatch
+        self.attempt = other.attempt
+        self.journal = other.journal
+        self.dispatch.move_to(self)
         if ended.slow_since:
             self.attempt.client_is_slow()
 
@@ -172,7 +202,7 @@ class Requester(ResponseReceiver):
 
     def fail(self, outcome: Outcome, detail: str = "") -> None:
         """End the attempt for a reason that its stream does not know. `on_error` follows, or a retry."""
-        self.attempt.fail(outcome, detail)
+        self.dispatch.fail(outcome, detail)
 
     def stop_timers(self) -> None:
         if self._timer is not None:
@@ -188,7 +218,7 @@ class Requester(ResponseReceiver):
             return
         now = monotonic()
         if long_responses.is_live(head):
-            self.attempt.note_stream(now)
+            self._note_stream(now)
             self.count_long(now)
         else:
             self._examine_later(head, now, now, -1)
@@ -202,14 +232,20 @@ class Requester(ResponseReceiver):
         now, sent = monotonic(), self.bytes_passed_on()
         if long_responses.is_long(head, now - answered_at, sent, sent_before):
             if long_responses.is_open_ended(head):
-                self.attempt.note_stream(now)
+                self._note_stream(now)
             self.count_long(answered_at)
         else:
             self._examine_later(head, answered_at, now, sent)
+
+    def _note_stream(self, now: float) -> None:
+        if self.attempt.running:
+            self.attempt.account.note_stream(now)
 
     def bytes_passed_on(self) -> int:
         return 0
 
     def count_long(self, answered_at: float) -> None:
         """Count a long response or a tunnel now instead of at its end, with the time until its head."""
-        self.attempt.count_long(self.status, answered_at)
+        attempt = self.attempt
+        if attempt.running:
+            attempt.account.count_long(self.status, answered_at - attempt.started, answered_at)

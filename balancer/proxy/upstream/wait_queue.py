@@ -29,6 +29,7 @@ from balancer.transport.scheduling.timers import Deadlines
 if TYPE_CHECKING:
     from balancer.balancing.queue_tables import QueueTables
     from balancer.proxy.upstream.attempt import Attempt
+    from balancer.proxy.upstream.dispatch import Dispatch
     from balancer.proxy.upstream.pool_plan import PoolPlan
 
 # Seconds between two periodic checks of the queue. These checks are needed because two events wake no worker: a
@@ -72,8 +73,8 @@ class WaitQueue:
     def __init__(self, pool: "PoolPlan", deadlines: Deadlines, board: QueueBoard, *, seconds: float, most: int) -> None:
         self._deadlines = deadlines
         self._board = board
-        self._order: QueueOrder[Attempt] = QueueOrder(partial(_due, board.tables, seconds))
-        self._displaced: dict[Attempt, None] = {}  # requests pushed out of the full queue; `wake` will refuse them
+        self._order: QueueOrder[Dispatch] = QueueOrder(partial(_due, board.tables, seconds))
+        self._displaced: dict[Dispatch, None] = {}  # requests pushed out of the full queue; `wake` will refuse them
         self._patience = Patience()
         self._duration = 0.0  # the average duration of an attempt in seconds, or 0 if it is unknown
         self._began = 0.0  # the time when the queue of this worker stopped being empty
@@ -147,14 +148,14 @@ class WaitQueue:
     # Joining and leaving.
 
     def join(
-        self, attempt: "Attempt", now: float, *, lane: object = None, priority: int = 0, client: bytes | None = None
+        self, request: "Dispatch", now: float, *, lane: object = None, priority: int = 0, client: bytes | None = None
     ) -> bool:
         """Let a request wait. `client` is its value of `fair_by`. If the queue is full, the request may push out
         another one. If it cannot, return False.
         """
         order, board = self._order, self._board
         cell = ANY_CLIENT if client is None else board.tables.client(self._pool.name, client)
-        ticket = Ticket(attempt, now, priority=priority, client=cell, lane=lane)
+        ticket = Ticket(request, now, priority=priority, client=cell, lane=lane)
         if not self.has_room:
             displaced = order.displaced_by(ticket)
             if displaced is None:
@@ -171,9 +172,9 @@ class WaitQueue:
         self._keep_ticking(now)  # check at once: a backend may have become free before other workers saw this request
         return True
 
-    def leave(self, attempt: "Attempt") -> None:
-        self._displaced.pop(attempt, None)
-        ticket = self._order.remove(attempt)
+    def leave(self, request: "Dispatch") -> None:
+        self._displaced.pop(request, None)
+        ticket = self._order.remove(request)
         if ticket is not None and ticket.level == LATE:
             self._patience.left_late(monotonic())
         if ticket is not None and not len(self):
@@ -244,7 +245,7 @@ class WaitQueue:
             self._declined.clear()  # these requests could have used the backends, but another worker was faster
         return False
 
-    def _start(self, ticket: "Ticket[Attempt]", now: float) -> bool:
+    def _start(self, ticket: "Ticket[Dispatch]", now: float) -> bool:
         if not ticket.request.start_from_queue(self._pool, now):
             return False
         self._order.remove(ticket.request)
@@ -253,7 +254,7 @@ class WaitQueue:
             self._board.tables.note_turn(ticket.client, now)
         return True
 
-    def _has_other_backends(self, ticket: "Ticket[Attempt]", now: float) -> bool:
+    def _has_other_backends(self, ticket: "Ticket[Dispatch]", now: float) -> bool:
         """Whether a request may start although all backends in use are full: as a trial, at a backup, or at the
         drained backend of its session.
         """
@@ -266,7 +267,7 @@ class WaitQueue:
     def _refuse(self, now: float) -> None:
         """Refuse the requests that were pushed out of the queue, or that cannot get a backend before their timeout."""
         while self._displaced:
-            self._displaced.popitem()[0].leave_queue(POOL_FULL, now)
+            self._displaced.popitem()[0].got_no_backend(POOL_FULL, now)
         state, tickets = self._pool.state, self._order.tickets
         while tickets:
             ticket = next(iter(tickets.values()))
@@ -276,9 +277,9 @@ class WaitQueue:
                 continue  # the session has moved to another backend
             self._order.remove(ticket.request)
             reason = POOL_RESTING if state.backoff_until else QUEUE_TIMEOUT if state.eligible else state.explain(now)
-            ticket.request.leave_queue(reason, now)
+            ticket.request.got_no_backend(reason, now)
 
-    def _firsts(self, now: float) -> "list[Ticket[Attempt]]":
+    def _firsts(self, now: float) -> "list[Ticket[Dispatch]]":
         return self._order.firsts(self._patience.late(self._duration, now))
 
     def _publish(self, now: float) -> None:
@@ -306,7 +307,7 @@ class WaitQueue:
         """Whether the last request of a client is probably still in flight."""
         return now - self._board.tables.last_turn(client) < self._usual_duration(now)
 
-    def _keeps_last_place(self, ticket: "Ticket[Attempt]", free: list[BackendState], now: float) -> bool:
+    def _keeps_last_place(self, ticket: "Ticket[Dispatch]", free: list[BackendState], now: float) -> bool:
         """Whether to delay a request that would fill the pool, because its client already has a request in flight.
 
         Suppose that one client fills the whole pool at once, with requests of equal duration. These requests then

@@ -17,8 +17,10 @@ from balancer.errors import CONNECT_FAILED, UPSTREAM_RESET, Outcome
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import private_tables
+from balancer.proxy.upstream.attempt import CONNECTING
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.connections.pool import ConnectError
+from balancer.proxy.upstream.dispatch import AWAITING_RESTART, QUEUED
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
 from balancer.proxy.upstream.request import BackendRequest
 from balancer.proxy.upstream.wait_queue import WaitQueue
@@ -145,14 +147,14 @@ class Scene:
                     each.connections.opening.set_result(what == "connected")
         elif exchange is None or exchange.over:
             self.exchange = exchange = UploadingExchange(self)
-            exchange.attempt.start(self.destination, BackendRequest(b"PUT", b"/", length=100), monotonic())
+            exchange.dispatch.start(self.destination, BackendRequest(b"PUT", b"/", length=100), monotonic())
         else:
             self._at_its_backend(exchange, what)
 
     def _at_its_backend(self, exchange: UploadingExchange, what: str) -> None:
         if what in ("data", "end") and exchange.uploading and not exchange.client.paused:
             exchange.uploading = what == "data"
-            exchange.attempt.send_body(b"x", what == "end", b"")
+            exchange.dispatch.send_body(b"x", what == "end", b"")
         upstream = cast("FakeUpstream | None", exchange.attempt.stream)
         if upstream is None:
             return
@@ -164,9 +166,9 @@ class Scene:
             upstream.fail(UPSTREAM_RESET)
         elif what == "503":
             head: Any = SimpleNamespace(status=503, length=0, keep_alive=False)
-            exchange.over = not exchange.attempt.replace_response(head, b"", True, b"")
+            exchange.over = not exchange.dispatch.replace_response(head, b"", True, b"")
             if exchange.over:
-                exchange.attempt.give_up()
+                exchange.dispatch.give_up()
                 exchange.attempt.end(UPSTREAM_RESET, 503, monotonic())
 
     def look(self) -> None:
@@ -176,8 +178,10 @@ class Scene:
             return
         attempt = exchange.attempt
         if exchange.client.paused:
-            assert attempt.will_resume()
-        if exchange.uploading and (attempt._task is not None or attempt.queue is not None):
+            assert exchange.dispatch.will_resume()
+        if exchange.uploading and (
+            attempt.state == CONNECTING or exchange.dispatch.state in (QUEUED, AWAITING_RESTART)
+        ):
             assert exchange.client.paused, "what comes would be collected"
         upstream = cast("FakeUpstream | None", attempt.stream)
         if upstream is not None and upstream.congested:

@@ -171,7 +171,7 @@ class Waiting:
     def start_from_queue(self, pool: PoolPlan, now: float) -> bool:
         return False
 
-    def leave_queue(self, reason: Outcome, now: float) -> None:
+    def got_no_backend(self, reason: Outcome, now: float) -> None:
         self.outcome = reason
 
 

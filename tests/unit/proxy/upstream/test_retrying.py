@@ -19,7 +19,7 @@ from balancer.errors import (
 )
 from balancer.protocols.http1.message import CHUNKED, UNTIL_CLOSE
 from balancer.proxy.downstream import downstream
-from balancer.proxy.upstream.attempt import Attempt
+from balancer.proxy.upstream.attempt import AWAITING_HEAD, CONNECTING, IDLE, Attempt
 from tests.unit.proxy.downstream.test_retired_generations import BIND, Scene, run
 
 NEVER = float("inf")
@@ -30,9 +30,9 @@ def blamed(
     *, connecting: bool = False, connected: bool = True, picked: float = 0.0, asked: float = 0.0, **more: Any
 ) -> Outcome:
     """Return the outcome by which the attempt is judged, 20 s after the beginning of the clock."""
-    task, stream = (object() if exists else None for exists in (connecting, connected))
-    attempt = SimpleNamespace(_task=task, stream=stream, started=picked, asked=asked)
-    return Attempt._blamed(cast("Attempt", attempt), more.get("outcome", EXCHANGE_TIMEOUT), PATIENCE, 20.0)
+    state = CONNECTING if connecting else AWAITING_HEAD if connected else IDLE
+    attempt = SimpleNamespace(state=state, stream=object() if connected else None, started=picked, asked=asked)
+    return Attempt.blamed(cast("Attempt", attempt), more.get("outcome", EXCHANGE_TIMEOUT), PATIENCE, 20.0)
 
 
 @pytest.mark.parametrize("asked", [10.0, 15.0])
@@ -77,10 +77,11 @@ def test_outcomes_other_than_timeouts_are_not_changed() -> None:
 def test_quiet_streams_and_absent_clients_do_not_count_against_a_backend(
     outcome: Outcome, length: int | None, away: bool, judged: bool
 ) -> None:
+    requester = SimpleNamespace(is_own_request=lambda: False)
     attempt = SimpleNamespace(
-        _has_length=length is None or length >= 0, _is_own_request=lambda: False, _client_is_away=lambda _: away
+        _has_length=length is None or length >= 0, requester=requester, _client_is_away=lambda _: away
     )
-    assert Attempt._shows_fault(cast("Attempt", attempt), outcome, 0.0) == judged
+    assert Attempt.shows_fault(cast("Attempt", attempt), outcome, 0.0) == judged
 
 
 def test_an_upload_continues_at_once_on_an_idle_connection_of_the_fallback_pool(

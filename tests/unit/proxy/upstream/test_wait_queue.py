@@ -18,7 +18,7 @@ from balancer.health.standing import Standing
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.exchange import Exchange
 from balancer.proxy.plans.live_states import LiveStates, private_tables
-from balancer.proxy.upstream import attempt as attempt_module
+from balancer.proxy.upstream import dispatch as dispatch_module
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.connections.http1 import request_head
 from balancer.proxy.upstream.pool_plan import AttemptTimeouts, Destination, PoolPlan
@@ -86,14 +86,14 @@ class Scene:
     def exchange(self, now: float = 0.0, method: bytes = b"GET") -> "WaitingExchange":
         """Return an exchange that has just begun."""
         exchange = WaitingExchange(self, method)
-        assert exchange.attempt.first(self.destination, BackendRequest(b"GET", b"/"), now) is None
+        assert exchange.dispatch.enter_pool(self.destination, BackendRequest(b"GET", b"/"), now) is None
         return exchange
 
     def retry(self, exchange: "WaitingExchange", now: float = 0.0) -> bool:
         """Let the backend answer with 500, so that the exchange may try another backend."""
         response: Any = SimpleNamespace(status=500, length=0, keep_alive=True)
-        with patch.object(attempt_module, "monotonic", lambda: now):
-            return exchange.attempt.replace_response(response, b"", True, b"")
+        with patch.object(dispatch_module, "monotonic", lambda: now):
+            return exchange.dispatch.replace_response(response, b"", True, b"")
 
     def other(self, exchange: "WaitingExchange") -> BackendState:
         """Return the other one of two backends."""
@@ -270,7 +270,7 @@ def test_a_retry_waits_for_a_backend_at_which_the_request_has_not_failed() -> No
     scene.other_worker[other.slot] = 0
     scene.wake()
     assert (len(scene.queue), failing.backend, failing.attempt.number) == (0, other, 2)
-    assert b"\r\nX-Balancer-Attempt: 2\r\n" in request_head(failing.attempt.request)
+    assert b"\r\nX-Balancer-Attempt: 2\r\n" in request_head(failing.dispatch.replay.request)
 
 
 def test_a_waiting_retry_does_not_block_new_requests() -> None:
@@ -357,11 +357,11 @@ def test_a_request_may_go_to_a_backend_at_which_the_previous_request_failed() ->
     scene.other_worker[other.slot] = 1
     assert not scene.retry(exchange), "there is no room elsewhere"
     exchange.status = 500
-    exchange.attempt.complete(0.0, whole=True)
-    exchange.attempt.clear()
+    exchange.dispatch.complete(0.0, whole=True)
+    exchange.dispatch.clear()
     scene.other_worker[other.slot] = 0
-    assert exchange.attempt.first(scene.destination, BackendRequest(b"GET", b"/"), 0.0) is None
-    assert exchange.attempt.failover().tried == {other}
+    assert exchange.dispatch.enter_pool(scene.destination, BackendRequest(b"GET", b"/"), 0.0) is None
+    assert exchange.dispatch.picker.failover().tried == {other}
 
 
 def test_waiting_in_the_fallback_pool_does_not_count_as_a_retry() -> None:
@@ -370,7 +370,7 @@ def test_waiting_in_the_fallback_pool_does_not_count_as_a_retry() -> None:
     scene.server.count_retry = lambda *each: counted.append(each)
     serving, fallen = scene.exchange(), WaitingExchange(scene)
     fallen.attempt.number = 1  # the attempt at the first pool has failed
-    assert fallen.attempt.first(scene.destination, BackendRequest(b"GET", b"/"), 0.0, again=True) is None
+    assert fallen.dispatch.enter_pool(scene.destination, BackendRequest(b"GET", b"/"), 0.0, again=True) is None
     serving.attempt.end(COMPLETED, 200, 0.0)
     assert (fallen.backend, fallen.attempt.number) == (scene.backends[0], 2)
     assert counted == []
@@ -491,7 +491,7 @@ def test_a_session_waits_for_its_backend_without_blocking_others() -> None:
     assert at_home(scene, None).backend is other
     served.attempt.end(COMPLETED, 200, 0.0)
     assert (first.backend, second.backend, len(scene.queue)) == (home, None, 1)
-    second.attempt.give_up()
+    second.dispatch.give_up()
     assert len(scene.queue) == 0
 
 

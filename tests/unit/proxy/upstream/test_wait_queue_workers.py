@@ -65,7 +65,7 @@ class Request:
             self.machine.timers.at(now + self.machine.work, self.end, COMPLETED)
         return self.backend is not None
 
-    def leave_queue(self, reason: Outcome, now: float) -> None:
+    def got_no_backend(self, reason: Outcome, now: float) -> None:
         self.outcome = reason
 
     def end(self, outcome: Outcome) -> None:
