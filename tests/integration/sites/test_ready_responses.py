@@ -20,7 +20,8 @@ def test_ready_responses_have_the_changes_of_each_request(tmp_path):
         for name, headers in {"request": OF_REQUEST, "response": OF_RESPONSE, "text": AS_TEXT}.items()
     ]
     with Origin() as origin:
-        origin.on("/a.png", ok(b"x" * 2000, "Cache-Control: max-age=600", "Content-Type: image/png"))
+        page = ok(b"x" * 2000, "Cache-Control: max-age=600", "Content-Type: image/png")
+        origin.on("/a.png", lambda talk, _: talk.send(page))
         listeners = {"web": {"bind": "127.0.0.1:0", "compress": "gzip"}}
         pools = {"app": {"backends": [f"127.0.0.1:{origin.port}"]}}
         scene = Scene({"listeners": listeners, "routes": routes, "pools": pools}, tmp_path)
