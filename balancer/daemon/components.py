@@ -7,6 +7,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import chain
+from pathlib import Path
 from random import Random
 
 from msgspec.structs import replace
@@ -42,12 +43,13 @@ from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
-from balancer.daemon.sources.found_backends import FoundBackends, Listing
+from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.sources.names.dead_names import DeadNames
 from balancer.daemon.sources.names.name_refresh import NameRefresh
 from balancer.daemon.sources.names.saved_names import SavedNames
+from balancer.daemon.sources.source import Source, SourceContext
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import access_log_file
@@ -95,7 +97,6 @@ class Components:
 
             self.member_upgrade = MemberUpgrade(self.member)
         self._found = FoundBackends(counted)
-        self._kubernetes = ServiceBackends(self._found, folder, rng)
         coordination = self.coordination = join(config.coordination, self.member, counted, folder, self._found)
         self._live = AppliedLiveChanges(
             folder,
@@ -103,22 +104,24 @@ class Components:
             registered=self._found,
             everywhere=None if coordination is None else coordination.changes,
         )
-        loader, names = Loader(config_path), BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
+        self._make_sources(folder, rng)
+        loader = Loader(config_path)
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
-        containers, session_secret = ContainerRoutes(folder), SessionSecret(opened.runtime)
+        session_secret = SessionSecret(opened.runtime)
         self.reloader = Reloader(
             loader=loader,
             workers=self.workers,
             sockets=opened.bindings,
             slots=self._slots,
-            names=names,
+            names=self._names,
             health=self.health,
             live=self._live,
             certificates=self._automatic,
-            containers=containers,
+            containers=self._containers,
             session_secret=session_secret,
             included=opened.included,
-            prepare=self._list_new_sources,
+            sources=self._sources,
+            found=self._found,
             configure=self._configure,
             configure_pools=self._configure_pools,
             on_result=lambda result: self.view.reload_ended(result),
@@ -133,16 +136,24 @@ class Components:
             reopen_logs=self.reopen_moved_logs,
         )
         self._connect_coordination(session_secret)
-        self._name_refresh: NameRefresh = NameRefresh(names, self._dead_names, counted, self.reloader.update_pools)
         self._watch = ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include)
         self._replaced_files = ReplacedFiles(self.reloader, loader.read_replaced)
         self._certificates = CertificatesInUse(counted)
         self.traces = TraceExport(rng)
         self.former_defaults = FormerDefaults(opened.missing_lines)
-        self._names, self._containers = names, containers
         self._has_predecessor_loads = False
         self._in_charge: asyncio.Task[None] | None = None
-        self._make_admin(opened.tokens, names, containers)
+        self._retired = asyncio.Event()
+        self._make_admin(opened.tokens)
+
+    def _make_sources(self, folder: Path, rng: Random) -> None:
+        self._names = BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
+        self._name_refresh: NameRefresh = NameRefresh(self._names, self._dead_names, self._counted)
+        self._containers = ContainerRoutes(folder)
+        self._kubernetes = ServiceBackends(self._found, folder, rng)
+        self._sources: list[Source] = [self._name_refresh, self._containers, self._kubernetes]
+        if self.coordination is not None:
+            self._sources.append(self.coordination.discovery)
 
     def _connect_coordination(self, session_secret: SessionSecret) -> None:
         if self.coordination is not None:
@@ -191,7 +202,7 @@ class Components:
     def _serving(self) -> list[int]:
         return [child.slot for child in self.workers.ready()]
 
-    def _make_admin(self, tokens: Tokens, names: BackendNames, containers: ContainerRoutes) -> None:
+    def _make_admin(self, tokens: Tokens) -> None:
         self.tokens = TokenFiles(self.config.admin, tokens)
         self.view: AdminView = AdminView(
             self.config,
@@ -203,9 +214,10 @@ class Components:
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems,
             login_problems=self.providers.problems,
             automatic=self._automatic,
-            names=names,
-            containers=containers,
+            names=self._names,
+            containers=self._containers,
             kubernetes=self._kubernetes,
+            sources=self._sources,
             parts=self.coordination,
         )
         self._rotation = RotationWatch(lambda path: access_log_file.reopen_one(path, self.workers.living()))
@@ -223,33 +235,23 @@ class Components:
 
     async def run(self, is_sole_daemon: asyncio.Event) -> None:
         """Run all tasks. Backends are followed as long as the daemon has workers, also before and after an upgrade."""
-        self._own_files(is_owner=is_sole_daemon.is_set())
+        reloader = self.reloader
+        context = SourceContext(reloader.update_pools, reloader.update_containers, is_sole_daemon, self._retired)
         async with asyncio.TaskGroup() as tasks:
             self._in_charge = tasks.create_task(self._run_in_charge(is_sole_daemon))
             tasks.create_task(self._slots.tidy(self._current, self.workers.oldest_in_use))
-            tasks.create_task(self.reloader.follow_containers(self.reloader.update_containers, is_sole_daemon))
-            tasks.create_task(self._found.run(self.reloader.update_pools))
-            tasks.create_task(self._kubernetes.run())
-            tasks.create_task(self._name_refresh.run())
+            tasks.create_task(self._found.run(reloader.update_pools))
+            for source in self._sources:
+                tasks.create_task(source.run(context))
             await asyncio.wait([self._in_charge])
             tasks.create_task(self.health.run_for_roles())
-            await self._follow_other_daemon()
 
     def retire(self) -> None:
         """End the tasks that only one daemon may run, and leave the files in the runtime folder to the next daemon."""
         assert self._in_charge is not None, "run comes first"
         self._in_charge.cancel()
-        self._own_files(is_owner=False)
+        self._retired.set()
         self._live.owns_file = False
-
-    def _own_files(self, *, is_owner: bool) -> None:
-        self._names.owns_file = self._containers.owns_file = is_owner
-        if self.coordination is not None:
-            self.coordination.discovery.owns_file = is_owner
-
-    async def _follow_other_daemon(self) -> None:
-        if self.coordination is not None:
-            await self.coordination.discovery.follow_saved()
 
     async def _run_in_charge(self, is_sole_daemon: asyncio.Event) -> None:
         """Run the tasks that end with `retire`. Some wait until no other daemon runs."""
@@ -257,12 +259,8 @@ class Components:
             tasks.create_task(self.health.run())
             tasks.create_task(self._traffic.run())
             tasks.create_task(self.workers.tickets.run())
-            following = tasks.create_task(self._follow_other_daemon())
             await is_sole_daemon.wait()
-            self._own_files(is_owner=True)
-            await following
             tasks.create_task(self.providers.keep_saved())
-            tasks.create_task(self._kubernetes.keep_saved())
             for part in (self._watch, self._replaced_files, self._certificates, self._automatic):
                 tasks.create_task(part.run())
             if self.coordination is not None:
@@ -272,13 +270,6 @@ class Components:
             tasks.create_task(self._rotation.run())
 
     # ---- the configuration
-
-    async def _list_new_sources(self, file: Config) -> dict[str, Listing]:
-        listings = await self._kubernetes.prepare(file)
-        if self.coordination is not None:
-            listings |= await self.coordination.discovery.prepare(file)
-        self._found.propose(file, listings)
-        return listings
 
     def _configure(self, generation: Prepare) -> Iterator[None]:
         """Configure every part for a generation that the workers are about to use.
@@ -297,12 +288,12 @@ class Components:
         yield
         yield from self.standings.configure_in_slices(config, backends, starting=generation.generation == 1)
         yield
-        self._dead_names.configure(config, backends)
+        self._found.configure(config, backends)
+        for source in self._sources:  # no yield here, or a pool's former source could replace the new list
+            source.configure(config, backends)
         yield
         self.health.configure(config, backends, generation.files)
         self.providers.configure(generation)
-        self._found.configure(config, backends)
-        self._kubernetes.configure(config)
         yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
             yield from self.coordination.configure(config)

@@ -22,6 +22,7 @@ from balancer.config.model import Backend, Config, Pool
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.sources.names.dead_names import DeadNames
 from balancer.daemon.sources.names.name_refresh import NameRefresh
+from balancer.daemon.sources.source import SourceContext
 from balancer.telemetry.aggregate import Aggregate
 
 GATE = 0.02
@@ -61,7 +62,8 @@ async def measure(count: int, seconds: float) -> tuple[float, float, float]:
         answered(*answer)  # type: ignore[arg-type]
 
     names.answered = count_answer  # type: ignore[method-assign]
-    running = asyncio.ensure_future(NameRefresh(names, DeadNames(lambda slot: True), Aggregate(), nothing).run())
+    context = SourceContext(nothing, lambda: nothing(()), asyncio.Event())
+    running = asyncio.ensure_future(NameRefresh(names, DeadNames(lambda slot: True), Aggregate()).run(context))
     await asyncio.sleep(1.0)
     answers, cpu, began = 0, time.process_time(), time.monotonic()
     await asyncio.sleep(seconds)

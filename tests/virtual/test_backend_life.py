@@ -127,8 +127,8 @@ class Docker(Source):
     pool = "app@docker"
 
     def prepare(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        for method in ("begin", "run"):
-            monkeypatch.setattr(ContainerRoutes, method, AsyncMock())
+        for method in ("prepare", "run"):
+            monkeypatch.setattr(ContainerRoutes, method, AsyncMock(return_value={}))
         monkeypatch.setattr(ContainerRoutes, "_is_open", lambda *_: True)
         monkeypatch.setattr(ContainerRoutes, "_containers", lambda _: tuple(map(self._container, self.hosts)))
 

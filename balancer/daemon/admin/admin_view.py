@@ -56,6 +56,7 @@ from balancer.daemon.health.standings import Standings
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.daemon.sources.source import Source
 from balancer.daemon.workers import backend_slots
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
@@ -96,6 +97,7 @@ class AdminView:
         warnings: Callable[[], list[str]],
         login_problems: Callable[[], list[Problem]],
         automatic: AutomaticCertificates,
+        sources: Sequence[Source],
         containers: ContainerRoutes,
         kubernetes: ServiceBackends,
         parts: "ClusterParts | None",
@@ -145,6 +147,7 @@ class AdminView:
         self._file_warnings = warnings
         self._login_problems = login_problems
         self._automatic = automatic
+        self._sources = sources
         self._containers, self._kubernetes = containers, kubernetes
         self._drained = None if parts is None else parts.drained_work
         if self._drained is not None:
@@ -297,8 +300,7 @@ class AdminView:
         found += self._lost_logs.problems(standard_streams.stalled_for())
         found += [problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text) for text in self._automatic.warnings()]
         found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
-        found += [problem_kinds.CONTAINERS.problem(text) for text in self._containers.remarks()]
-        found += self._kubernetes.problems()
+        found += [problem for source in self._sources for problem in source.problems()]
         found += self._http3.problems(self.config)
         if http2.MISSING and any(listener.http2 is not None for listener in self.config.listeners):
             found.append(problem_kinds.HTTP2_MISSING.problem(f"clients can only use HTTP/1.1, because {http2.MISSING}"))

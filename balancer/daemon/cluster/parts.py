@@ -60,7 +60,6 @@ class ClusterParts:
     def configure(self, config: Config) -> Iterator[None]:
         """Use this generation from now on. Yields often, so that the event loop can do other work."""
         yield from self.changes.configure()
-        self.discovery.configure(config)
         self.session_secret.configure(config)
 
     async def run(self) -> None:
@@ -71,7 +70,7 @@ class ClusterParts:
                 tasks.create_task(self.membership.run())
                 tasks.create_task(self.duties.run())
                 tasks.create_task(self.changes.run())
-                tasks.create_task(self.discovery.run())
+                tasks.create_task(self.discovery.watch())
                 tasks.create_task(self.drained_work.run())
                 tasks.create_task(self.limits.run())
                 tasks.create_task(self.purges.run())

@@ -10,7 +10,7 @@ A reload waits for the file, DNS, new sources and frozen workers before it becom
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from enum import Enum
 from typing import NamedTuple
@@ -42,8 +42,9 @@ from balancer.daemon.reloading.pool_table import PoolTable
 from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges, Edit, LivePlan
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
-from balancer.daemon.sources.found_backends import Listing
+from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames, Prefetched
+from balancer.daemon.sources.source import Source
 from balancer.daemon.workers import access_log_file, two_phase_commit
 from balancer.daemon.workers.backend_slots import Resolution, is_name
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
@@ -94,7 +95,7 @@ class Reloader:
 
     `configure` gives a final generation to the rest of the daemon, and yields to let other tasks run. `on_result` gets
     the result of each reload of the file, except dry runs. `configure_pools` is like `configure`, and gets the old and
-    the new part. `prepare` asks a file's new sources for their backends.
+    the new part.
     """
 
     def __init__(
@@ -111,7 +112,8 @@ class Reloader:
         containers: ContainerRoutes,
         session_secret: SessionSecret,
         included: Included,
-        prepare: Callable[[Config], Awaitable[Mapping[str, Listing]]],
+        sources: Sequence[Source],
+        found: FoundBackends,
         configure: Callable[[Prepare], Iterator[None]],
         configure_pools: Callable[[Prepare, Prepare], Iterator[None]],
         on_result: Callable[[ReloadResult], None],
@@ -126,7 +128,8 @@ class Reloader:
         self._certificates = certificates
         certificates.on_change(self.reapply)
         self._containers = containers
-        self._prepare = prepare
+        self._sources = sources
+        self._found = found
         self._configure = configure
         self._configure_pools = configure_pools
         self._on_result = on_result
@@ -164,8 +167,7 @@ class Reloader:
 
     async def start(self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
         """Make the first generation for the workers to prepare. Raises SlotsExhaustedError and NotUsableError."""
-        await self._containers.begin(config)
-        listings = await self._prepare(config)
+        listings = await self._prepare_sources(config)
         target = await self._target_of(config, LookUp.ALL)
         self._failed_at_start = emptied_pools.failed_sources(target, listings)
         tls_files = tls_files | self._certificates.files(target.config) | self._session_secret.files(target.config)
@@ -240,7 +242,14 @@ class Reloader:
     async def _fetch(self, file: Config) -> _Fetched:
         """Names come first, because they may take seconds, in which a list of pods would become stale."""
         names = await self._names.prefetch(file, lambda config: self._live.plan(config, finds_renames=False).config)
-        return _Fetched(names, await self._prepare(file))
+        return _Fetched(names, await self._prepare_sources(file))
+
+    async def _prepare_sources(self, file: Config) -> dict[str, Listing]:
+        listings: dict[str, Listing] = {}
+        for source in self._sources:
+            listings |= await source.prepare(file)
+        self._found.propose(file, listings)
+        return listings
 
     async def reapply(self, replaced: Mapping[str, bytes] | None = None) -> ReloadResult:
         """Apply the configuration again, after something outside the configuration file has changed. This does not
@@ -277,17 +286,13 @@ class Reloader:
         async with self._one_at_a_time:
             if self._closed:
                 return self._refuse([STOPPING], quiet=True)
-            await self._containers.prepare(self._as_read)
-            pools = self._extended.with_other_backends(self._containers.extend(self._as_read))
+            extended = await self._containers.extend(self._as_read)
+            pools = self._extended.with_other_backends(extended)
             if pools is not None:
                 return await self._change_pools(pools)
             if self._reloads_ended:
                 return self._refuse([STOPPING], quiet=True)
             return await self._change(GoodConfig(self._as_read, (), self.generation.files), reread=False)
-
-    async def follow_containers(self, reapply: Callable[[], Awaitable[ReloadResult]], is_sole: asyncio.Event) -> None:
-        """Call `reapply` after each change of a container, but only when `is_sole` is set."""
-        await self._containers.run(lambda: self._as_read, reapply, is_sole)
 
     def end_reloads(self) -> None:
         """Cancel the running reloads. From now on, only backends can change."""
@@ -314,8 +319,7 @@ class Reloader:
         fetched: Prefetched | None = None,
     ) -> Target:
         """Decide which configuration to use, and look up its names. With `keep`, remember the answers."""
-        await self._containers.prepare(file)
-        extended = self._containers.extend(file)
+        extended = await self._containers.extend(file)
         if look_up is LookUp.NONE:
             expanded = self._names.expanded(extended)
             live = self._live.plan(expanded, discard=discard)
@@ -493,7 +497,7 @@ class Reloader:
     def _use(self, target: Target) -> None:
         """Record that the workers use the configuration of `target`."""
         self._as_read, self._extended, self._incomplete = target.as_read, PoolTable(target.extended), target.incomplete
-        self._containers.configure(target.as_read)
+        self._containers.use(target.as_read)
         self._names.use(target.config, target.resolution)
         self._certificates.use(target.config)
 

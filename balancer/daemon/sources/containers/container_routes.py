@@ -7,15 +7,15 @@ a file, for the next start of the daemon.
 import asyncio
 import errno
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from balancer.admin.changes import ReloadResult
 from balancer.admin.containers import ContainerList, ShownContainer, ShownRouter
+from balancer.admin.problem_kinds import CONTAINERS, Problem
 from balancer.backoff import Backoff
 from balancer.config.labels.container import Container
 from balancer.config.model import Backend, Config, Containers
@@ -23,6 +23,8 @@ from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
 from balancer.daemon.reloading.plan import NotUsableError
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
 from balancer.daemon.sources.containers.open_ports import OpenPorts, Port
+from balancer.daemon.sources.found_backends import Listing
+from balancer.daemon.sources.source import Source, SourceContext
 from balancer.daemon.workers.installed_package import advice
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -55,7 +57,7 @@ class _Saved(msgspec.Struct, frozen=True):
     containers: tuple[Container, ...]
 
 
-class ContainerRoutes:
+class ContainerRoutes(Source):
     """The routes of containers. If the configuration has no `containers`, all methods do nothing."""
 
     def __init__(self, folder: Path) -> None:
@@ -71,43 +73,37 @@ class ContainerRoutes:
         self._saved = b""
         self._lost = ""  # the reason why the API does not answer, or "" if it answers
         self._ports = OpenPorts(self._port_opened)
-        self.owns_file = True
+        self._file: Config | None = None  # the file in use, without the routes of containers
         self._wake, self._settings_changed = asyncio.Event(), asyncio.Event()
         self._translating = asyncio.Lock()
 
     # ---- the configuration
 
-    async def begin(self, config: Config) -> None:
-        """Read the containers before the daemon serves. If the API does not answer, use the saved containers."""
-        if config.containers is None:
-            return
-        known = self._use_settings(config.containers)
-        follower, close = self._follower(config.containers, known)
+    async def prepare(self, file: Config) -> dict[str, Listing]:
+        """Only a start waits for the containers. If the API does not answer, it uses the saved ones."""
+        if self._file is not None or file.containers is None:
+            return {}
+        known = self._use_settings(file.containers)
+        follower, close = self._follower(file.containers, known)
         try:
             async with asyncio.timeout(FIRST_LIST):
                 await follower.read_all()
         except (HttpClientError, TimeoutError) as error:
-            self._lose(config.containers.api, error)
+            self._lose(file.containers.api, error)
         finally:
             close()
-        await self._translate(config)
+        await self._translate(file)
         self._ports.trust(self._all_ports())
+        return {}
 
-    async def prepare(self, file: Config) -> None:
-        """Translate the labels for `file` in a thread, because thousands of labels take seconds. Call `extend` next.
+    async def extend(self, file: Config) -> Config:
+        """Return `file` with the routes and pools of containers.
 
         Raises NotUsableError if the late imports would mix the modules of two versions in this process.
         """
-        if file.containers is not None:
-            if self._checker is None and (replaced := advice()):
-                raise NotUsableError(f"containers: this daemon cannot begin to follow containers{replaced}")
-            async with self._translating:
-                await asyncio.to_thread(self._translation, file, self._containers())
-
-    def extend(self, file: Config) -> Config:
-        """Return `file` with the routes and pools of containers. Labels are not translated again."""
         if file.containers is None:
             return file
+        await self._translate_in_thread(file)
         from balancer.config.labels.extension import extended
 
         made = self._translation(file, self._containers())
@@ -120,14 +116,15 @@ class ContainerRoutes:
         )
         return extended(file, msgspec.structs.replace(made, pools=pools))
 
-    def configure(self, config: Config) -> None:
-        if config.containers != self._settings:
-            if config.containers is None:
+    def use(self, file: Config) -> None:
+        self._file = file
+        if file.containers != self._settings:
+            if file.containers is None:
                 self._settings, self._known, self._made, self._good = None, None, None, None
                 self._lost, self._reported = "", frozenset()
                 self._ports.close()
             else:
-                self._use_settings(config.containers).changed = True  # use the saved containers at once
+                self._use_settings(file.containers).changed = True  # use the saved containers at once
                 self._wake.set()
             self._settings_changed.set()
 
@@ -191,9 +188,16 @@ class ContainerRoutes:
 
     # ---- translation
 
+    async def _translate_in_thread(self, file: Config) -> None:
+        """Fill the cache of `_translation`. Thousands of labels take seconds."""
+        if self._checker is None and (replaced := advice()):
+            raise NotUsableError(f"containers: this daemon cannot begin to follow containers{replaced}")
+        async with self._translating:
+            await asyncio.to_thread(self._translation, file, self._containers())
+
     async def _translate(self, file: Config) -> None:
         """Translate the labels of the containers for `file`, and log new problems with labels."""
-        await self.prepare(file)
+        await self._translate_in_thread(file)
         if self._made is not None:
             problems = frozenset(self._made[2].problems)
             for each in sorted(problems - self._reported)[:_LOGGED_MAX]:
@@ -202,23 +206,10 @@ class ContainerRoutes:
 
     # ---- following the API
 
-    async def run(
-        self, file: Callable[[], Config], reapply: Callable[[], Awaitable[ReloadResult]], may_apply: asyncio.Event
-    ) -> None:
-        """Follow the containers and apply their changes, until cancelled. `file()` returns the configuration of the
-        file.
-
-        Changes are applied only after `may_apply` is set. This is for upgrades, where the new daemon cannot apply
-        changes at first. It must receive the events from the start anyway, because only an event shows that a container
-        got its stop signal.
-        """
-
-        async def apply() -> None:
-            await may_apply.wait()
-            await self._apply_changes(file, reapply)
-
+    async def run(self, context: SourceContext) -> None:
+        """Read events even before the daemon is in charge, because only an event shows a container's stop signal."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(apply())
+            tasks.create_task(self._apply_changes(context))
             while True:
                 self._settings_changed.clear()
                 following = None if self._settings is None else tasks.create_task(self._follow(self._settings))
@@ -265,8 +256,9 @@ class ContainerRoutes:
             log.warning(events.CONTAINERS_LOST, api=api, error=reason)
         self._lost = reason
 
-    async def _apply_changes(self, file: Callable[[], Config], reapply: Callable[[], Awaitable[ReloadResult]]) -> None:
+    async def _apply_changes(self, context: SourceContext) -> None:
         """Apply changes as soon as possible. The longer a change takes, the longer the pause after it."""
+        await context.took_charge.wait()
         now = asyncio.get_running_loop().time
         backoff = Backoff(BACKOFF_FIRST, BACKOFF_MAX)
         while True:
@@ -276,23 +268,23 @@ class ContainerRoutes:
                     await self._wake.wait()
             self._wake.clear()
             known = self._known
-            if known is None or file().containers is None:
+            if known is None or self._file is None:
                 continue
             began = now()
             containers = known.in_use(began)
             if not known.changed:
                 continue
             known.changed = self._holds_back = False
-            await self._translate(file())
+            await self._translate(self._file)
             await self._ports.follow(self._all_ports())
-            is_applied = (await reapply()).ok
+            is_applied = (await context.update_routes()).ok
             # During this change, a reload has removed the section `containers`, or has named another API.
             if self._known is not known:
                 continue
             if is_applied:
                 backoff.reset()
                 self._good = containers
-                if self.owns_file:
+                if context.owns_files:
                     self._save()
                 await asyncio.sleep(min(REST * (now() - began), REST_MAX))
             # The workers refused the new routes. Keep the earlier containers, so that reloads of the file still work.
@@ -303,12 +295,11 @@ class ContainerRoutes:
 
     # ---- what operators see
 
-    def remarks(self) -> list[str]:
-        """Return one text for each problem with containers that an operator should look at."""
+    def problems(self) -> list[Problem]:
         if self._settings is None:
             return []
         lost = [f"the API {self._settings.api} does not answer: {self._lost}"] if self._lost else []
-        return lost + [str(problem) for problem in sorted(self._reported)]
+        return [CONTAINERS.problem(str(each)) for each in (*lost, *sorted(self._reported))]
 
     def shown(self) -> ContainerList:
         """Return all containers and routers for the command `balancer containers`."""

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from balancer.config.model import Backend, KubernetesService
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.daemon.sources.source import SourceContext
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -53,7 +54,17 @@ class LastBackends:
             del self._known[unused]
             self._unsaved.set()
 
-    async def keep_saved(self) -> None:
+    async def keep_saved(self, context: SourceContext) -> None:
+        await context.took_charge.wait()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                saving = tasks.create_task(self._save_changes())
+                await context.retired.wait()
+                saving.cancel()
+        finally:
+            self.save()
+
+    async def _save_changes(self) -> None:
         while True:
             await self._unsaved.wait()
             self.save()

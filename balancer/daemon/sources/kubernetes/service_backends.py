@@ -5,7 +5,7 @@ Invariant: a pool keeps its last backends until the API server has reported othe
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,13 +16,14 @@ import msgspec
 
 from balancer.admin import problem_kinds
 from balancer.admin.problem_kinds import Problem
-from balancer.config.model import Config, KubernetesService
+from balancer.config.model import Config, KubernetesService, ResolvedBackend
 from balancer.daemon.privileges.runtime_dir import KNOWN_PODS
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.kubernetes.api import Scope
 from balancer.daemon.sources.kubernetes.last_backends import LastBackends
 from balancer.daemon.sources.kubernetes.slice_watch import SliceWatch
 from balancer.daemon.sources.kubernetes.slices import Selection, Slice, select, why_empty
+from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -36,7 +37,7 @@ _NO_PODS_REMEDY: Final = (
 )
 
 
-class ServiceBackends:
+class ServiceBackends(Source):
     def __init__(self, found: FoundBackends, folder: Path, rng: Random) -> None:
         self._found = found
         self._last = LastBackends(folder / KNOWN_PODS)
@@ -54,10 +55,6 @@ class ServiceBackends:
         found.on_applied(self._awaited.difference_update)
 
     async def prepare(self, file: Config) -> dict[str, Listing]:
-        """List the pods of the pools to which `file` gives a new source.
-
-        No pool in use changes, because the file may still be refused.
-        """
         new = {pool: source for pool, source in _sources(file).items() if source != self._sources.get(pool)}
         pools = _by_scope(new)
         watches = {scope: SliceWatch(scope, self._rng) for scope in pools}
@@ -82,8 +79,7 @@ class ServiceBackends:
         selection = self._select(slices, source)
         return Listing(selection.backends, f"{service} {selection.problem}" if selection.problem else "")
 
-    def configure(self, config: Config) -> None:
-        """Follow the Services of `config` from now on. O(pools)."""
+    def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:
         sources = _sources(config)
         self._has_started = True
         self._has_other_backends = any(pool.backends for pool in config.pools if pool.name not in sources)
@@ -96,10 +92,10 @@ class ServiceBackends:
         self._changed = {(scope, service) for scope in self._pools for service in scope.services}
         self._wake.set()
 
-    async def run(self) -> None:
-        """In an upgrade, run this from the start, or the workers would begin with pods that have ended."""
+    async def run(self, context: SourceContext) -> None:
         running: dict[Scope, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._last.keep_saved(context))
             while True:
                 await self._wake.wait()
                 self._wake.clear()
@@ -114,13 +110,6 @@ class ServiceBackends:
                     self._publish(scope, service)
                     await asyncio.sleep(0)
                 await asyncio.sleep(BATCH)
-
-    async def keep_saved(self) -> None:
-        """Only the daemon that owns the runtime folder may run this."""
-        try:
-            await self._last.keep_saved()
-        finally:
-            self._last.save()
 
     def _mark_changed(self, scope: Scope, service: str) -> None:
         self._changed.add((scope, service))

@@ -60,7 +60,6 @@ class BackendNames:
         self._first_accepting = first_accepting
         self._this_machine = socket.gethostname()
         self._saved = saved
-        self.owns_file = True
         self._known = {} if saved is None else {name: KnownName(means) for name, means in saved.load().items()}
         self._names_of: dict[str, Collection[str]] = {}  # the names in use, by pool
         # For each name in use: its pools, each with a flag for SRV records. The DNS servers that the configuration
@@ -318,7 +317,7 @@ class BackendNames:
 
     def save(self) -> None:
         """Save the addresses for the next daemon. Call this again and again while the daemon runs."""
-        if self._saved is not None and self.owns_file:
+        if self._saved is not None:
             self._saved.save(self._known)
 
     def answered(self, name: str, answer: Answer) -> None:

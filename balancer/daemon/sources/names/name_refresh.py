@@ -5,15 +5,18 @@
 """
 
 import asyncio
+from collections.abc import Sequence
 
 from balancer.backoff import Backoff
 from balancer.clock import monotonic
+from balancer.config.model import Config, ResolvedBackend
 from balancer.daemon.sources.found_backends import AGAIN_FIRST, AGAIN_MAX, REST, REST_MAX, UpdatePools
 from balancer.daemon.sources.names.address_groups import Server
 from balancer.daemon.sources.names.backend_names import TRIES_MAX, BackendNames
 from balancer.daemon.sources.names.dead_names import DeadNames
 from balancer.daemon.sources.names.known_name import KnownName, pause
 from balancer.daemon.sources.names.look_up_schedule import Batch, LookUpSchedule
+from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -28,28 +31,27 @@ LOOK_AT = 10
 ROOM_AGAIN = 10.0  # if there was no room for some addresses, the daemon tries to add them again after this many seconds
 
 
-class NameRefresh:
-    """Looks up the names and applies changes. `update` makes the workers use the present addresses in `names`.
+class NameRefresh(Source):
+    """DNS as a source of backends. `counted` has the metrics of the backends."""
 
-    `counted` has the metrics of the backends.
-    """
-
-    def __init__(self, names: BackendNames, dead: DeadNames, counted: Aggregate, update: UpdatePools) -> None:
+    def __init__(self, names: BackendNames, dead: DeadNames, counted: Aggregate) -> None:
         self._names = names
         self._dead = dead
         self._counted = counted
-        self._update = update
         self._schedule = LookUpSchedule()
         self._changed = asyncio.Event()
         self._failing: set[str] = set()  # the names that still have addresses, although their last lookup failed
         self._connects_failed: dict[Server, float] = {}  # the number of failed connections at the last check
 
-    async def run(self) -> None:
+    def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:
+        self._dead.configure(config, backends)
+
+    async def run(self, context: SourceContext) -> None:
         news, loop = self._names.news, asyncio.get_running_loop()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._put_into_use())
+            tasks.create_task(self._put_into_use(context.update_pools))
             tasks.create_task(self._try_servers())
-            tasks.create_task(self._save())
+            tasks.create_task(self._save(context))
             while True:
                 news.clear()
                 self._follow()
@@ -121,7 +123,7 @@ class NameRefresh:
 
     # ---- applying changes
 
-    async def _put_into_use(self) -> None:
+    async def _put_into_use(self, update: UpdatePools) -> None:
         """Apply each change as soon as possible. The longer a change takes, the longer the pause after it."""
         backoff = Backoff(AGAIN_FIRST, AGAIN_MAX)
         while True:
@@ -130,7 +132,7 @@ class NameRefresh:
             if not self._names.outdated:
                 continue  # a reload has already applied the change
             began = monotonic()
-            if (await self._update(set(self._names.outdated))).ok:
+            if (await update(set(self._names.outdated))).ok:
                 backoff.reset()
                 rest = min(REST * (monotonic() - began), REST_MAX)
                 await asyncio.sleep(rest if self._names.is_complete else ROOM_AGAIN)
@@ -138,9 +140,10 @@ class NameRefresh:
                 await asyncio.sleep(backoff.next_pause())
                 self._changed.set()
 
-    async def _save(self) -> None:
+    async def _save(self, context: SourceContext) -> None:
         while True:
-            self._names.save()
+            if context.owns_files:
+                self._names.save()
             await asyncio.sleep(SAVE_EVERY)
 
     # ---- servers with several groups of addresses

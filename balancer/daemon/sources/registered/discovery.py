@@ -6,18 +6,19 @@ daemon. In an upgrade, only one daemon is connected to the cluster, and the othe
 """
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, RangeResponse
-from balancer.config.model import Config
+from balancer.config.model import Config, ResolvedBackend
 from balancer.daemon.cluster.link import ClusterLink, ReadAgainError
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, replace_file
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.registered.registrations import KEYS_MAX, Registrations, from_bytes, to_bytes
+from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -28,7 +29,7 @@ FIRST_READ = 3.0  # seconds for which a reload waits for the keys of a new prefi
 FOLLOW_EVERY = 0.1  # seconds between two reads of the file that another daemon writes
 
 
-class Discovery:
+class Discovery(Source):
     """The registered backends of all pools, saved in `folder` for the next start."""
 
     def __init__(self, link: ClusterLink, found: FoundBackends, folder: Path) -> None:
@@ -43,7 +44,7 @@ class Discovery:
         self._saving: asyncio.TimerHandle | None = None
         self._read_error = ""
         self._has_started = False
-        self.owns_file = True
+        self._context: SourceContext | None = None
         self._changed: set[str] = set()  # the pools whose registrations `found` does not have yet
         self._news, self._pools_changed = asyncio.Event(), asyncio.Event()
         self._known = self._load()
@@ -77,8 +78,7 @@ class Discovery:
         known.replace(answer.kvs)
         return Listing(known.backends, "" if known.backends else f"no backend is registered below {prefix}")
 
-    def configure(self, config: Config) -> None:
-        """Follow the prefixes of `config` from now on. O(pools)."""
+    def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:
         self._has_started = True
         prefixes = _prefixes(config)
         if prefixes != self._prefixes or prefixes.keys() != self._known.keys():
@@ -90,7 +90,19 @@ class Discovery:
                 self._followed.pop(gone).cancel()
             self._pools_changed.set()
 
-    async def run(self) -> None:
+    async def run(self, context: SourceContext) -> None:
+        """Follow the file whenever another daemon is in charge."""
+        self._context = context
+        while True:
+            if context.owns_files:
+                await context.retired.wait()
+            else:
+                self._use_saved()
+            await asyncio.sleep(FOLLOW_EVERY)
+
+    async def watch(self) -> None:
+        """Follow the cluster. This begins and ends with the other functions that use the link."""
+        self._use_saved()  # the predecessor's last changes
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._report_problems())
             while True:
@@ -148,14 +160,11 @@ class Discovery:
 
     # ---- data for the next start
 
-    async def follow_saved(self) -> None:
-        """Use the registrations that another daemon saves, until this daemon owns the file."""
-        while not self.owns_file:
-            await asyncio.sleep(FOLLOW_EVERY)
-            for pool, known in self._load().items():
-                if known.prefix == self._prefixes.get(pool):
-                    self._known[pool] = known
-                    self._stir(pool)
+    def _use_saved(self) -> None:
+        for pool, known in self._load().items():
+            if known.prefix == self._prefixes.get(pool):
+                self._known[pool] = known
+                self._stir(pool)
 
     def _save_soon(self, pool: str) -> None:
         """A reload has applied the first keys of a new prefix already, so no change will save them."""
@@ -164,7 +173,8 @@ class Discovery:
         self._saving = asyncio.get_running_loop().call_later(FOLLOW_EVERY, self._save, [pool])
 
     def _save(self, pools: Collection[str]) -> None:
-        if not self.owns_file or not any(pool in self._known for pool in pools):
+        owns_file = self._context is not None and self._context.owns_files
+        if not owns_file or not any(pool in self._known for pool in pools):
             return
         data = to_bytes(self._known)
         if data == self._saved:

@@ -71,8 +71,9 @@ def view_of(
         warnings=list,
         login_problems=list,
         automatic=cast(AutomaticCertificates, SimpleNamespace(warnings=list)),
-        containers=cast(ContainerRoutes, SimpleNamespace(remarks=list)),
-        kubernetes=cast(ServiceBackends, SimpleNamespace(problems=list, readiness=lambda: None)),
+        containers=cast(ContainerRoutes, None),
+        sources=(),
+        kubernetes=cast(ServiceBackends, SimpleNamespace(readiness=lambda: None)),
         parts=None,
     )
 

@@ -39,6 +39,7 @@ from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges,
 from balancer.daemon.saved_state.live_changes import LiveChanges
 from balancer.daemon.saved_state.session_secret import SessionSecret
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.messages import Commit, Done, Message, Prepare, Prepared
@@ -212,6 +213,7 @@ class Scene:
         self.results: list[ReloadResult] = []
         self.live = FakeLive()
         self.resolver = Resolver(app=["10.0.0.1"])
+        containers = ContainerRoutes(folder.path)
         self.reloader = Reloader(
             loader=cast(Loader, self.loader),
             workers=cast(Workers, self.workers),
@@ -221,10 +223,11 @@ class Scene:
             health=cast(HealthChecks, FakeHealth()),
             live=cast(AppliedLiveChanges, self.live),
             certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
-            containers=ContainerRoutes(folder.path),
+            containers=containers,
             session_secret=SessionSecret(folder),
             included=Included(),
-            prepare=lambda _: asyncio.sleep(0, {}),
+            sources=[containers],
+            found=FoundBackends(Aggregate()),
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
             on_result=self.results.append,

@@ -10,6 +10,7 @@ from balancer.admin.changes import ReloadResult
 from balancer.config.load import load
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes, reason_of
 from balancer.transport.api.http_client import HttpClientError
+from tests.unit.daemon.sources.context import in_charge
 
 
 def test_the_error_for_a_socket_without_permission_has_advice() -> None:
@@ -30,14 +31,12 @@ def test_a_reload_can_remove_containers_while_their_routes_are_applied(tmp_path:
         config = load(file, "balancer.yaml", {}).config
 
         async def reapply() -> ReloadResult:
-            routes.configure(msgspec.structs.replace(config, containers=None))
+            routes.use(msgspec.structs.replace(config, containers=None))
             asyncio.get_running_loop().call_later(0.01, ended.set)
             return ReloadResult(ok, 2)
 
-        may_apply = asyncio.Event()
-        may_apply.set()
-        running = asyncio.create_task(routes.run(lambda: config, reapply, may_apply))
-        routes.configure(config)
+        running = asyncio.create_task(routes.run(in_charge(lambda _: reapply())))
+        routes.use(config)
         await asyncio.wait_for(ended.wait(), 10)
         assert not running.done(), "the daemon would end with it"
         running.cancel()

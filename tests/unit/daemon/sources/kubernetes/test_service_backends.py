@@ -23,6 +23,7 @@ from balancer.telemetry.aggregate import Aggregate
 from tests.support.containers.kubernetes_api import ScriptedApi, kubeconfig, pod, scripted_api, slice_of
 from tests.support.network.certificates import authority, issued
 from tests.support.running.polling import until
+from tests.unit.daemon.sources.context import in_charge
 
 A, B = pod("a", "10.0.0.1"), pod("b", "10.0.0.2")
 PATIENCE = 60.0
@@ -55,7 +56,7 @@ class Balancer:
         self.file = file
         await self.update(())
         self.found.configure(self.config, ())
-        self.kubernetes.configure(self.config)
+        self.kubernetes.configure(self.config, ())
 
     async def update(self, _: Collection[str]) -> ReloadResult:
         self.config = self.found.extend(self.file)
@@ -73,8 +74,8 @@ async def started(api: ScriptedApi, *pools: Pool) -> AsyncIterator[Balancer]:
     balancer = Balancer(api.kubeconfig.parent)
     await balancer.load(*pools or [pool(api)])
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(balancer.kubernetes.run()), group.create_task(balancer.found.run(balancer.update))]
-        tasks.append(group.create_task(balancer.kubernetes.keep_saved()))
+        tasks = [group.create_task(balancer.found.run(balancer.update))]
+        tasks.append(group.create_task(balancer.kubernetes.run(in_charge(balancer.update))))
         yield balancer
         for task in tasks:
             task.cancel()

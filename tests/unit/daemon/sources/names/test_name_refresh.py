@@ -22,6 +22,7 @@ from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
 from balancer.telemetry.registry import Sample
 from tests.support.network.name_server import Resolver
 from tests.support.running import polling
+from tests.unit.daemon.sources.context import in_charge
 
 PATIENCE = 10.0
 until = partial(polling.until, seconds=PATIENCE)
@@ -36,7 +37,7 @@ class Scene:
         self.counted = Aggregate()
         self.names = BackendNames(self.resolver, self.first_accepting)
         self.dead = DeadNames(lambda slot: True)
-        self.refresh = NameRefresh(self.names, self.dead, self.counted, lambda _: self.reapply())
+        self.refresh = NameRefresh(self.names, self.dead, self.counted)
         self.config = Config(
             listeners=(),
             routes=(),
@@ -66,7 +67,7 @@ def run(work: Callable[[Scene], Awaitable[None]]) -> None:
     async def all_of_it() -> None:
         it = Scene()
         await it.use(again=True)
-        running = asyncio.ensure_future(it.refresh.run())
+        running = asyncio.ensure_future(it.refresh.run(in_charge(lambda _: it.reapply())))
         try:
             await work(it)
         finally:

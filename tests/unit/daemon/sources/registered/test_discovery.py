@@ -21,6 +21,7 @@ from balancer.daemon.sources.registered.discovery import Discovery
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
+from tests.unit.daemon.sources.context import in_charge
 
 PREFIX = "/services/api/"
 
@@ -75,7 +76,7 @@ class Balancer:
             if each.host not in self.nameless
         ]
         self.found.configure(self.config, resolved)
-        self.discovery.configure(self.config)
+        self.discovery.configure(self.config, resolved)
 
     async def reapply(self) -> ReloadResult:
         self.applied.append((asyncio.get_running_loop().time(),))
@@ -97,7 +98,8 @@ class Balancer:
 
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.discovery.run())
+            tasks.create_task(self.discovery.run(in_charge(lambda _: self.reapply())))
+            tasks.create_task(self.discovery.watch())
             tasks.create_task(self.found.run(lambda _: self.reapply()))
 
     async def end(self) -> None:
