@@ -20,6 +20,7 @@ from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.daemon.components import Components
 from balancer.daemon.handover.keeper_link import KeeperLink
+from balancer.daemon.handover.stop_request import SIGNALS, StopRequest
 from balancer.daemon.handover.successor_member import final_state
 from balancer.daemon.handover.takeover import Predecessor, TakeoverError
 from balancer.daemon.handover.takeover_messages import KnownBackend
@@ -27,7 +28,6 @@ from balancer.daemon.handover.upgrade import Successor, UpgradeFailedError
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CRASHED, OK, UnableError
 from balancer.daemon.processes.process_setup import settle_memory
-from balancer.daemon.processes.stop_request import SIGNALS, StopRequest
 from balancer.daemon.reloading.plan import NotUsableError
 from balancer.daemon.starting.announcement import print_addresses
 from balancer.daemon.starting.opened import Opened

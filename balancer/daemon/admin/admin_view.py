@@ -49,9 +49,9 @@ from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
-from balancer.daemon.cache.cache_view import CacheView
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends

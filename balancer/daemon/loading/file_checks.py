@@ -11,7 +11,7 @@ from balancer.config.hints.file_names import is_file_name
 from balancer.config.load import Loaded
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.reading.source import Path
-from balancer.daemon.acme.file_checks import check_acme_files
+from balancer.daemon.loading.acme_checks import check_acme_files
 from balancer.daemon.loading.folder_checks import check_folders
 from balancer.daemon.loading.login_files import check_login_files
 from balancer.daemon.loading.page_checks import check_pages

@@ -1,3 +1,1 @@
-"""What all processes of the daemon share: `process_setup`, `stop_request` and `exit_codes`. `answering_process` runs a
-child that answers questions.
-"""
+"""What all processes share: `process_setup` and `exit_codes`. `answering_process` runs a child that answers."""

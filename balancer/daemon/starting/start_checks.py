@@ -22,9 +22,9 @@ from balancer.daemon.loading.file_checks import check_named_files, log_key
 from balancer.daemon.loading.folder_checks import internal_folders, served_folders
 from balancer.daemon.loading.tls_checks import Finding
 from balancer.daemon.privileges import privileges
-from balancer.daemon.privileges.change_user import check_installation, what_is_closed
 from balancer.daemon.privileges.privileges import Account, PrivilegeError, as_starter, is_out_of_reach
 from balancer.daemon.privileges.runtime_dir import folder_problem
+from balancer.daemon.starting.change_user import check_installation, what_is_closed
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.shared_memory import CONNECTION_COLUMNS
 from balancer.daemon.workers.usable_cores import usable_cores

@@ -28,10 +28,10 @@ from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.daemon.privileges import privileges, runtime_dir
-from balancer.daemon.privileges.change_user import change_user
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
+from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.supervisor import Supervisor
 from balancer.daemon.workers.listening_sockets import ListeningSockets

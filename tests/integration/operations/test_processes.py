@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from balancer.daemon.processes.stop_request import ONE_STOP
+from balancer.daemon.handover.stop_request import ONE_STOP
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.daemons.daemon import Daemon, is_alive, wait_until
 from tests.support.daemons.pausing import pause

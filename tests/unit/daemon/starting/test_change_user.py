@@ -10,8 +10,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from balancer.config.load import load
-from balancer.daemon.privileges.change_user import change_user
 from balancer.daemon.privileges.privileges import Account
+from balancer.daemon.starting.change_user import change_user
 
 CONFIG = load(b'listeners: {w: {bind: "127.0.0.1:80"}}\nroutes: [{name: a, respond: {}}]\n', "f", {}).config
 
@@ -47,7 +47,7 @@ def test_root_as_the_configured_user_causes_no_warning(monkeypatch: pytest.Monke
 def test_the_error_names_the_folder_that_blocks_access_to_the_installation() -> None:
     """Usually, this is not the folder of the installation, but a folder to which a link in the installation leads."""
     script = (
-        "import os, sys\nfrom balancer.daemon.privileges.change_user import what_is_closed\n"
+        "import os, sys\nfrom balancer.daemon.starting.change_user import what_is_closed\n"
         "from balancer.daemon.privileges.privileges import become, find_account\nbecome(find_account('nobody', None))\n"
         "print(*(what_is_closed(path, os.X_OK) for path in sys.argv[1:]))"
     )

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from balancer.config.load import load
-from balancer.daemon.acme.file_checks import check_acme_files
+from balancer.daemon.loading.acme_checks import check_acme_files
 from tests.support.network.certificates import authority
 
 
