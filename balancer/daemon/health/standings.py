@@ -5,7 +5,8 @@ Invariant: a worker that has read all its messages has exactly the standings tha
 first gets all standings from `welcome`, and then every change.
 
 If traffic shows that a backend fails, the workers are informed immediately. Results of health checks may wait for the
-next tick, so that ten thousand results do not cause ten thousand messages.
+next tick, so that ten thousand results do not cause ten thousand messages. One worker at a time gets the trial of an
+ejected backend.
 """
 
 import asyncio

@@ -1,5 +1,7 @@
 """The pools whose counts the periodic reports of a worker must visit.
 
+A request wakes its pool and marks its route. Only pools that are awake are watched, and only marked routes reported.
+
 Invariant: a pool is active while it has work, and until the second `turn` after it was touched. The worker reports
 between two turns, so one whole report follows the last change of each count.
 """

@@ -111,7 +111,7 @@ class Poller:
     """Watches connected sockets. uvloop's `add_reader` would silently stop watching a socket after an ICMP error.
 
     Opening, registering and closing a socket is costly, so a few stay registered as spares. A spare is as good as a new
-    socket: it has no port, no datagram and no error.
+    socket: it has no port, no datagram and no error. Its next query gets a new random port.
     """
 
     def __init__(self) -> None:
