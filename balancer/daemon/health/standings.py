@@ -89,6 +89,7 @@ class Standings:
         self._unreachable = unreachable
         self._reached = reached
         self._pools: dict[str, PoolStandings] = {}
+        self._configured: dict[PoolStandings, tuple[Pool, list[ResolvedBackend]]] = {}  # what each pool last got
         self._checksums: dict[str, int] = {}  # of the health checks, by pool
         self._places: dict[int, _Place] = {}
         self._checks: dict[int, HealthTracker] = {}
@@ -197,6 +198,7 @@ class Standings:
         self._awake = {names[pool]: pool for pool in self._awake.values() if pool in names}
         self._unsent = {names[pool]: pool for pool in self._unsent.values() if pool in names}
         self._urgent = {pool: None for pool in self._urgent if pool in names}
+        self._configured = {pool: given for pool, given in self._configured.items() if pool in names}
         self._pools = {name: standings for standings, name in names.items()}
         for name, standings in self._pools.items():
             standings.name = name
@@ -204,6 +206,10 @@ class Standings:
     def _configure_pool(self, pool: Pool, backends: list[ResolvedBackend], now: float, *, starting: bool) -> None:
         standings = self._pools.get(pool.name) or PoolStandings(pool.name, self._rng)
         self._pools[pool.name] = standings
+        is_unchanged = self._configured.get(standings) == (pool, backends)
+        self._configured[standings] = pool, backends  # also if they are equal, so that the old ones are freed
+        if is_unchanged:
+            return
         self._forget_slots(standings)
         health_events = standings.configure(pool, backends, now, starting=starting)
         for backend in backends:

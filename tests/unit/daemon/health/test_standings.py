@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import suppress
 from random import Random
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -25,6 +26,7 @@ from balancer.daemon.health import standings
 from balancer.daemon.health.standings import POOLS_PER_TICK, Standings
 from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
 from balancer.health.known_backend import State
+from balancer.health.pool_standings import PoolStandings
 from balancer.health.standing import Standing
 from balancer.health.trials import EARLY_EVERY, OFFERED_FOR
 from balancer.telemetry import events, metrics
@@ -418,6 +420,17 @@ def test_a_reload_sends_only_new_backends_and_keeps_known_states() -> None:
     assert [message.changes for _, message in fleet.sent()] == [(Standing(100, True, 1, 0.1, starting=True),)] * 2
     assert fleet.held[0][97].eligible is False
     assert fleet.held[0][98].weight == 4
+
+
+def test_a_reload_configures_only_the_pools_with_other_settings_or_addresses() -> None:
+    fleet = Fleet(config_of(same={"backends": "a"}, edited={"backends": "b"}, moved={"backends": "c"}))
+    after = config_of(same={"backends": "a"}, edited={"backends": "b", "slow_start": 30.0}, moved={"backends": "c"})
+    backends = resolved(after)
+    backends[-1] = msgspec.structs.replace(backends[-1], address=("10.0.0.2", 99, ""))
+    with patch.object(PoolStandings, "configure", autospec=True, side_effect=PoolStandings.configure) as configure:
+        fleet.states.configure(after, backends)
+    assert [call.args[0].name for call in configure.call_args_list] == ["edited", "moved"]
+    assert fleet.states.serves(ord("a"))
 
 
 def test_removed_backends_cause_no_further_messages() -> None:
