@@ -151,19 +151,20 @@ class Aggregate:
     def forget(self, known: Known) -> Iterator[None]:
         """Remove every series that is not in `known`.
 
-        Yields so that the event loop can run: after each pool within a metric family, and after every 1000 series.
+        Yields so that the event loop can run, after every 1000 series.
         """
+        visited = 0
         for family, by_pool in self._series.items():
             for pool, by_labels in list(by_pool.items()):
-                for place, labels in enumerate(list(by_labels), start=1):
+                for labels in list(by_labels):
                     if not known.has(family, labels):
                         by_labels.pop(labels, None)
                         self._note_change(family, labels)
-                    if place % SLICE == 0:
+                    visited += 1
+                    if visited % SLICE == 0:
                         yield
                 if not by_labels and by_pool.get(pool) is by_labels:
                     del by_pool[pool]
-                yield
 
     def forget_backends(self, backends: Collection[tuple[str, str]], *, only_gauges: bool = False) -> None:
         """Remove the series of these backends, each given as pool and name. O(series of their pools)."""

@@ -6,7 +6,7 @@ from balancer.config.model import Backend, Config, Pool
 from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.exposition import read_process
-from balancer.telemetry.registry import Known, Registry, Sample
+from balancer.telemetry.registry import SLICE, Known, Registry, Sample
 
 
 def total(aggregate: Aggregate, family: str, *labels: str) -> float:
@@ -135,6 +135,16 @@ def test_series_that_the_configuration_no_longer_has_are_forgotten() -> None:
     for _ in aggregate.forget(Known(config)):
         pass
     assert [series.labels for part in aggregate.series(metrics.BACKEND_WEIGHT) for series in part] == [("web", "a")]
+
+
+@pytest.mark.parametrize("pools", [1, SLICE])
+def test_forgetting_pauses_after_a_number_of_series_in_however_many_pools(pools: int) -> None:
+    aggregate = Aggregate()
+    for number in range(2 * SLICE):
+        aggregate.set(metrics.BACKEND_WEIGHT, (f"p{number % pools}", f"b{number}"), 1)
+    pauses = list(aggregate.forget(Known(Config(listeners=(), routes=(), pools=()))))
+    assert len(pauses) == 2
+    assert not aggregate.pools()
 
 
 def test_the_next_process_gets_totals_but_no_gauges() -> None:
