@@ -126,8 +126,8 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     else:
         named = {pool for pool, _ in troubled}
         click.echo()
-        for line in pool_lines(sorted(chosen, key=lambda pool: pool.name not in named)):
-            click.echo(line)
+        troubled_first = sorted(chosen, key=lambda pool: pool.name not in named)
+        click.echo("\n".join(pool_lines(troubled_first)))
         click.echo("\n`balancer status POOL` shows the backends of a pool")
     _show_udp(console, [each for each in known.udp if not pools or each.pool in pools])
     _show_http3(console, [] if pools else known.http3)

@@ -15,4 +15,6 @@ def table_console() -> Console:
 
 def printable(text: str) -> str:
     """Replace control characters. Otherwise, text from a backend or a label could control the user's terminal."""
+    if text.isprintable():
+        return text
     return "".join(char if char.isprintable() else "?" for char in text)
