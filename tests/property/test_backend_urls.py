@@ -9,6 +9,7 @@ from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.rewrite import rewrite_target
 from balancer.routing.values import RequestValues
+from tests.support.samples.requests import NoCertificate
 
 UNTIMED = settings(deadline=None)  # the duration of an example depends only on the machine
 
@@ -16,11 +17,6 @@ SEGMENTS = st.lists(st.sampled_from(["a", "app", "v2", "x"]), min_size=1, max_si
 PREFIXES = st.sampled_from(["/app", "/app/", "/a/app", "/"])
 REPLACEMENTS = st.sampled_from(["", "/v2", "/app/v2", "/a"])
 ENDS = st.sampled_from(["", "?q=/app"])
-
-
-class NoCertificate:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
 
 
 HEAD = parse_request_head(b"POST / HTTP/1.1\r\nHost: shop.example\r\n\r\n", ListenerLimits())

@@ -35,12 +35,6 @@ SIZES = (0, 10_000, 100_000, len(WORDS))  # the last one is too large for the co
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as made:
-        yield made
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     folder = tmp_path_factory.mktemp("cache")
     (folder / "missing.txt").write_text("our own page")

@@ -42,12 +42,6 @@ def file_for(origin: Origin, workers: int, **pool: Any) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as made:
-        yield made
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with closing(Scene(file_for(origin, 2), tmp_path_factory.mktemp("cache_crowds"))) as made:
         yield made

@@ -28,12 +28,6 @@ def file_for(origin: Origin, workers: int) -> dict[str, Any]:
     }
 
 
-@pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as made:
-        yield made
-
-
 def connections(scene: Scene, stack: ExitStack) -> Iterator[tuple[int, Talk]]:
     """Yield new connections, each with the process id of its worker."""
     counts = {pid: descriptors_of(pid) for pid in scene.daemon.workers().values()}

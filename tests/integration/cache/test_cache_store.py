@@ -39,12 +39,6 @@ def settings(origin: Origin, cache: str | None = "on", **store: str) -> dict[str
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as running:
-        yield running
-
-
-@pytest.fixture(scope="module")
 def running(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
     with Daemon(settings(origin), tmp_path_factory.mktemp("cache")) as started:
         yield started

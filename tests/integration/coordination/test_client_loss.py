@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import textwrap
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +16,7 @@ from balancer.clock import monotonic
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
 from tests.support.daemons.pausing import pause, resume
+from tests.support.running.polling import run_in_time
 
 KINDS = [pytest.param(Etcd, id="etcd"), pytest.param(Own, id="ours", marks=pytest.mark.full)]
 
@@ -30,14 +31,6 @@ def one(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Etcd | Own]:
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Etcd | Own]:
     with request.param(tmp_path_factory.mktemp("members"), members=3) as running:
         yield running
-
-
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    async def running() -> None:
-        async with asyncio.timeout(60):
-            await scenario()
-
-    asyncio.run(running())
 
 
 async def leader_of(client: Coordination) -> int:
@@ -75,7 +68,7 @@ def test_a_holder_that_cannot_renew_its_lease_gets_an_error_before_the_ttl_ends(
                     assert monotonic() - granted < grant.lease.ttl  # the TTL began before `granted`
                     assert not grant.held
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -88,7 +81,7 @@ def test_no_lock_is_lost_if_a_dead_member_returns_in_time(one: Etcd | Own) -> No
                 await renewed(grant)
                 assert (await client.txn([grant.guard])).succeeded
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 _HOLDER = """
@@ -152,7 +145,7 @@ def test_a_paused_holder_can_write_nothing_after_it_lost_the_lock(one: Etcd | Ow
             if holder.returncode is None:
                 holder.kill()
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 # ---- waiting clients
@@ -184,7 +177,7 @@ def test_a_client_in_the_queue_continues_to_wait_while_the_cluster_is_down(one: 
             assert later.held
             await later.give_up()
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -203,7 +196,7 @@ def test_a_timeout_ends_the_wait_for_a_lock_while_the_cluster_is_down(one: Etcd 
                 assert monotonic() - began >= 4
                 await asyncio.to_thread(one.restart)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 # ---- several members
@@ -221,7 +214,7 @@ def test_a_client_keeps_its_lock_when_the_leader_of_the_cluster_dies(cluster: Et
                 finally:
                     await asyncio.to_thread(cluster.restart, leader)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -244,7 +237,7 @@ def test_clients_continue_at_another_member_when_their_member_is_stopped(cluster
                 finally:
                     cluster.resume(0)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 async def put_somehow(client: Coordination, key: str, value: str) -> bool:
@@ -274,7 +267,7 @@ def test_a_change_sent_to_a_stopped_member_is_not_repeated_elsewhere(cluster: Et
             finally:
                 cluster.resume(stopped)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 def test_a_client_that_waits_for_a_lock_gets_it_although_a_member_dies(cluster: Etcd | Own) -> None:
@@ -292,4 +285,4 @@ def test_a_client_that_waits_for_a_lock_gets_it_although_a_member_dies(cluster: 
             assert later.token > grant.token
             await later.give_up()
 
-    run(scenario)
+    run_in_time(scenario)

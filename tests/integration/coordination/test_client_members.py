@@ -6,7 +6,7 @@ One test deletes many keys in one revision.
 import asyncio
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -23,6 +23,7 @@ from tests.support.cluster.coordination_fake import FakeGateway, ok
 from tests.support.cluster.coordination_own import START_SECONDS, Own
 from tests.support.cluster.engines import terms_per_election
 from tests.support.network.ports import free_ports
+from tests.support.running.polling import run_in_time
 
 LONG_ELECTION = 3.0
 """An election timeout in seconds. It is so long that a busy machine causes no elections."""
@@ -32,14 +33,6 @@ LONG_ELECTION = 3.0
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Own]:
     with Own(tmp_path_factory.mktemp("members"), members=3) as running:
         yield running
-
-
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    async def running() -> None:
-        async with asyncio.timeout(60):
-            await scenario()
-
-    asyncio.run(running())
 
 
 async def told(url: str) -> dict[str, list[str]]:
@@ -104,7 +97,7 @@ def test_many_keys_are_deleted_by_their_prefix_and_by_their_lease(cluster: Own) 
                 past = await client.get_prefix("many/", revision=before.header.revision)
                 assert [kv.key for kv in past.kvs] == keys
 
-    run(lambda: scenario(cluster.urls))
+    run_in_time(lambda: scenario(cluster.urls))
 
 
 @pytest.mark.ci
@@ -118,7 +111,7 @@ def test_every_member_knows_the_client_addresses_of_all_members_after_a_change(c
         await asyncio.to_thread(cluster.restart, 2)
         await all_tell(cluster)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -138,7 +131,7 @@ def test_a_client_learns_all_addresses_and_survives_the_loss_of_its_first_member
                 await without.get("a")
             await asyncio.to_thread(cluster.restart, 0)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -164,7 +157,7 @@ def test_a_member_without_a_majority_answers_only_serializable_reads(cluster: Ow
             cluster.resume(1)
             cluster.resume(2)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 def test_clients_learn_only_reachable_members_of_their_own_cluster() -> None:
@@ -181,7 +174,7 @@ def test_clients_learn_only_reachable_members_of_their_own_cluster() -> None:
                 await client.sync()
                 assert [server.url for server in client._endpoints.servers] == [given.url, other.url]
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -209,7 +202,7 @@ def test_a_command_keeps_its_lock_when_its_only_configured_member_dies(cluster: 
                 command.kill()
             await asyncio.to_thread(cluster.restart, 0)
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 def test_the_addresses_of_an_etcd_are_learned_as_well(tmp_path: Path) -> None:
@@ -220,7 +213,7 @@ def test_the_addresses_of_an_etcd_are_learned_as_well(tmp_path: Path) -> None:
                 await client.sync()
                 assert sorted(server.url for server in client._endpoints.servers) == sorted(etcd.urls)
 
-        run(scenario)
+        run_in_time(scenario)
 
 
 async def remove_leader(urls: list[str], *, at_itself: bool) -> list[str]:
@@ -264,4 +257,4 @@ def test_clients_wait_at_most_one_election_while_leaders_are_removed(tmp_path: P
             async with Coordination([last]) as client:
                 await client.put("alone", "1")
 
-        run(scenario)
+        run_in_time(scenario)

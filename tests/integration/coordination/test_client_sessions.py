@@ -6,7 +6,7 @@ The client reaches each member through a proxy that can drop answers. When the p
 import asyncio
 import json
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
 from tests.support.etcd.etcd_http import EtcdHttp
 from tests.support.network.answer_proxy import AnswerProxy
+from tests.support.running.polling import run_in_time
 
 TIMEOUT = 30.0
 OPENING = 8
@@ -41,14 +42,6 @@ async def behind_proxies(urls: list[str]) -> AsyncIterator[tuple[Coordination, l
             await stack.enter_async_context(Coordination([proxy.url for proxy in proxies], timeout=TIMEOUT)),
             proxies,
         )
-
-
-def run(scenario: Callable[[], Awaitable[None]], seconds: float = 60) -> None:
-    async def running() -> None:
-        async with asyncio.timeout(seconds):
-            await scenario()
-
-    asyncio.run(running())
 
 
 async def found(cluster: Own, key: str, at: int = 0) -> KeyValue:
@@ -81,7 +74,7 @@ def test_changes_are_made_once_although_their_responses_are_lost(cluster: Own) -
                 assert (kv.version, kv.mod_revision, kv.value) == (number, revision, str(number).encode())
             assert sum(proxy.caught.qsize() for proxy in proxies) >= 10
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 def test_a_repeated_change_gets_the_answer_of_its_first_execution(cluster: Own) -> None:
@@ -97,7 +90,7 @@ def test_a_repeated_change_gets_the_answer_of_its_first_execution(cluster: Own) 
             lost = [proxy.caught.qsize() for proxy in proxies]
             assert sum(lost) >= 3, lost
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -120,7 +113,7 @@ def test_a_change_is_made_once_if_the_leader_dies_before_its_answer(cluster: Own
             finally:
                 await asyncio.to_thread(cluster.restart, order[0])
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.full(small="test_a_change_is_made_once_if_the_leader_dies_before_its_answer")
@@ -141,7 +134,7 @@ def test_a_change_is_applied_once_no_matter_when_the_leader_dies(cluster: Own) -
                 finally:
                     await asyncio.to_thread(cluster.restart, order[0])
 
-    run(scenario, 280)
+    run_in_time(scenario, 280)
 
 
 async def push_out(url: str) -> None:
@@ -172,7 +165,7 @@ def test_a_change_is_not_repeated_after_its_session_ends_and_its_outcome_is_unkn
             await client.put("expired", "2")  # with a new session
             assert (await found(cluster, "expired")).version == 2
 
-    run(scenario, 120)
+    run_in_time(scenario, 120)
 
 
 @pytest.mark.ci
@@ -184,7 +177,7 @@ def test_a_change_whose_session_has_expired_is_made_once_with_a_new_session(clus
             await client.put("renewed", "2")
             assert (await found(cluster, "renewed")).version == 2
 
-    run(scenario, 120)
+    run_in_time(scenario, 120)
 
 
 def test_a_lost_answer_from_etcd_is_an_unknown_outcome_because_etcd_has_no_sessions(tmp_path: Path) -> None:
@@ -201,4 +194,4 @@ def test_a_lost_answer_from_etcd_is_an_unknown_outcome_because_etcd_has_no_sessi
                 assert kv is not None
                 assert (kv.version, kv.value) == (3, b"3")
 
-        run(scenario)
+        run_in_time(scenario)

@@ -26,12 +26,6 @@ SITE = "http://example.com"
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as running:
-        yield running
-
-
-@pytest.fixture(scope="module")
 def running(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
     cached = {
         "workers": 1,

@@ -1,7 +1,6 @@
 """An etcd that was restored from a backup continues from an older state. Watches notice this."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ from balancer.client.errors import RestoredError
 from balancer.cluster.store.responses import Event
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.etcd.etcd_versions import require_etcd
+from tests.support.running.polling import run_in_time
 
 pytestmark = pytest.mark.real_part("etcd")
 
@@ -37,12 +37,4 @@ def test_a_watch_reports_a_restored_store_and_the_next_watch_misses_nothing(tmp_
                     event: Event = await anext(watch)
                     assert event.kv.value == b"new"
 
-        run(scenario)
-
-
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    async def running() -> None:
-        async with asyncio.timeout(60):
-            await scenario()
-
-    asyncio.run(running())
+        run_in_time(scenario)

@@ -4,7 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.etcd.etcd_users import ROOT, ROOT_PASSWORD, enable_users
 from tests.support.etcd.etcd_versions import VERSIONS, require_etcd
 from tests.support.network.certificates import authority, issued
+from tests.support.running.polling import run_in_time
 from tests.support.running.tiers import others_in_ci
 
 pytestmark = pytest.mark.real_part("etcd")
@@ -41,14 +42,6 @@ def trusted() -> Tls:
     return Tls(ca=str(authority().cert_path))
 
 
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    async def running() -> None:
-        async with asyncio.timeout(60):
-            await scenario()
-
-    asyncio.run(running())
-
-
 @pytest.mark.ci
 def test_keys_locks_and_watches_work_after_the_tokens_have_expired(etcd: Etcd) -> None:
     """An etcd forgets all tokens when it restarts."""
@@ -67,7 +60,7 @@ def test_keys_locks_and_watches_work_after_the_tokens_have_expired(etcd: Etcd) -
             async with client.watch("/app/", prefix=True):  # the watch is the first call after the restart
                 pass
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 @pytest.mark.ci
@@ -85,7 +78,7 @@ def test_calls_without_permission_or_with_a_wrong_password_are_refused(etcd: Etc
             with pytest.raises(NotReachedError, match="its certificate is refused"):
                 await client.get("/app/key")
 
-    run(scenario)
+    run_in_time(scenario)
 
 
 def add_user(etcd: Etcd, project: Path, secret: Path) -> None:
@@ -137,7 +130,7 @@ def test_a_balancer_uses_an_etcd_with_users_and_logs_a_wrong_password_once(
             "invalid user ID or password (user balancer)" in e["error"] for e in daemon.events("cluster.was_cut_off")
         )
         secret.write_text(f"{LB_PASSWORD}\n")
-        run(lambda: until_it(lives=True))
+        run_in_time(lambda: until_it(lives=True))
         assert wait_until(lambda: cut_off("cluster.was_reached") == cut_off("cluster.was_cut_off"), 20)
         assert wait_until(lambda: daemon.events("cluster.etcd_outdated"), 20)
         (told,) = daemon.events("cluster.etcd_outdated")
@@ -146,7 +139,7 @@ def test_a_balancer_uses_an_etcd_with_users_and_logs_a_wrong_password_once(
             {"3.4": "3.4.38", "3.5": "3.5.23"}[told["version"][:3]],
         )
         daemon.stop()
-        run(lambda: until_it(lives=False))
+        run_in_time(lambda: until_it(lives=False))
         assert "a wrong one" not in daemon.stderr
         assert LB_PASSWORD not in daemon.stderr
 

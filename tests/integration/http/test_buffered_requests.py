@@ -14,12 +14,6 @@ CONTENT = random.Random(1).randbytes(1_000_000)
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Where the balancer stores bodies."""
     return tmp_path_factory.mktemp("bodies")

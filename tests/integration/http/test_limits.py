@@ -23,12 +23,6 @@ BOUNDED = 24 * 1024 * 1024  # bytes by which a worker may grow for one connectio
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     backend, bind = f"127.0.0.1:{origin.port}", "127.0.0.1:0"
     idle = {"keepalive": {"idle": "300ms"}}

@@ -11,12 +11,6 @@ BIG = 24 * 1024 * 1024  # bytes; more than fits into the buffers between a backe
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     def route(name: str, pool: str) -> dict[str, object]:
         return {"name": name, "match": {"path": f"/{name}"}, "pool": pool, "timeouts": {name: "200ms"}}

@@ -25,12 +25,6 @@ _unused = iter(FRESH_POOLS)
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     backends = [f"127.0.0.1:{origin.port}"]
 

@@ -114,7 +114,6 @@ def connect(scene: Scene, listener: str = "web", window: int = 65_535) -> FrameC
 
 # Frames without a use.
 
-EMPTY_HEAD = frame(HEADERS, END_STREAM, 1, b"")
 FRAMES: dict[str, Callable[[FrameClient], bytes]] = {
     "PING": lambda client: frame(PING, payload=b"12345678"),
     "PING answers": lambda client: frame(PING, ACK, payload=b"12345678"),

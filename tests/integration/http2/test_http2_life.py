@@ -25,13 +25,6 @@ from tests.support.daemons.scripted import Origin, Talk, ok
 from tests.support.daemons.shared_daemon import SharedDaemon, shared_daemon
 from tests.support.network.certificates import issued
 from tests.support.network.ports import free_ports
-from tests.support.origins.echo_origin import running_origins
-
-
-@pytest.fixture(scope="module")
-def origins() -> Iterator[list[int]]:
-    with running_origins(2) as ports:
-        yield ports
 
 
 @pytest.fixture(scope="module")

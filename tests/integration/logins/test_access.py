@@ -22,12 +22,6 @@ def htpasswd(*arguments: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("access")
     for number, (name, kind) in enumerate(PASSWORDS.items()):

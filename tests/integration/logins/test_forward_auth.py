@@ -91,12 +91,6 @@ def configuration(origin: Origin, service: Origin, refusing: int, site: Path) ->
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def service() -> Iterator[Origin]:
     with Origin() as origin:
         authelia(origin)

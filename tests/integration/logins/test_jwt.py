@@ -38,12 +38,6 @@ def provider() -> Iterator[Provider]:
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(provider: Provider, origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     folder = tmp_path_factory.mktemp("jwt")
     (folder / "key.pem").write_bytes(public_pem())

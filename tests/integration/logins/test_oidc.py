@@ -23,12 +23,6 @@ def provider() -> Iterator[Provider]:
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(provider: Provider, origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     secret = tmp_path_factory.mktemp("secret") / "secret"
     secret.write_text(secrets.token_hex(32))

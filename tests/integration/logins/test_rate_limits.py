@@ -20,12 +20,6 @@ WORKERS = 3
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     pair = issued("first.test")
     bind = "127.0.0.1:0"

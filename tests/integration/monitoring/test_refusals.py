@@ -6,8 +6,6 @@ import pytest
 
 from tests.support.daemons.scripted import Scene, eventually, request
 
-NOT_SENT = "-"
-
 
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:

@@ -23,17 +23,10 @@ from tests.support.daemons.daemon import Daemon, children_of, wait_until
 from tests.support.daemons.queries import PATIENCE, descriptors_of
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.upgrades import upgrade
-from tests.support.origins.echo_origin import running_origins
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
 LOGIN = {"Authorization": "Basic " + base64.b64encode(b"alice:secret").decode()}
-
-
-@pytest.fixture(scope="module")
-def origins() -> Iterator[list[int]]:
-    with running_origins(2) as ports:
-        yield ports
 
 
 @pytest.fixture

@@ -27,7 +27,6 @@ from tests.support.daemons.pausing import pause
 from tests.support.daemons.queries import PATIENCE, client_ports_of, get, metric
 from tests.support.daemons.reloads import WAYS, ConfigFile, Reloaded, by_request
 from tests.support.network.certificates import issued
-from tests.support.origins.echo_origin import running_origins
 from tests.support.running.tiers import scaled
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -286,12 +285,6 @@ def larger(content: Content) -> Content:
 def markers(daemon: Daemon) -> set[bytes]:
     """The answers to /marker on several new connections. All workers get some of these connections."""
     return {get(daemon.address("web"), "/marker")[1] for _ in range(8)}
-
-
-@pytest.fixture(scope="module")
-def origins() -> Iterator[list[int]]:
-    with running_origins(2) as ports:
-        yield ports
 
 
 @contextmanager

@@ -7,7 +7,6 @@ import socket
 import ssl
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -90,12 +89,6 @@ def test_tls_connections_are_distributed_among_workers_before_the_handshake(tmp_
 
 
 # ---- deaths of workers
-
-
-@pytest.fixture(scope="module")
-def origins() -> Iterator[list[int]]:
-    with running_origins(2) as ports:
-        yield ports
 
 
 @pytest.fixture(scope="module")

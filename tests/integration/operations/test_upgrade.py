@@ -27,18 +27,11 @@ from tests.support.daemons.reloads import by_request
 from tests.support.daemons.systemd import Systemd
 from tests.support.daemons.upgrades import UPGRADE_SECONDS, upgrade
 from tests.support.network.certificates import issued
-from tests.support.origins.echo_origin import running_origins
 from tests.support.origins.websocket_origin import running_websocket_origins
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"), pytest.mark.timeout(300)]
 
 FIRST_WITH_UPGRADES = "62c4245"
-
-
-@pytest.fixture(scope="module")
-def origins() -> Iterator[list[int]]:
-    with running_origins(2) as ports:
-        yield ports
 
 
 @pytest.fixture(scope="module")

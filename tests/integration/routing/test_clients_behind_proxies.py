@@ -1,7 +1,6 @@
 """If a request came through proxies, routes, limits, logs, redirects and backends all use the same client for it."""
 
 import json
-import socket
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.daemons.scripted import Message, Origin, Scene, Talk, eventually, ok, request
+from tests.support.daemons.scripted import Message, Origin, Scene, Talk, eventually, ok, request, unix_talk
 
 NGINX = """
 daemon off; pid {folder}/nginx.pid; worker_processes 1; events {{ }}
@@ -29,12 +28,6 @@ http {{
   }}
 }}
 """
-
-
-@pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
 
 
 @pytest.fixture(scope="module")
@@ -89,13 +82,6 @@ def nginx(scene: Scene, require_program: Callable[[str], Path]) -> Iterator[Path
     finally:
         process.terminate()
         process.wait(10)
-
-
-def unix_talk(path: Path) -> Talk:
-    sock = socket.socket(socket.AF_UNIX)
-    sock.settimeout(8)
-    sock.connect(str(path))
-    return Talk(sock)
 
 
 def told(answer: Message) -> dict[str, str]:

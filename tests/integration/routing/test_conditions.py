@@ -57,12 +57,6 @@ def configuration(port: int) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     scene = Scene(configuration(origin.port), tmp_path_factory.mktemp("conditions"))
     yield scene

@@ -11,12 +11,6 @@ PREFLIGHT = ("Origin: " + APP, "Access-Control-Request-Method: POST", "Access-Co
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     address = f"127.0.0.1:{origin.port}"
     own = {"idle": "300ms"}

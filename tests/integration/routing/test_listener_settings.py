@@ -11,12 +11,6 @@ SAFE = {"X-Frame-Options": "DENY", "Strict-Transport-Security": "max-age=600", "
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     def to(name: str, pool: str = "app", **keys: object) -> dict[str, object]:
         return {"name": name, "match": {"path": f"/{name}"}, "pool": pool, **keys}

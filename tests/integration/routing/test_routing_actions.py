@@ -1,19 +1,11 @@
 """How routes are chosen, and how their actions change what clients and backends receive."""
 
 import json
-import socket
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from tests.support.daemons.scripted import Message, Origin, Scene, Talk, ok, request
-
-
-@pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
+from tests.support.daemons.scripted import Message, Origin, Scene, ok, request, unix_talk
 
 
 @pytest.fixture(scope="module")
@@ -395,13 +387,6 @@ def test_backends_get_a_host_field_even_if_the_client_sent_none(scene: Scene, or
         with scene.connect("plain") as client:
             client.send(f"GET /host/{kind} HTTP/1.0\r\n\r\n")
             assert told(client.response()).all("host") == [host]
-
-
-def unix_talk(path: Path) -> Talk:
-    sock = socket.socket(socket.AF_UNIX)
-    sock.settimeout(8)
-    sock.connect(str(path))
-    return Talk(sock)
 
 
 def test_clients_and_backends_can_use_unix_sockets(scene: Scene) -> None:

@@ -21,12 +21,6 @@ LONG = b"".join(b'{"id": %d, "name": "user %d"}\n' % (number, number * 7919) for
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     sizes = {"path": "./sizes.log", "format": "{path} {status} {body_bytes_out}"}
     scene = Scene(

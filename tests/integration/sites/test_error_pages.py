@@ -16,12 +16,6 @@ DROPPED = ('ETag: "x"', "Cache-Control: max-age=99", "Content-Encoding: gzip", "
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("pages")
     (folder / "error.html").write_text(PAGE)

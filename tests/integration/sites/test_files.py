@@ -38,12 +38,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
-    with Origin() as origin:
-        yield origin
-
-
-@pytest.fixture(scope="module")
 def scene(site: Path, origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     route = {"name": "changed", "match": {"path_prefix": "/changed"}, "rewrite": {"strip_prefix": "/changed"}}
     given = {"/internal": str(site)}

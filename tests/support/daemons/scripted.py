@@ -421,3 +421,10 @@ def eventually(condition: Callable[[], object], seconds: float = PATIENCE) -> bo
 def elapsed_since(start: float) -> float:
     """Seconds since `start`, a value of time.monotonic()."""
     return time.monotonic() - start
+
+
+def unix_talk(path: Path) -> Talk:
+    sock = socket.socket(socket.AF_UNIX)
+    sock.settimeout(8)
+    sock.connect(str(path))
+    return Talk(sock)

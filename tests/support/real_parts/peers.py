@@ -5,7 +5,6 @@ VARIANTS. Sockets are bound by us to port 0 and inherited, so that no port is gu
 """
 
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -388,10 +387,3 @@ TARGETS: dict[str, type[BalancerTarget] | type[NginxTarget] | type[HAProxyTarget
     "nginx": NginxTarget,
     "haproxy": HAProxyTarget,
 }
-
-
-def fresh_folder(folder: Path) -> Path:
-    """An empty folder in place of whatever stood there."""
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    return folder

@@ -1,7 +1,7 @@
-"""Waits for a condition in an event loop, real or virtual. Code without an event loop uses `daemon.wait_until`."""
+"""Waits in an event loop, real or virtual. Code without an event loop uses `daemon.wait_until`."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 
 async def until(condition: Callable[[], object], seconds: float | None = 60.0, *, pause: float = 0.002) -> None:
@@ -9,3 +9,17 @@ async def until(condition: Callable[[], object], seconds: float | None = 60.0, *
     async with asyncio.timeout(seconds):
         while not condition():
             await asyncio.sleep(pause)
+
+
+async def turns() -> None:
+    """Let all tasks run."""
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+def run_in_time(scenario: Callable[[], Awaitable[None]], seconds: float = 60) -> None:
+    async def running() -> None:
+        async with asyncio.timeout(seconds):
+            await scenario()
+
+    asyncio.run(running())

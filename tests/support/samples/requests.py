@@ -58,3 +58,8 @@ class FakeRequest:
     def with_method(self, method: bytes) -> "FakeRequest":
         """The same with another method."""
         return FakeRequest(self._target, method=method, host=self.host, fields=self._fields)
+
+
+class NoCertificate:
+    def certificate_value(self, name: str) -> bytes:
+        return b""

@@ -15,6 +15,7 @@ from balancer.client.errors import (
     RefusedError,
 )
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, refused, stream
+from tests.support.running.polling import until
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.client.unhurried import run_unhurried
 
@@ -106,8 +107,7 @@ def test_a_repeated_request_for_a_lock_finds_the_key_of_the_first_request() -> N
         granting = asyncio.create_task(lock.__aenter__())
         gateway.on(WATCH, stream({"result": {"created": True, "header": {"revision": "7"}}}))
         gateway.on(TXN, CUT, CUT)
-        while not gateway.bodies(TXN):
-            await asyncio.sleep(0)
+        await until(lambda: gateway.bodies(TXN), pause=0)
         key = gateway.bodies(TXN)[0]["compare"][0]["key"]
         own = {"key": key, "create_revision": "7"}
         gateway.on(TXN, there(own), FIRST)
@@ -139,8 +139,7 @@ def test_a_proclaimed_value_is_never_written_twice(numbered: bool) -> None:
             gateway.on("/v3/balancer/session", ok(session="4611686018427387911"))
         campaign = client.election("e").campaign("a")
         granting = asyncio.create_task(campaign.__aenter__())
-        while not gateway.bodies(TXN):
-            await asyncio.sleep(0)
+        await until(lambda: gateway.bodies(TXN), pause=0)
         own = {"key": gateway.bodies(TXN)[0]["compare"][0]["key"], "create_revision": "7"}
         gateway.on(TXN, there(own), FIRST)
         leadership = await granting
@@ -241,8 +240,7 @@ def test_a_repeated_lock_request_with_timeout_0_finds_its_own_key() -> None:
         gateway.on(TXN, CUT)
         lock = client.lock("l", timeout=0)
         granting = asyncio.create_task(lock.__aenter__())
-        while not gateway.bodies(TXN):
-            await asyncio.sleep(0)
+        await until(lambda: gateway.bodies(TXN), pause=0)
         key = gateway.bodies(TXN)[0]["success"][0]["request_put"]["key"]
         gateway.on(TXN, there({"key": key, "create_revision": "7"}))
         assert (await granting).token == 7

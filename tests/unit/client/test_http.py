@@ -11,6 +11,7 @@ from balancer.client import http as client_http
 from balancer.client.http import ExchangeError, Server
 from balancer.transport.api.http_client import HttpClientError
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, Reply, ok, stream
+from tests.support.running.polling import until
 from tests.support.running.virtual_loop import run_without_stalls
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -75,9 +76,7 @@ def test_a_connection_that_the_server_ended_is_not_used_again() -> None:
         gateway.on("/a", ok())
         await server.exchange("/a", b"{}", timeout=5)
         await gateway.__aexit__(None, None, None)
-        async with asyncio.timeout(5):
-            while server._pool.get().idle[0].usable:
-                await asyncio.sleep(0)
+        await until(lambda: not server._pool.get().idle[0].usable, 5, pause=0)
         with pytest.raises(ExchangeError, match="refused") as caught:
             await server.exchange("/a", b"{}", timeout=5)
         assert not caught.value.sent
@@ -189,8 +188,7 @@ def test_a_cancelled_exchange_ends_its_connection() -> None:
         gateway.on("/a", SILENCE)
         gateway.on("/b", ok())
         task = asyncio.create_task(server.exchange("/a", b"{}", timeout=60))
-        while not gateway.asked:
-            await asyncio.sleep(0)
+        await until(lambda: gateway.asked, pause=0)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -205,8 +203,7 @@ def test_running_and_later_requests_fail_when_the_server_object_is_closed() -> N
     async def scenario(gateway: FakeGateway, server: Server) -> None:
         gateway.on("/a", SILENCE)
         task = asyncio.create_task(server.exchange("/a", b"{}", timeout=60))
-        while not gateway.asked:
-            await asyncio.sleep(0)
+        await until(lambda: gateway.asked, pause=0)
         server.close()
         with pytest.raises(ExchangeError):
             await task
@@ -312,9 +309,7 @@ def test_an_unread_stream_makes_the_server_wait(monkeypatch: pytest.MonkeyPatch)
         server = Server(f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}")
         async with server.stream("/", b"{}", timeout=5) as (_, lines):
             connection = next(iter(server._pool.get().in_use))
-            async with asyncio.timeout(5):
-                while not connection._paused:
-                    await asyncio.sleep(0)
+            await until(lambda: connection._paused, 5, pause=0)
             assert connection._size < size / 2
             assert len(await lines.next() or b"") == size
             await sent.wait()

@@ -9,15 +9,11 @@ from balancer.protocols.http1.client_view import ClientView
 from balancer.protocols.http1.request import parse_request_head
 from balancer.routing.backend_urls import BackendUrls, Name
 from balancer.routing.values import RequestValues
+from tests.support.samples.requests import NoCertificate
 
 APP = Rewrite(strip_prefix="/app")
 SERVED = (b"/", b"/home")
 OWN = Name(by_https=False, of_site=False)
-
-
-class NoCertificate:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
 
 
 def translated(

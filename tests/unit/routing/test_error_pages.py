@@ -15,13 +15,9 @@ from balancer.protocols.http1.message import RequestHead
 from balancer.routing.error_pages import ErrorPages
 from balancer.routing.page_template import TYPES, VALUE_BYTES, Template, for_markup
 from balancer.routing.values import RequestValues
+from tests.support.samples.requests import NoCertificate
 
 PAGES = {name: Template(name, name.encode()) for name in ("404.html", "5xx.html", "rest.html", "all.json")}
-
-
-class NoClient:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
 
 
 def values(*fields: str, target: str = "/") -> RequestValues:
@@ -29,7 +25,7 @@ def values(*fields: str, target: str = "/") -> RequestValues:
     raw = "".join(f"{line}\r\n" for line in (f"GET {target} HTTP/1.1", "Host: a", *fields, "")).encode()
     head = RequestHead(raw=raw, line_end=raw.find(b"\r\n"), method=b"GET", target=target.encode(), minor=1, host=b"a")
     view = ClientView("1.2.3.4", b"http", b"a")
-    return RequestValues(head, view, b"id-1", NoClient())
+    return RequestValues(head, view, b"id-1", NoCertificate())
 
 
 def filled(page: str, *fields: str, name: str = "x.html", target: str = "/") -> str:

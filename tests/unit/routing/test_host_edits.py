@@ -10,14 +10,10 @@ from balancer.routing import host_edits
 from balancer.routing.edits import RouteEdits
 from balancer.routing.host_edits import name_for, with_hosts
 from balancer.routing.values import RequestValues
+from tests.support.samples.requests import NoCertificate
 
 LABELS = st.lists(st.sampled_from(["a", "b", "c"]), min_size=1, max_size=4).map(".".join)
 NAMES = LABELS | LABELS.map(lambda name: "*." + name)
-
-
-class NoCertificate:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
 
 
 def covers(name: str, host: str) -> bool:

@@ -9,12 +9,7 @@ from balancer.routing.cors import CorsFields
 from balancer.routing.edits import RouteEdits
 from balancer.routing.late_edits import LateEdits, with_late_edits
 from balancer.routing.values import RequestValues
-
-
-class NoCertificate:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
-
+from tests.support.samples.requests import NoCertificate
 
 HEAD = parse_request_head(
     b"GET /app/x HTTP/1.1\r\nHost: shop.example\r\nOrigin: https://b.example\r\n\r\n", ListenerLimits()

@@ -11,17 +11,13 @@ from balancer.routing.lookup_tables import LookupTables
 from balancer.routing.values import RequestValues
 from balancer.telemetry.chosen_log import ChosenLog
 from balancer.telemetry.logged_request import LoggedRequest
+from tests.support.samples.requests import NoCertificate
 
 HEAD = (
     b"GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer eyJhbGciOiJIUzI1NiJ9.e30.c2ln\r\n"
     b"Cookie: a=1; token=t; __Host-balancer-login-1f=s; b=2\r\n\r\n"
 )
 TOKENS = ("cookie.token", "header.authorization", "header.x-token")
-
-
-class NoCertificate:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
 
 
 @pytest.mark.parametrize(

@@ -22,14 +22,10 @@ from balancer.telemetry import access_line, line_formats
 from balancer.telemetry.line_formats import LineFormat, compile_format
 from balancer.telemetry.log_writer import PIPE_BYTES
 from balancer.telemetry.logged_request import LoggedRequest
+from tests.support.samples.requests import NoCertificate
 from tests.unit.telemetry.test_access_line import line_of
 
 COMBINED = re.compile(r'(\S+) - (\S+) \[([^\]]+)\] "([^"]*)" ([0-9]+) ([0-9]+) "([^"]*)" "([^"]*)"\n')
-
-
-class NoCertificate:
-    def certificate_value(self, name: str) -> bytes:
-        return b""
 
 
 def logged(

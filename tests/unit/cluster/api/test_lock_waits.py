@@ -9,6 +9,7 @@ from balancer.cluster.api.lock_waits import LockWaits
 from balancer.cluster.store.locks import Claim, ClaimState, acquire, claimed
 from balancer.cluster.store.requests import TxnRequest
 from balancer.cluster.store.waiters import Verdict
+from tests.support.running.polling import turns
 from tests.unit.cluster.store.machine import Machine
 
 DEADLINE = 10.0
@@ -56,11 +57,6 @@ def run(scenario: Callable[[Queue], Awaitable[None]]) -> None:
             await scenario(Queue())
 
     asyncio.run(bounded())
-
-
-async def turns() -> None:
-    for _ in range(10):
-        await asyncio.sleep(0)
 
 
 async def gone(task: "asyncio.Task[Verdict]") -> None:

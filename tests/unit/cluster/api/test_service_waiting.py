@@ -21,6 +21,7 @@ from balancer.cluster.store.requests import (
     WatchCreateRequest,
 )
 from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.running.polling import turns
 
 DEADLINE = 10.0
 
@@ -36,12 +37,6 @@ def run(scenario: Callable[[MemoryService], Awaitable[None]]) -> None:
 async def granted(service: MemoryService, *leases: int) -> None:
     for lease in leases:
         await service.lease_grant(LeaseGrantRequest(TTL=600, ID=lease))
-
-
-async def turns() -> None:
-    """Let all tasks run."""
-    for _ in range(10):
-        await asyncio.sleep(0)
 
 
 def test_a_watch_delivers_later_changes() -> None:

@@ -19,6 +19,7 @@ from balancer.daemon.privileges.runtime_dir import SHARED_CHANGES
 from balancer.telemetry import events
 from balancer.transport.api.http_client import Response
 from tests.support.etcd import etcd_memory_service
+from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, Wire, run, until
 
 A: Place = ("web", "a")
@@ -82,10 +83,6 @@ async def at_key(store: Store, key: str = KEY_A) -> Change | None:
 async def written(store: Store, value: bytes, key: str = KEY_A) -> None:
     client, _ = store.client()
     await client.put(key, value)
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 # ---- changes reach all balancers
@@ -232,11 +229,11 @@ def test_a_shared_change_is_refused_without_the_cluster_and_old_changes_stay(tmp
             await first.drain()
             await until(lambda: second.says() == (None, True), 0.5)
             second.link.wire.snap()
-            began = now()
+            began = loop_time()
             with pytest.raises(OutOfReachError, match=r"nothing was changed.*Without --cluster") as refused:
                 await second.drain(False)
             assert "outcome" not in str(refused.value)
-            assert now() - began <= ANSWER_WITHIN
+            assert loop_time() - began <= ANSWER_WITHIN
             assert second.says() == (None, True)
             await first.drain(False)
             await asyncio.sleep(60)
@@ -319,10 +316,10 @@ def test_an_unknown_outcome_is_reported_as_unknown(tmp_path: Path, monkeypatch: 
                 return await exchange(path, body, timeout=timeout)
 
             monkeypatch.setattr(wire, "exchange", cut_at_once)
-            began = now()
+            began = loop_time()
             with pytest.raises(UncertainChangeError, match=r"not known.*balancer status"):
                 await only.drain()
-            assert now() - began <= ANSWER_WITHIN
+            assert loop_time() - began <= ANSWER_WITHIN
             assert only.says() == (None, False)
             wire.mend()
             await until(lambda: only.says() == (None, True)), "it was done, and is heard of"

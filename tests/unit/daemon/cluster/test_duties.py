@@ -13,11 +13,8 @@ from balancer.cluster.store.requests import Compare
 from balancer.daemon.cluster.duties import PREFIX, REST, TTL, Duties
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
+from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 class Balancer:
@@ -37,12 +34,12 @@ class Balancer:
     async def work(self, guard: Compare) -> None:
         self.guard = guard
         self.guards.append(guard)
-        self.began = now()
+        self.began = loop_time()
         try:
             await self.do()
         finally:
             self.guard = None
-            self.ended = now()
+            self.ended = loop_time()
 
     async def do(self) -> None:
         await asyncio.Event().wait()
@@ -102,11 +99,11 @@ def test_another_balancer_gets_the_duty_at_once_when_its_owner_stops() -> None:
             for _ in range(2):
                 found = await leading(made)
                 with capture_logs() as logged:
-                    began = now()
+                    began = loop_time()
                     await found.end()
                     made.remove(found)
                     await leading(made)
-                    assert now() - began < 0.1
+                    assert loop_time() - began < 0.1
                 ended = [entry["reason"] for entry in logged if entry["event"] == events.DUTY_ENDED]
                 assert ended == ["this balancer stops"]
                 assert found.shown == 0
@@ -121,7 +118,7 @@ def test_an_isolated_balancer_ends_the_duty_before_another_begins() -> None:
             (other,) = [each for each in made if each is not found]
             with capture_logs() as logged:
                 found.link.wire.cut()
-                began = now()
+                began = loop_time()
                 await until(lambda: other.guard is not None)
                 assert found.guard is None
                 assert found.ended < other.began
@@ -268,9 +265,9 @@ def test_stopping_without_a_cluster_takes_less_than_a_second() -> None:
             alone.link.wire.cut()
             await asyncio.sleep(0.5)
             assert alone.guard is not None
-            began = now()
+            began = loop_time()
             await alone.end()
-            assert now() - began < 1
+            assert loop_time() - began < 1
         await until(lambda: len(asyncio.all_tasks()) == 1, 0.1)
 
     run(scenario)

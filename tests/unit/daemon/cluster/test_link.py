@@ -20,11 +20,8 @@ from balancer.daemon.cluster.link import (
     Reached,
 )
 from balancer.telemetry import events
+from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, run, until
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 def test_work_is_repeated_after_cluster_errors_with_growing_pauses() -> None:
@@ -33,7 +30,7 @@ def test_work_is_repeated_after_cluster_errors_with_growing_pauses() -> None:
         tries: list[float] = []
 
         async def life(reached: Reached) -> None:
-            tries.append(now())
+            tries.append(loop_time())
             if len(tries) == 10:
                 reached()
             raise NotReachedError("nobody answers")
@@ -64,12 +61,12 @@ def test_a_cluster_that_is_still_starting_is_not_reported(
     error: CoordinationError, seconds: float, logged_first: list[str]
 ) -> None:
     async def scenario(store: Store) -> None:
-        began, link = now(), store.link("n1")
+        began, link = loop_time(), store.link("n1")
         served = False
 
         async def life(reached: Reached) -> None:
             nonlocal served
-            if now() < began + seconds:
+            if loop_time() < began + seconds:
                 raise error
             if not served:
                 served = True
@@ -204,9 +201,9 @@ def test_closing_waits_a_limited_time_for_the_cleanup() -> None:
             task = asyncio.create_task(link.keep("part", life))
             await asyncio.sleep(0.01)
             task.cancel()
-            began = now()
+            began = loop_time()
             await link.close()
-            assert now() - began <= CLOSE_WITHIN + 0.01
+            assert loop_time() - began <= CLOSE_WITHIN + 0.01
             assert done is given_back
             task.cancel()
 

@@ -12,6 +12,7 @@ from balancer.client import Coordination
 from balancer.daemon.cluster.link import START_WITHIN
 from balancer.daemon.cluster.nodes import NAME_PATIENCE, NODES_MAX, PREFIX, TTL, Nodes
 from balancer.telemetry import events
+from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
 
 
@@ -53,15 +54,11 @@ async def balancers(store: Store, *names: str) -> AsyncIterator[list[Balancer]]:
             await each.end()
 
 
-def now() -> float:
-    return asyncio.get_running_loop().time()
-
-
 def test_balancers_know_each_other_until_they_stop() -> None:
     async def scenario(store: Store) -> None:
         async with balancers(store, "n1", "n2", "n3") as (first, second, third):
             assert first.nodes.live == {"n1", "n2", "n3"}
-            began = now()
+            began = loop_time()
             await third.end()
             assert await until(lambda: first.sees("n1", "n2") and second.sees("n1", "n2")) - began < 0.1
 
@@ -104,7 +101,7 @@ def test_an_isolated_balancer_notices_its_isolation_before_the_other_balancers()
     async def scenario(store: Store) -> None:
         async with balancers(store, "n1", "n2") as (first, second):
             second.link.wire.cut()
-            began = now()
+            began = loop_time()
             unknown = await until(lambda: second.nodes.lease is None)
             assert first.sees("n1", "n2")
             gone = await until(lambda: first.sees("n1"))
@@ -209,7 +206,7 @@ def test_after_a_crash_the_name_is_free_when_the_old_lease_ends(least_ttl: float
             again = Balancer(store, "n1")
             again.begin()
             await until(lambda: again.sees("n1"), 60.0)
-            assert least_ttl - 0.1 < now() < least_ttl + 1
+            assert least_ttl - 0.1 < loop_time() < least_ttl + 1
             await again.end()
         assert not [entry for entry in logged if entry["log_level"] == "error"]
 
@@ -360,9 +357,9 @@ def test_stopping_without_a_cluster_takes_less_than_a_second() -> None:
         alone.link.wire.cut()
         await asyncio.sleep(1)  # the balancer still has the lease, so it must give it back
         assert alone.nodes.lease is not None
-        began = now()
+        began = loop_time()
         await alone.end()
-        assert now() - began < 1
+        assert loop_time() - began < 1
         assert len(asyncio.all_tasks()) == 1
 
     run(scenario)

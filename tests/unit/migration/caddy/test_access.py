@@ -1,23 +1,10 @@
 """Caddyfiles: addresses, the order of directives, and the case of paths decide who can use a site."""
 
-from pathlib import Path
-
 import pytest
 
-from tests.support.samples.imported import Result, imported
+from tests.support.samples.imported import Result
 
 USERS = "{\nann $2a$14$Zkx19XLiW6VYouLHR5NmfOFU0z2GTNmpkT/5qqR7hx4IjWJPDhjvG\n}"
-
-
-@pytest.fixture
-def whole(tmp_path: Path):  # type: ignore[no-untyped-def]
-    return lambda text, **environ: imported(text, tmp_path, "Caddyfile", **environ)
-
-
-@pytest.fixture
-def site(whole):  # type: ignore[no-untyped-def]
-    """Import a site for all hosts, with these directives."""
-    return lambda text: whole(f":80 {{\n{text}\n}}\n")
 
 
 @pytest.mark.parametrize(

@@ -6,15 +6,10 @@ import pytest
 
 from balancer.migration.caddy.directives import BLOCKS, MATCHERS, OPTIONS, SITE
 from tests.support.running.rows import failing
-from tests.support.samples.imported import Result, imported
+from tests.support.samples.imported import Result
 
 _DOCUMENTED = (Path(__file__).parent / "documented.txt").read_text().partition("\n")[2].replace("\n  ", " ")
 _TABLES = {**BLOCKS, "site": SITE, "options": OPTIONS, "matchers": MATCHERS}
-
-
-@pytest.fixture
-def whole(tmp_path: Path):  # type: ignore[no-untyped-def]
-    return lambda text, **environ: imported(text, tmp_path, "Caddyfile", **environ)
 
 
 def test_each_documented_directive_is_in_exactly_one_category_of_its_table() -> None:

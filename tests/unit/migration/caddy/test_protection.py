@@ -1,16 +1,8 @@
 """Caddyfiles: if Caddy refuses clients, the result does the same, or the part stays closed."""
 
-from pathlib import Path
-
 import pytest
 
-from tests.support.samples.imported import Result, imported
-
-
-@pytest.fixture
-def whole(tmp_path: Path):  # type: ignore[no-untyped-def]
-    return lambda text, **environ: imported(text, tmp_path, "Caddyfile", **environ)
-
+from tests.support.samples.imported import Result
 
 _CLIENTS = """
 tls {

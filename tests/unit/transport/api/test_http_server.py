@@ -16,6 +16,7 @@ from balancer.transport.api import http_server
 from balancer.transport.api.http_connection import Connection
 from balancer.transport.api.http_message import RefusedError
 from balancer.transport.api.http_server import BODY_MAX, HEAD_MAX, Budget, HttpServer, Request, Response
+from tests.support.running.polling import until
 
 DEADLINE = 10.0
 GET = b"GET /a?b=c HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -305,8 +306,7 @@ def test_a_request_that_arrives_while_the_server_closes_is_answered() -> None:
         sock = bound()
         await server.start(sock)
         reader, writer = await asyncio.open_connection(*sock.getsockname()[:2])
-        while not server._connections:
-            await asyncio.sleep(0)
+        await until(lambda: server._connections, pause=0)
         closing = asyncio.create_task(server.close(grace=DEADLINE))
         await asyncio.sleep(0)
         writer.write(GET)
@@ -372,9 +372,7 @@ def test_tcp_options_detect_a_lost_client() -> None:
         server = HttpServer(echo)
         await server.start(sock)
         _, writer = await asyncio.open_connection(*sock.getsockname())
-        async with asyncio.timeout(DEADLINE):
-            while not server._connections:
-                await asyncio.sleep(0)
+        await until(lambda: server._connections, DEADLINE, pause=0)
         (connection,) = server._connections
         assert connection._transport is not None
         accepted = connection._transport.get_extra_info("socket")
@@ -667,8 +665,7 @@ class Crowd:
 
     async def held(self, least: int, most: int) -> None:
         """Wait until the server holds at least `least` and at most `most` bytes."""
-        while not least <= self.budget.held <= most:
-            await asyncio.sleep(0.001)
+        await until(lambda: least <= self.budget.held <= most)
 
 
 def ask(size: int, method: bytes = b"GET") -> bytes:
@@ -736,8 +733,7 @@ def test_a_client_that_reads_nothing_is_disconnected_after_a_while(monkeypatch: 
         await crowd.send(ask(400))
         await crowd.held(400 * KIB, 400 * KIB)
         await crowd.held(0, 0)
-        while crowd.server._connections:
-            await asyncio.sleep(0)
+        await until(lambda: not crowd.server._connections, pause=0)
 
     crowded(scenario)
 

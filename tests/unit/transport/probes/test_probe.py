@@ -22,6 +22,7 @@ from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
 from balancer.transport.probes.question import CONTENT_BYTES
 from balancer.transport.tls.contexts import client_context
 from tests.support.network.certificates import authority, issued
+from tests.support.running.polling import until
 from tests.support.running.virtual_loop import loop_time, run_without_stalls
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -535,8 +536,7 @@ def test_the_checked_backend_sees_a_normal_end_of_the_connection(
         target = target_of(server.sockets[0].getsockname()[1])
         await probe(target, HealthCheck(timeout=LONG, **check), pool_tls("backend.test") if secure else None)  # type: ignore[arg-type]
         decided.set()
-        while not ends:
-            await asyncio.sleep(0.01)
+        await until(lambda: ends)
         server.close()
 
     decided = asyncio.Event()
@@ -571,8 +571,7 @@ def test_the_connection_is_soon_closed_whatever_the_backend_does(
     async def main() -> None:
         server = await asyncio.start_server(serve, "127.0.0.1", 0)
         await probe(target_of(server.sockets[0].getsockname()[1]), HealthCheck(timeout=LONG), None)
-        while farewell.farewells(asyncio.get_running_loop()):
-            await asyncio.sleep(0.01)
+        await until(lambda: not farewell.farewells(asyncio.get_running_loop()))
         server.close()
 
     uvloop.run(asyncio.wait_for(main(), LONG / 2))
@@ -582,8 +581,7 @@ def test_a_cancelled_probe_leaves_nothing(listening: socket.socket) -> None:
     async def main() -> None:
         before = descriptors()
         running = asyncio.ensure_future(probe(target_of(listening.getsockname()[1]), HealthCheck(timeout=LONG), None))
-        while descriptors() == before:
-            await asyncio.sleep(0)
+        await until(lambda: descriptors() != before, pause=0)
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running

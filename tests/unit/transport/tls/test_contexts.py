@@ -19,6 +19,7 @@ from balancer.config import model
 from balancer.transport.tls.contexts import CertificateContext, client_context, hold_unread, server_context
 from balancer.transport.tls.x509 import read_certificates
 from tests.support.network.certificates import Pair, authority, issued, openssl
+from tests.support.running.polling import until
 from tests.support.running.rows import failing
 
 PATIENCE = 20.0
@@ -503,8 +504,7 @@ def read_from(
             lambda: Reader(pause), host, port, ssl=context, server_hostname="api.internal"
         )
         async with asyncio.timeout(PATIENCE):
-            while reader.received < parts[0]:
-                await asyncio.sleep(0.001)
+            await until(lambda: reader.received >= parts[0])
             first_read.set()
             await asyncio.wait([reader.ended])
         return reader

@@ -20,6 +20,7 @@ from balancer.cluster.store.refusals import DISK_HANGS, NO_SPACE
 from balancer.cluster.store.responses import ResponseHeader, WatchResponse
 from balancer.transport.api.http_server import BodyStream, Budget, Request, Response
 from tests.support.etcd.etcd_memory_service import MemoryService
+from tests.support.running.polling import until
 
 DEADLINE = 10.0
 HEADER = ResponseHeader(1, 2, 3, 4)
@@ -616,8 +617,7 @@ def test_leaders_are_observed_until_the_client_leaves() -> None:
         await reader.readuntil(b"\r\n\r\n")
         assert await chunk_of(reader) == b'{"result":{"header":%b,"kv":{"key":"ZS83"}}}\n' % H
         writer.close()
-        while not service.observed_to_end:
-            await asyncio.sleep(0.001)
+        await until(lambda: service.observed_to_end)
 
     service = ScriptedService(responses.LeaderResponse(HEADER, responses.KeyValue(b"e/7")))
     run(service, talk)
@@ -652,11 +652,9 @@ def test_a_disconnect_of_the_client_is_noticed_even_after_an_invalid_request() -
 def test_nothing_remains_of_a_client_that_leaves_before_its_first_response(path: str) -> None:
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(post(path, b'{"create_request":{},"ID":7}'))
-        while not (service.calls or service.watches.asked):
-            await asyncio.sleep(0.001)
+        await until(lambda: service.calls or service.watches.asked)
         writer.close()
-        while not (service.withdrawn.is_set() or service.watches.closed.is_set() or service.observed_to_end):
-            await asyncio.sleep(0.001)
+        await until(lambda: service.withdrawn.is_set() or service.watches.closed.is_set() or service.observed_to_end)
 
     service = ScriptedService()
     run(service, talk)

@@ -20,6 +20,7 @@ from balancer.daemon.sources.registered import registrations
 from balancer.daemon.sources.registered.discovery import Discovery
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
+from tests.support.running.virtual_loop import loop_time
 from tests.unit.daemon.cluster.virtual_store import Store, VirtualLink, run, until
 from tests.unit.daemon.sources.context import in_charge
 
@@ -122,10 +123,6 @@ async def balancer(store: Store, folder: Path, file: Config = FILE_CONFIG) -> As
         yield made
     finally:
         await made.end()
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 # ---- backends that register and leave
@@ -345,11 +342,11 @@ def test_a_refused_change_is_repeated_until_it_is_in_use(tmp_path: Path) -> None
         client, _ = store.client()
         async with balancer(store, tmp_path) as it:
             it.refuse = 4
-            began = now()
+            began = loop_time()
             await client.put(PREFIX + "a", "10.0.0.1:80")
             await until(lambda: it.names() == ["file", "a"], 30)
             assert len(it.applied) == 5
-            assert now() - began >= AGAIN_FIRST * (1 + 2 + 4 + 8)
+            assert loop_time() - began >= AGAIN_FIRST * (1 + 2 + 4 + 8)
         await client.close()
 
     run(scenario)
@@ -360,12 +357,12 @@ def test_many_registrations_are_applied_together_with_pauses(tmp_path: Path) -> 
         client, _ = store.client()
         async with balancer(store, tmp_path) as it:
             it.takes = 0.02
-            began, before = now(), len(it.applied)
+            began, before = loop_time(), len(it.applied)
             for number in range(1000):
                 await client.put(f"{PREFIX}n{number}", "10.0.0.1:80")
                 await asyncio.sleep(0.001)
             await until(lambda: len(it.names()) == 1001, 5)
-            took, times = now() - began, len(it.applied) - before
+            took, times = loop_time() - began, len(it.applied) - before
             assert times * it.takes <= took / (1 + REST) + it.takes
             assert times > 10, "but it goes on all the time"
         await client.close()
@@ -379,7 +376,7 @@ def test_a_single_registration_is_applied_without_a_pause(tmp_path: Path) -> Non
         async with balancer(store, tmp_path) as it:
             it.takes = 1.0
             await asyncio.sleep(10)
-            began = now()
+            began = loop_time()
             await client.put(PREFIX + "a", "10.0.0.1:80")
             await until(lambda: bool(it.applied) and it.applied[-1][0] >= began, 0.1)
         await client.close()

@@ -10,6 +10,7 @@ import uvloop
 from balancer.proxy.upstream.connections.small_reads import SMALL
 from balancer.proxy.upstream.connections.upstream import Upstream
 from balancer.proxy.upstream.stream import ResponseReceiver
+from tests.support.running.polling import until
 
 SENT = b"x" * (4 * SMALL)
 
@@ -43,15 +44,13 @@ def test_a_large_read_follows_the_first_small_read(pauses: bool) -> None:
             reader.read_small_parts()
             backend.sendall(SENT)
             async with asyncio.timeout(30):
-                while not reader.sizes:
-                    await asyncio.sleep(0)
+                await until(lambda: reader.sizes, pause=0)
                 if pauses:
                     for _ in range(10):
                         await asyncio.sleep(0)
                     assert reader.sizes == [SMALL]
                     reader.resume()
-                while len(reader.sizes) < 2:
-                    await asyncio.sleep(0)
+                await until(lambda: len(reader.sizes) >= 2, pause=0)
             assert reader.sizes == [SMALL, len(SENT) - SMALL]
             transport.close()
 
