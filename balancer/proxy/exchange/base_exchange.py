@@ -311,7 +311,7 @@ class BaseExchange(Requester):
             self.tunnel.end(TUNNEL_CLOSED if outcome is None else outcome)
             return
         if outcome is None:
-            outcome = self._client_gone()
+            outcome = self._outcome_of_leaving()
         self.stop_waiting()
         call, now = self.call, monotonic()
         if call is not None:
@@ -322,7 +322,7 @@ class BaseExchange(Requester):
         self.dispatch.give_up()
         self.ended(outcome)
 
-    def _client_gone(self) -> Outcome:
+    def _outcome_of_leaving(self) -> Outcome:
         if self.status:
             return CLIENT_GONE_IN_RESPONSE
         if self.dispatch.state == QUEUED:

@@ -109,7 +109,7 @@ class Exchange(BaseExchange):
         self._expectation = self._relay = None
         super().free()
 
-    # Step 1: from the request head to an action.
+    # From the request head to an action.
 
     def begin(self, head: RequestHead) -> None:
         """Process a request. If it cannot be served, raise ProtocolError before anything is sent to a backend."""
@@ -418,7 +418,7 @@ class Exchange(BaseExchange):
         self._finish(monotonic())
         self.downstream.require_http1()
 
-    # Step 3: the request's body.
+    # The request's body.
 
     def _expect_body(self, limit: int | None) -> None:
         """Expect a request body of at most `limit` bytes. None means no limit. Raises ProtocolError."""
@@ -475,7 +475,7 @@ class Exchange(BaseExchange):
         if self.status == 0:
             self.downstream.send_continue()
 
-    # Step 4: the response's head.
+    # The response's head.
 
     def is_behind(self) -> bool:
         return self.downstream.behind
@@ -603,7 +603,7 @@ class Exchange(BaseExchange):
         self._open_tunnel(tunnel)
         tunnel.begin(self.downstream.open_tunnel(head, self.edits.edit_response, content), b"")
 
-    # Step 5: the response's body.
+    # The response's body.
 
     def on_data(self, content: bytes) -> None:
         if self._relay is not None:
@@ -632,7 +632,7 @@ class Exchange(BaseExchange):
         else:
             self.fail(UPSTREAM_TRUNCATED, "the response ends inside a message of gRPC")
 
-    # Step 6: the end.
+    # The end.
 
     def complete(self, now: float, whole: bool = False) -> None:
         """Called when the response was sent. `whole` means that it came with `on_head`."""
