@@ -46,8 +46,6 @@ def _burst(record: Record) -> str:
 
 
 def _usual(records: Mapping[str, Record]) -> dict[str, str]:
-    if "usual" not in records:
-        return {}
     cases = {key: f"with {measure.title}" for key, measure in rows.USUAL.items()}
     cases["http1"] = f"the CPU time {cases['http1']}"
     costs = _ratios(records["usual"], rows.USUAL, cases)

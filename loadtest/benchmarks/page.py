@@ -33,7 +33,6 @@ OTHER_LOAD_MAX = 0.25  # cores; an idle machine needs a few hundredths
 DISTURBED_MAX = 0.1  # of the runs
 _MARKS = re.compile(r"(?<=<!-- benchmarks -->\n).*?(?=<!-- /benchmarks -->)", re.DOTALL)
 _PLOTTED = ("get64", "tls", "connect", "http2_tls", "get1m", "get1m buffers")
-_OPTIONAL = ("usual", "features", "large")  # the page can be written without their records
 
 Records = Mapping[str, Record]
 
@@ -41,7 +40,7 @@ Records = Mapping[str, Record]
 def read_records(results: Path) -> Records:
     """Raises OSError and msgspec.DecodeError."""
     paths = {name: results / f"{name}.json" for name in PARTS}
-    return {name: read_record(path) for name, path in paths.items() if name not in _OPTIONAL or path.exists()}
+    return {name: read_record(path) for name, path in paths.items()}
 
 
 def published_files(results: Path) -> dict[str, str]:
@@ -72,8 +71,8 @@ def page(records: Records) -> str:
     values = {
         "in_short": _bullets(statements(records).values()) + _warning(records),
         "machines": _machines(records),
-        "usual": _usual(records["usual"]) if "usual" in records else "Not measured.",
-        "features": _features(records["features"]) if "features" in records else "Not measured.",
+        "usual": _usual(records["usual"]),
+        "features": _features(records["features"]),
         "cpu": _table("µs per request", compared(cpu, rows.CPU), NAMES, ratios=True),
         "idle": _idle(cpu),
         "burst": _burst(cpu),
@@ -92,9 +91,8 @@ def page(records: Records) -> str:
         "change_few": number(median(change["few"])),
         "change_many": number(median(change["many"])),
         "change_ratio": shown(ratio(change["many"], change["few"]), 2),
-        "large": _large(records["large"]) if "large" in records else "Not measured.",
+        "large": _large(records["large"]),
     }
-    values |= {f"{name}_run": f"`python -m loadtest benchmarks --part {name}`" for name in _OPTIONAL}
     for name, record in records.items():
         values[f"{name}_run"] = _run(name, record)
         values |= {f"{name}_{fact}": number(value) for fact, value in record.samples.facts.items()}
