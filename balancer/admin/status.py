@@ -378,7 +378,7 @@ def _backend_status(
         share=together.share,
         drained=drained,
         drained_by=operator.drained_by(*labels),
-        drained_addresses={address_text(*one.address): facts.in_flight(one.slot) for one in draining},
+        drained_addresses={address_text(*one.address): _work_at(one, resolved[0], facts) for one in draining},
         keeps_sessions=together.keeps_sessions,
         backup=backend.backup,
         terminating=backend.terminating,
@@ -395,6 +395,14 @@ def _backend_status(
         last_check=max(checks, key=lambda check: (not check.ok, check.time), default=None),
         connections=_connections(aggregate, labels),
     )
+
+
+def _work_at(address: model.ResolvedBackend, first: model.ResolvedBackend, facts: PoolFacts) -> int:
+    """Old workers report their requests by name, so each may be at any address. `first` has them already."""
+    work = facts.in_flight(address.slot)
+    if address is not first:
+        work += int(facts.aggregate.of_workers(metrics.BACKEND_IN_FLIGHT, (address.pool, address.name)))
+    return work
 
 
 def _connections(aggregate: Aggregate, labels: tuple[str, str]) -> Connections:

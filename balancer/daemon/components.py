@@ -211,7 +211,7 @@ class Components:
             self.workers,
             self.standings,
             operator=self.operator,
-            warnings=lambda: self._certificates.warnings() + self._replaced_files.problems,
+            warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
             login_problems=self.providers.problems,
             automatic=self._automatic,
             names=self._names,

@@ -18,6 +18,8 @@ from balancer.daemon.sources.kubernetes.slices import Slice, select
 from balancer.daemon.sources.registered.registrations import backend_of
 from balancer.daemon.workers import retiring_slots
 from balancer.health.standing import SESSION_GRACE
+from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
+from balancer.telemetry.registry import Sample
 from tests.support.containers.kubernetes_api import slice_of
 from tests.support.containers.labelled import container
 from tests.support.virtual.backends import SILENT, Reply
@@ -237,3 +239,27 @@ def test_one_address_of_a_name_drains(virtual: VirtualDaemon, monkeypatch: pytes
     virtual.advance(6.0)
     assert virtual.admin("/api/v1/status")["problems"] == []
     assert virtual.components._live._read().drained_addresses("app", "app.test:80") == {(OURS, 80, "")}
+
+
+def test_work_at_an_address_counts_after_it_has_left_its_name(virtual, monkeypatch):
+    source = HostName(virtual, monkeypatch)
+    source.set(present=True)
+    cookie = source.session()
+    virtual.backend(source.name).reply = Reply(after=4.0)
+    running = virtual.begin("/", cookie)
+    source.set(present=False)
+    source.change(state="drain")
+    assert virtual.metric("balancer_backend_in_flight") == 1
+    assert running.wait().status == 200
+    assert virtual.metric("balancer_backend_in_flight") == 0
+
+
+@pytest.mark.parametrize("address", [f"{OURS}:80", f"{OTHER}:80"])
+def test_the_drain_of_an_address_waits_for_old_workers(virtual, monkeypatch, address):
+    source = HostName(virtual, monkeypatch)
+    source.set(present=True)
+    source.name = address
+    source.change(state="drain")
+    virtual.components.metrics.add_old(0, [Sample(BACKEND_IN_FLIGHT, ("app", "app.test:80"), [3.0])])
+    [backend] = virtual.admin("/api/v1/pools")["pools"][0]["backends"]
+    assert (backend["in_flight"], backend["drained_addresses"]) == (3, {address: 3})

@@ -415,6 +415,7 @@ class AdminView:
 
     def _gauges(self, by_pool: Mapping[str, Sequence[ResolvedBackend]]) -> Iterator[None]:
         """Set the gauges of all backends. Yields often, so that the event loop can run."""
+        at_former_addresses = self._operator.removed.work()
         for pool, backends in by_pool.items():
             in_flight: dict[str, int] = {}  # the key is the name of the backend, which may have several addresses
             for place, backend in enumerate(backends, start=1):
@@ -425,7 +426,9 @@ class AdminView:
                 if place % BACKENDS_PER_TURN == 0:
                     yield
             for place, (name, count) in enumerate(in_flight.items(), start=1):
-                self.counted.set(metrics.BACKEND_IN_FLIGHT, (pool, name), float(count))
+                self.counted.set(
+                    metrics.BACKEND_IN_FLIGHT, (pool, name), float(count + at_former_addresses[pool, name])
+                )
                 if place % BACKENDS_PER_TURN == 0:
                     yield
             yield

@@ -3,6 +3,7 @@
 Invariant: no slot here belongs to a backend of the configuration in use. So a renamed backend is not listed.
 """
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 
 from balancer.admin.status import DRAINING, REMOVED, BackendStatus, address_text, time_text
@@ -34,8 +35,16 @@ class RemovedBackends:
         return [each for each in self._removed if self._in_flight(each[0].slot)]
 
     def slots(self, pool: str, name: str) -> list[int]:
-        """Return the slots of the former addresses of a backend at which work is in flight."""
-        return [one.slot for one, _ in self._busy() if (one.pool, one.name) == (pool, name)]
+        """Return the slots of the former addresses of a backend at which work is in flight. `name` can be IP:PORT."""
+        in_pool = [one for one, _ in self._busy() if one.pool == pool]
+        return [one.slot for one in in_pool if name in (one.name, address_text(*one.address))]
+
+    def work(self) -> Counter[tuple[str, str]]:
+        """Return the requests and tunnels in flight, by pool and name."""
+        work: Counter[tuple[str, str]] = Counter()
+        for one, _ in self._removed:
+            work[one.pool, one.name] += self._in_flight(one.slot)
+        return work
 
     def statuses(self) -> dict[str, list[BackendStatus]]:
         """Return one entry for each address with work, by the name that its pool had."""

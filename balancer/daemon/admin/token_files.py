@@ -24,30 +24,35 @@ class TokenFiles:
         self._paths = [path for path in (admin.token_file, admin.read_token_file) if path]
         self._tokens = first
         self._seen: dict[str, Look] = {}
+        self.problems: list[str] = []
 
     async def current(self) -> Tokens:
         if self._paths and (seen := await look_at(self._paths)) != self._seen:
             self._seen = seen
-            full = _usable_token(self._admin.token_file) or self._tokens.full
-            read = _usable_token(self._admin.read_token_file) or self._tokens.read
+            self.problems = []
+            full = self._usable_token(self._admin.token_file) or self._tokens.full
+            read = self._usable_token(self._admin.read_token_file) or self._tokens.read
             if full == read:
-                log.warning(events.FILES_NOT_REPLACED, problem="admin.read_token_file has the token of token_file")
+                self._report("admin.read_token_file has the token of token_file; the last tokens stay valid")
             else:
                 self._tokens = Tokens(full, read)
         return self._tokens
 
+    def _usable_token(self, path: str | None) -> str | None:
+        try:
+            with as_starter():
+                token = token_in(path)
+        except (OSError, EncodingError) as error:
+            self._report(f"{path}: {error}; its last token stays valid")
+            return None
+        if path and not token:
+            self._report(f"{path} is empty; its last token stays valid")
+        return token
+
+    def _report(self, problem: str) -> None:
+        self.problems.append(problem)
+        log.warning(events.FILES_NOT_REPLACED, problem=problem)
+
 
 def token_in(path: str | None) -> str | None:
     return decoded(Path(path).read_bytes()).strip() if path else None
-
-
-def _usable_token(path: str | None) -> str | None:
-    try:
-        with as_starter():
-            token = token_in(path)
-    except (OSError, EncodingError) as error:
-        log.warning(events.FILES_NOT_REPLACED, problem=f"{path}: {error}; its last token stays valid")
-        return None
-    if path and not token:
-        log.warning(events.FILES_NOT_REPLACED, problem=f"{path} is empty; its last token stays valid")
-    return token

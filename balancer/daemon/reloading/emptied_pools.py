@@ -39,6 +39,11 @@ def working_pools(old: Prepare, new: Config) -> set[str]:
     """Return the pools that have backends in `old`, and the pools to which `new` moves their routes and listeners."""
     pools = {backend.pool for backend in old.backends}
     served = {user for user, pool in _uses(old.config) if pool in pools}
+    names = {route.name for route in new.routes}
+    gone = [route for route in old.config.routes if route.name not in names]
+    matches = {repr(route.match) for route in gone if f"route {route.name}" in served}
+    if matches:  # a renamed route has the conditions of one that is gone
+        served.update(f"route {route.name}" for route in new.routes if repr(route.match) in matches)
     return pools | {pool for user, pool in _uses(new) if user in served and pool}
 
 
@@ -61,7 +66,7 @@ def refusals(causes: Mapping[str, str], working: Collection[str]) -> list[str]:
 
 def warnings(listings: Mapping[str, Listing]) -> list[str]:
     return [
-        f"pool {pool}: {listing.problem or 'its new source has no backends now'}"
+        f"pool {pool}: {listing.problem or 'its source has no backends now'}"
         for pool, listing in listings.items()
         if listing.problem or not listing.backends
     ]

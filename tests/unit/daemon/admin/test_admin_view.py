@@ -12,6 +12,7 @@ from balancer.config.model.tcp import Tcp
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import BACKENDS_PER_TURN, AdminView
 from balancer.daemon.admin.operator import Operator
+from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
@@ -66,7 +67,10 @@ def view_of(
         memory,
         cast(Workers, workers),
         states or standings(),
-        operator=cast(Operator, SimpleNamespace(values=NO_CHANGES, conditions=lambda *_: {})),
+        operator=cast(
+            Operator,
+            SimpleNamespace(removed=RemovedBackends(lambda slot: 0), values=NO_CHANGES, conditions=lambda *_: {}),
+        ),
         names=BackendNames(),
         warnings=list,
         login_problems=list,
