@@ -57,6 +57,8 @@ class PoolWatch:
         enforces = detection is not None and detection.mode == "enforce"
         self._after = detection.silent_after if detection is not None and enforces else None
         self._protects = enforces or pool.slow_start is not None
+        # A sleeping pool takes no sample, which would drop the backends that have left.
+        self._totals = {each: self._totals[each] for each in self._state.backends if each in self._totals}
         kept = self._state.backends if self._after is not None else ()
         self._silences = {each: self._silences[each] for each in kept if each in self._silences}
         if self._after is None:
