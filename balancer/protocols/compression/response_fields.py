@@ -9,6 +9,8 @@ Hot path: one pass reads the lines, and skips most of them by their first letter
 
 from typing import Final
 
+from balancer.protocols.http1.field_lines import field_values
+
 # These fields describe the bytes of the body, or ranges of them. Content-Digest and Repr-Digest: RFC 9530. Digest: RFC
 # 3230.
 _OF_BYTES: Final = frozenset(
@@ -55,8 +57,8 @@ class ResponseFields:
 
     @property
     def length(self) -> int | None:
-        text = field(self._lines.lower(), b"\r\ncontent-length:")
-        return int(text) if text.isdigit() else None
+        lengths = field_values(self._lines, b"content-length")
+        return int(lengths[0]) if lengths and lengths[0].isdigit() else None
 
     def encoded(self, coding: bytes) -> bytes:
         """Return the lines for a compressed body, without a length."""
@@ -101,16 +103,6 @@ def _forbids_change(name: bytes, value: bytes) -> bool:
     if name == b"cache-control":
         return value.find(b"no-transform") >= 0
     return name in (b"content-encoding", b"content-range")
-
-
-def field(lowered: bytes, start: bytes) -> bytes:
-    """Return the value of the first line in `lowered` that begins with `start`, such as CRLF and `etag:`."""
-    at = lowered.find(start)
-    if at < 0:
-        return b""
-    at += len(start)
-    end = lowered.find(b"\r", at)
-    return (lowered[at:] if end < 0 else lowered[at:end]).strip(b" \t")
 
 
 def _weak(line: bytes) -> bytes:
