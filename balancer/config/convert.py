@@ -157,9 +157,11 @@ def _health_check(pool: Pool, base: str) -> model.HealthCheck | None:
         return None
     named = None if pool.host in ("keep", "backend") else pool.host
     confirms_role = check.role is not None and "healthy_after" not in check.model_fields_set
+    implies_post = bool(check.body) and "method" not in check.model_fields_set
     return same(
         check,
         model.HealthCheck,
+        method="POST" if implies_post else check.method,
         healthy_after=1 if confirms_role else check.healthy_after,
         host=check.host or named,
         tls=same(check.tls, model.PoolTls, base) if "tls" in check.model_fields_set else "pool",

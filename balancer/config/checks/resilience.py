@@ -9,9 +9,9 @@ from balancer.config.schema.pools import Pool
 from balancer.config.schema.resilience import HealthCheck, OutlierDetection, Retry
 from balancer.errors import Problem
 
-_HTTP_ONLY = ("path", "method", "host", "headers", "expect_status", "expect_text", "protocol")
+_HTTP_ONLY = ("path", "method", "host", "headers", "body", "expect_status", "expect_text", "protocol")
 _TYPE_OF_KEY = {"send": "udp", "send_hex": "udp", "expect_hex": "udp", "name": "dns"}
-_NOT_FOR_GRPC = ("path", "method", "expect_status", "expect_text")
+_NOT_FOR_GRPC = ("path", "method", "body", "expect_status", "expect_text")
 
 
 def check_resilience(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
@@ -81,6 +81,12 @@ def _health_check(check: HealthCheck, place: Path, source: Source) -> Iterator[P
     if check.expect_text is not None and check.method == "HEAD":
         yield source.problem(
             (*place, "expect_text"), "an answer to HEAD has no content (RFC 9110 section 9.3.2); use the method GET"
+        )
+    if check.body and check.type == "http" and "content-type" not in map(str.lower, check.headers):
+        yield source.problem(
+            (*place, "body"),
+            "is sent without a Content-Type; add one to `headers`, or write expect_text if you mean the response",
+            warning=True,
         )
     for name in check.headers:
         spot = (*place, "headers", name, KEY)

@@ -449,7 +449,7 @@ IN_SECTION = {
         **dict.fromkeys(("scheme", "https", "ssl", "check_ssl"), "write tls: {} or tls: off"),
         **dict.fromkeys(("sni", "check_sni", "server_name"), "write tls: {server_name: NAME}"),
         **dict.fromkeys(("status", "status_code", "codes", "match"), "write expect_status"),
-        **dict.fromkeys(("body", "expect", "string", "expect_body"), "write expect_text"),
+        **dict.fromkeys(("expect", "string", "expect_body"), "write expect_text"),
         **dict.fromkeys(("rise", "passes", "success_threshold", "healthy_threshold"), "write healthy_after"),
         **dict.fromkeys(
             ("fall", "fails", "retries", "failure_threshold", "unhealthy_threshold"), "write unhealthy_after"

@@ -18,6 +18,7 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
     method: str = "GET"
     host: str | None = None  # the Host field; None means the backend's host
     headers: dict[str, str] = {}
+    body: str = ""
     expect_status: tuple[tuple[int, int], ...] = ((200, 399),)
     expect_text: str | None = None  # must be in the first 64 KiB of the content
     send: str | None = None  # for udp, which has this or `send_hex`
@@ -43,7 +44,8 @@ class HealthCheck(Struct, frozen=True, kw_only=True):
         # Left out if unset, so that the checksum of a question stays the same across an upgrade.
         further = (self.service, self.protocol) if self.service or self.protocol else ()
         asked = (self.send, self.send_hex, self.expect_hex, self.name) if self.is_udp else further
-        return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer, *asked
+        body = (self.body,) if self.body else ()
+        return self.type, self.path, self.method, self.host, self.headers, self.port, self.tls, *answer, *asked, *body
 
     @property
     def is_udp(self) -> bool:

@@ -49,7 +49,8 @@ class Kind(msgspec.Struct, frozen=True, eq=False):
 
     def _value(self, value: object) -> Any:
         if isinstance(value, (dict, list)):
-            raise ValueError(f"{described(value)} is here instead of one value: {self.label}")  # noqa: TRY004
+            hint = "; write JSON in quotes" if self.label == "text" else ""
+            raise ValueError(f"{described(value)} is here instead of one value: {self.label}{hint}")  # noqa: TRY004
         # A default value may be a Python object such as True, so it is converted to text first.
         return self.parse(value if isinstance(value, str) else str(value).lower())
 

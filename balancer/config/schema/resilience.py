@@ -29,6 +29,7 @@ _A_STATUS = "a status of 400 to 599"
 ROLE_MAX = 64  # characters; the name appears in each event about a backend
 SERVICE_MAX = 1024  # characters; the name is sent with each check
 DATAGRAM_MAX = 8192  # bytes, as for `expect_text`
+BODY_MAX = 32 * 1024  # bytes; it fits into the first window of HTTP/2
 _DNS_NAME = re.compile(r"([A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 _METHOD = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}", re.ASCII)
 _RANGE = re.compile(r"([0-9]{3})(?: ?- ?([0-9]{3}))?", re.ASCII)
@@ -70,6 +71,12 @@ def check_method(text: str) -> str:
         raise ValueError(f"{shown(text)} is not a method, they are case-sensitive; did you mean {text.upper()}?")
     if not _METHOD.fullmatch(text):
         raise ValueError(f"{shown(text)} is not a method; write GET, HEAD or OPTIONS")
+    return str(text)
+
+
+def _body(text: str) -> str:
+    if len(text.encode("utf-8", "replace")) > BODY_MAX:
+        raise ValueError(f"has more than {BODY_MAX // 1024} KiB, and is sent with each check; shorten it")
     return str(text)
 
 
@@ -186,7 +193,9 @@ class HealthCheck(Base):
         "checks is better.",
     )
     method: Annotated[str, of("method", check_method)] = key(
-        "GET", description="Method of the request, in capitals. GET: every application supports it."
+        "GET",
+        description="Method of the request, in capitals. GET: every application supports it. With `body`, the "
+        "default is POST.",
     )
     host: Annotated[str, of("host", addresses.authority)] | None = key(
         None,
@@ -194,6 +203,12 @@ class HealthCheck(Base):
         "host.",
     )
     headers: dict[HeaderName, HeaderValue] = key(dict, description="More header fields for the request. Empty: none.")
+    body: Annotated[str, of("text", _body)] = key(
+        "",
+        description="Body of the request, as text in UTF-8, with up to 32 KiB. Write JSON in quotes, and name the "
+        "Content-Type in `headers`. Empty: no body.",
+        example="ping",
+    )
     expect_status: Annotated[list[StatusRange], OneOrMany()] = key(
         "200-399",
         description="Statuses of healthy backends: 204, 200-299, or a list. 200-399: a redirect also comes from a "

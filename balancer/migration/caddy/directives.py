@@ -78,8 +78,8 @@ SITE: Final = _table(
 _PROXY: Final = _table(
     """
     fail_duration header_down header_up health_body health_fails health_headers health_interval health_method
-    health_passes health_path health_port health_status health_timeout health_uri lb_policy lb_retries max_fails
-    request_buffers rewrite to transport trusted_proxies unhealthy_request_count
+    health_passes health_path health_port health_request_body health_status health_timeout health_uri lb_policy
+    lb_retries max_fails request_buffers rewrite to transport trusted_proxies unhealthy_request_count
     """,
     needless={
         "flush_interval": "responses are sent as they arrive",
@@ -88,7 +88,7 @@ _PROXY: Final = _table(
     missing={
         **with_one_reason("buffer_responses response_buffers", "responses are sent as they arrive"),
         **with_one_reason("buffer_requests max_buffer_size", "write the largest size as `buffer_requests` of the pool"),
-        **with_one_reason("health_follow_redirects health_request_body health_upstream", "it has no counterpart"),
+        **with_one_reason("health_follow_redirects health_upstream", "it has no counterpart"),
         "dynamic": "name the backends in the pool, such as app:80 or srv:_http._tcp.app",
         "handle_response": "responses of backends are only replaced by `error_pages`",
         "fail_timeout": "`outlier_detection` of the pool decides how long a failing backend is not used",
@@ -271,6 +271,7 @@ POOL_SETTINGS: Final = {
     "health_body": (0, "health_check.expect_text"),
     "health_fails": (0, "health_check.unhealthy_after"),
     "health_interval": (600, "health_check.interval"),
+    "health_request_body": (0, "health_check.body"),
     "health_method": (0, "health_check.method"),
     "health_passes": (0, "health_check.healthy_after"),
     "health_path": (0, "health_check.path"),

@@ -15,7 +15,8 @@ from balancer.migration.words import Leftovers, unused
 _HARMLESS: Final = """
 acme_ca acme_ca_root acme_dns auto_https br ca ca_root cert_issuer debug dial_timeout dns email encode env fail_duration
 grace_period gzip header header_down health_body health_fails health_headers health_interval health_method
-health_passes health_path health_port health_status health_timeout health_uri http_port https_port index issuer
+health_passes health_path health_port health_request_body health_status health_timeout health_uri http_port
+https_port index issuer
 keepalive keepalive_idle_conns_per_host key_type lb_policy lb_retries local_certs log log_skip max_conns_per_host
 max_fails minimum_length output protocols read_timeout redir request_buffers resolvers response_header_timeout
 propagation_delay shutdown_delay skip_log timeouts transport try_files unhealthy_request_count zstd

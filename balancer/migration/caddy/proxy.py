@@ -177,6 +177,8 @@ class Proxies:
             if line.name == "health_body" and re.search(r"[\\^$*+?([|]|\{\d", check.get("expect_text", "")):
                 self._plan.omit(line.place, "`expect_text` is a text and no pattern, so the body is not checked")
                 del check["expect_text"]
+        if "body" in check:
+            check.setdefault("method", "GET")  # Caddy's default, also with a body
         if check.keys() & {"path", "port"}:
             settings["health_check"] = {**check, "expect_status": check.get("expect_status", "200-299")}
         elif check:

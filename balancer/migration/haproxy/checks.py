@@ -60,6 +60,7 @@ def _request(option: Line, steps: list[Line], plan: Plan) -> dict[str, Any]:
     method, path = words[:2] if len(words) > 1 else ["OPTIONS", *words, "/"][:2]
     use(*option.args[: None if lines else 3], *filter(_VERSION.fullmatch, option.args[3:4]))
     fields = dict(line.split(":", 1) for line in lines if ":" in line)
+    body = ""
     expected: dict[str, Any] = {}
     sends = [at for at, line in enumerate(steps) if line.args[:1] == ["send"]]
     for line in steps[: sends[1] if sends[1:] else None]:
@@ -69,6 +70,7 @@ def _request(option: Line, steps: list[Line], plan: Plan) -> dict[str, Any]:
             sent.take("comment")
             sent.parsed("ver", _VERSION.fullmatch)
             method, path = sent.take("meth") or method, sent.take("uri") or path
+            body = sent.take("body")
             fields |= {name: value for _, name, value in sent.fields}
         elif line.args[:1] == ["expect"]:
             expected |= _expected(line, expected, plan)
@@ -78,7 +80,8 @@ def _request(option: Line, steps: list[Line], plan: Plan) -> dict[str, Any]:
     host = next((headers.pop(name) for name in list(headers) if name.lower() == "host"), "")
     if absolute := re.match(r"https?://([^/]+)(.*)", path):
         host, path = host or absolute[1], absolute[2]
-    made = present(method="" if method.upper() == "GET" else method.upper(), host=host, headers=headers)
+    is_default = method.upper() == ("POST" if body else "GET")
+    made = present(method="" if is_default else method.upper(), host=host, headers=headers, body=body)
     return {"path": path.partition("#")[0] if path.startswith("/") else "/", **made, **expected}
 
 

@@ -22,7 +22,7 @@ from balancer.protocols.http2.client_session import (
 )
 from balancer.protocols.http2.session import CANCEL, REFUSED_STREAM
 from balancer.transport.probes.grpc_answer import GrpcAnswer
-from balancer.transport.probes.question import FailedError, TextSearch, fields_of, host_of, judge_status
+from balancer.transport.probes.question import FailedError, TextSearch, body_of, fields_of, host_of, judge_status
 
 _PULLED: Final = 64 * 1024
 _SETTINGS: Final = 4  # the type of the first frame, in its fourth byte
@@ -43,7 +43,7 @@ class Http2Check:
         self._left = False  # the GOAWAY is sent
         self.is_open = True
         fields = [f"Host: {host_of(check, backend_host)}", *fields_of(check)]
-        method, path, body = check.method, check.path, b""
+        method, path, body = check.method, check.path, body_of(check)
         if self._grpc is not None:
             method, path, body = "POST", grpc_health.PATH, grpc_health.request_body(check.service)
             fields += _GRPC_FIELDS

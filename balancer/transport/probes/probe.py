@@ -28,7 +28,7 @@ from balancer.protocols.http1.message import CHUNKED, NO_BODY, UNTIL_CLOSE
 from balancer.protocols.http1.response import HEAD_BYTES, parse_response_head
 from balancer.transport.probes.datagram_check import DatagramCheck
 from balancer.transport.probes.farewell import close, farewells
-from balancer.transport.probes.question import FailedError, TextSearch, cut, fields_of, host_of, judge_status
+from balancer.transport.probes.question import FailedError, TextSearch, body_of, cut, fields_of, host_of, judge_status
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.datagrams import DATAGRAM_MAX, peer_of
 from balancer.transport.sockets.proxy_protocol import ConnectionEnds, header_for
@@ -457,7 +457,8 @@ def _ends(sock: socket.socket) -> ConnectionEnds | None:
 def _request_of(check: HealthCheck, host: str) -> bytes:
     lines = [f"{check.method} {check.path} HTTP/1.1", f"Host: {host_of(check, host)}", "Connection: close"]
     lines += fields_of(check)
-    return ("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "replace")
+    head = "\r\n".join(lines) + "\r\n\r\n"
+    return head.encode("utf-8", "replace") + body_of(check)
 
 
 def _tls_evidence(error: ssl.SSLError) -> str:

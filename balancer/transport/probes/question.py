@@ -26,9 +26,13 @@ def fields_of(check: HealthCheck) -> list[str]:
     lines = [f"{name}: {value}" for name, value in check.headers.items()]
     if not any(name.lower() == "user-agent" for name in check.headers):
         lines.insert(0, f"User-Agent: balancer/{__version__} health check")
-    if check.method in _BODY_METHODS:
-        lines.append("Content-Length: 0")
+    if check.body or check.method in _BODY_METHODS:
+        lines.append(f"Content-Length: {len(body_of(check))}")
     return lines
+
+
+def body_of(check: HealthCheck) -> bytes:
+    return check.body.encode("utf-8", "replace")
 
 
 def judge_status(check: HealthCheck, status: int, backend_host: str) -> None:

@@ -71,6 +71,10 @@ def only(keys: str, backends: str = '"a:1"') -> Problem:
         ("{expect_status: 101}", ".expect_status", "200 to 599"),
         ("{expect_status: 200-600}", ".expect_status", "200 to 599"),
         ("{expect_status: ok}", ".expect_status", "204 or 200-399"),
+        pytest.param(f"{{body: {'ü' * 16_385}}}", ".body", "shorten it", id="long body"),
+        ("{body: {id: 1}}", ".body", "quotes"),
+        ("{type: tcp, body: a}", ".body", "only connects"),
+        ("{type: grpc, port: 1, body: a}", ".body", "expects SERVING"),
         ("{expect_text: ''}", ".expect_text", "remove the key"),
         ("{method: HEAD, expect_text: ok}", ".expect_text", "use the method GET"),
         (f"{{expect_text: {'x' * 9000}}}", ".expect_text", "shorten it"),
@@ -302,3 +306,15 @@ def test_a_single_backend_can_have_its_own_port_for_health_checks() -> None:
 )
 def test_tls_of_a_health_check_is_checked_like_that_of_a_pool(tls: str, backend: str, text: str) -> None:
     assert text in str(only(f"health_check: {{host: a, tls: {tls}}}", backend))
+
+
+@pytest.mark.parametrize(("keys", "method"), [("", "POST"), (", method: GET", "GET")])
+def test_a_check_with_a_body_is_a_post_by_default_and_needs_a_content_type(keys, method):
+    text = (
+        'listeners: {web: {bind: "127.0.0.1:80"}}\nroutes: [{name: all, pool: app}]\n'
+        f"pools: {{app: {{backends: ['a:1'], health_check: {{body: ping{keys}}}}}}}"
+    )
+    loaded = load(text.encode(), "f.yaml", {})
+    assert loaded.config.pools[0].health_check.method == method
+    assert "without a Content-Type" in loaded.warnings[0].message
+    assert not problems("health_check: {body: ping, headers: {Content-Type: text/plain}}")

@@ -84,6 +84,7 @@ def test_options_of_backends_are_imported(whole) -> None:  # type: ignore[no-unt
                 health_status 2xx
                 health_passes 2
                 health_body `{"up":true}`
+                health_request_body ping
                 trusted_proxies 10.0.0.0/8
                 transport http {
                     dial_timeout 2s
@@ -105,6 +106,8 @@ def test_options_of_backends_are_imported(whole) -> None:  # type: ignore[no-unt
             "expect_status": "200-299",
             "healthy_after": "2",
             "expect_text": '{"up":true}',
+            "body": "ping",
+            "method": "GET",
             "interval": "30s",
             "timeout": "5s",
             "unhealthy_after": "1",

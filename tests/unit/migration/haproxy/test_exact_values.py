@@ -26,6 +26,11 @@ def site(lines: str, folder: Path) -> Result:
         (f"{ONE} check inter 9s", {"type": "tcp", "interval": "9s", "fast_interval": "9s", "timeout": "9s"}),
         (f"{ONE} check fastinter 1s", {"type": "tcp", "interval": "2s"}),
         (f"option httpchk;timeout check 7s;{ONE} check", {"path": "/", "method": "OPTIONS", "timeout": "7s", **USUAL}),
+        (f"option httpchk;http-check send meth POST body a;{ONE} check", {"path": "/", "body": "a", **USUAL}),
+        (
+            f"option httpchk;http-check send meth GET body a;{ONE} check",
+            {"path": "/", "method": "GET", "body": "a", **USUAL},
+        ),
         (
             f"option httpchk GET /;http-check expect string up;{ONE} check",
             {"path": "/", "expect_text": "up", "expect_status": "200-599", **USUAL},

@@ -203,7 +203,7 @@ def test_a_fallback_pool_gets_the_host_of_its_route(site: Sites) -> None:
         ("", "cookie S insert maxidle 5m; server s app:80", "`maxidle 5m` is left out"),
         ("", f"{ONE} check; server t b:80 check inter 9s", "`inter 9s` is left out"),
         ("", f"{ONE} check; server t b:80", "also this one"),
-        ("", f"option httpchk; http-check send uri / body x; {ONE} check", "`body x` is left out"),
+        ("", f"option httpchk; http-check send uri / body-lf x; {ONE} check", "`body-lf x` is left out"),
         ("", f"timeout server soon; {ONE}", "`soon` is left out"),
         ("http-request redirect location /a set-cookie A=1 if { path /b }", ONE, "`set-cookie A=1` is left out"),
         ("http-request set-header X-Net %[src,ipmask(24)]", ONE, "%[src,ipmask(24)] has no counterpart"),

@@ -185,6 +185,12 @@ def test_an_http_check_sends_its_method_path_host_and_fields() -> None:
     assert seen.events == ["GOAWAY 0", "closed"]
 
 
+def test_an_http_check_sends_a_body_of_the_largest_size():
+    result, seen = run(answer(204, {}), protocol="http2", method="POST", body="ü" * 16_384)
+    assert result.passed
+    assert seen.body.decode() == "ü" * 16_384
+
+
 def after_hints(connection: Connection) -> None:
     connection.send_headers(1, [(":status", "103")])
     answer(500, {})(connection)

@@ -139,6 +139,22 @@ def test_the_method_and_the_host_and_the_user_agent_can_be_configured() -> None:
     ]
 
 
+@pytest.mark.parametrize("method", ["POST", "GET"])
+def test_a_body_is_sent_with_its_length_in_bytes(method):
+    asked = []
+
+    async def serve(reader, writer):
+        asked.append(await reader.readuntil(b"}"))
+        writer.write(OK)
+
+    assert against(serve, HealthCheck(timeout=LONG, method=method, body='{"a": "ü"}')).passed
+    assert asked[0].decode().endswith('Content-Length: 11\r\n\r\n{"a": "ü"}')
+
+
+def test_another_body_is_another_question():
+    assert HealthCheck(body="a").question != HealthCheck(body="b").question
+
+
 def test_an_expected_status_passes_without_waiting_for_the_content() -> None:
     done = ask(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n", hold=True)
     assert done.passed
