@@ -23,6 +23,7 @@ nav:
       - how-to/https.md
       - how-to/sites.md
       - how-to/routing.md
+      - how-to/python-rules.md
       - how-to/logins.md
       - how-to/single-sign-on.md
       - how-to/rate-limits.md

@@ -141,7 +141,7 @@ BODY_TIMEOUT = _row(
 BODY_TOO_LARGE = _row(
     "body_too_large", _D, Phase.REQUEST_BODY, 413,
     cause="the body of the request exceeds `max_body`",
-    remedy="Raise `max_body`.",
+    remedy="Raise `max_body`, or `python.body` if the route has it.",
 )
 URI_TOO_LONG = _row(
     "uri_too_long", _D, Phase.REQUEST_HEAD, 414,
@@ -623,6 +623,28 @@ AUTH_TIMEOUT = _row(
     "auth_timeout", _U, Phase.LOGIN, 504, proxy_status="http_response_timeout",
     cause="the login service does not answer in time",
     remedy=_LOGIN,
+)
+
+# Ended by the Python function of a route.
+FUNCTION_REFUSED = _row(
+    "function_refused", _D, Phase.ROUTE, 403,
+    cause="the Python function of the route answers with an error status of its choice",
+    remedy="Look into the function that `python` of the route names.",
+)
+FUNCTION_FAILED = _row(
+    "function_failed", _I, Phase.ROUTE, 500, proxy_status="proxy_internal_error",
+    cause="the Python function of the route raises an exception, crashes or returns an invalid result",
+    remedy="`balancer why` has the traceback. Correct the function, and reload.",
+)
+FUNCTION_TIMEOUT = _row(
+    "function_timeout", _I, Phase.ROUTE, 504, proxy_status="proxy_internal_error",
+    cause="the Python function of the route does not return in time",
+    remedy="Look for the event `function.failed` in the log. If the function needs this time, raise `python.timeout`.",
+)
+FUNCTION_BUSY = _row(
+    "function_busy", _I, Phase.ROUTE, 503, proxy_status="proxy_internal_error",
+    cause="too many requests or bodies wait for the Python function of the route",
+    remedy="Make the function faster, or add a rate limit. If it mostly waits, raise `python.concurrency`.",
 )
 
 TUNNEL_CLOSED = _row(

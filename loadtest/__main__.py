@@ -21,6 +21,7 @@ _SECTIONS = {
         "workers": ("proxy.workers", "Whether two workers serve twice the requests of one."),
         "files": ("proxy.files", "CPU time of a file, beside nginx."),
         "cache": ("proxy.cache", "CPU time of a cache hit, beside nginx."),
+        "functions": ("proxy.functions", "CPU time of a trivial Python function, in all processes."),
         "logins": ("proxy.logins", "CPU time of a token or a session, and a flood of forged tokens."),
     },
     "Balancing": {

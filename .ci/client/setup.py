@@ -44,6 +44,7 @@ _IMPORT = re.compile(r"^( *(?:from|import) )(balancer\b[\w.]*)", re.MULTILINE)
 def sources() -> dict[Path, Path]:
     """Return the source of each file of the package."""
     files = {source.relative_to(CLIENT): source for source in CLIENT.rglob("*.py")}
+    files[Path("functions.py")] = PROJECT / "balancer" / "functions.py"
     for module, name in SHARED.items():
         files[Path("_shared", f"{name}.py")] = PROJECT / f"{module.replace('.', '/')}.py"
     for name in SUBSTITUTED.values():

@@ -18,6 +18,7 @@ _COLUMN_MAX: Final = 26  # the maximum width of the name column; a longer name d
 _GATES: Final = {
     "networks": "Networks",
     "rate_limit": "Rate limit",
+    "python": "Function",
     **dict.fromkeys(("basic_auth", "forward_auth", "jwt", "oidc"), "Login"),
 }
 

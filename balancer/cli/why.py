@@ -13,6 +13,7 @@ from balancer.cli.terminal import printable
 from balancer.errors import COMPLETED, OUTCOMES, POOL_FULL
 from balancer.telemetry.request_record import (
     CACHE,
+    FUNCTION,
     LOGIN,
     QUEUE,
     RATE_LIMIT,
@@ -26,6 +27,7 @@ _WAITS = {
     LOGIN: "for the check of its login",
     RATE_LIMIT: "for a rate limit",
     CACHE: "for the cache",
+    FUNCTION: "for the Python function",
     UPLOAD: "for its whole body",
     QUEUE: "in the queue for a free backend",
     RESTART: "for a backend to return",
@@ -125,6 +127,9 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
         remedy = OUTCOMES[record.reason].remedy if record.reason in OUTCOMES else ""
         if record.concurrency_limit and remedy == POOL_FULL.remedy:  # the pool has no `max_connections`
             remedy = LIMITED.remedy
+        if record.function_error:
+            lines = record.function_error.splitlines()
+            return [f"{got}: {record.reason}", *lines, "" if "`balancer why`" in remedy else remedy]
         if record.login:  # the exact cause replaces the general one, and the advice to run this command
             return [f"{got}: {record.reason}", f"because {record.login}", "" if "`balancer why`" in remedy else remedy]
         return [f"{got}: {record.reason}", meanings.get(record.reason, ""), remedy]

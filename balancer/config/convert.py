@@ -18,6 +18,7 @@ from balancer.config.schema.errors import ErrorPages
 from balancer.config.schema.fields import located
 from balancer.config.schema.file import File
 from balancer.config.schema.forward_auth import plain_services
+from balancer.config.schema.functions import plain_function
 from balancer.config.schema.listeners import BindForm, Listener
 from balancer.config.schema.match import plain_match
 from balancer.config.schema.pools import Backend, BackendsFrom, Pool
@@ -123,6 +124,7 @@ def _route(route: Route, file: File, base: str) -> model.Route:
         unlimited=route.exempt,
         rate_limits=plain_limits(route.rate_limits, file.rate_limits),
         forward_auth=plain_services(route.forward_auth),
+        python=plain_function(route.python, base),
         jwt=plain_jwt(route.jwt, base),
         oidc=plain_oidc(route.oidc, base),
         error_pages=_error_pages(route.error_pages, base),

@@ -26,6 +26,7 @@ from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
 from balancer.daemon.cluster.joining import join
 from balancer.daemon.cluster.member_process import member_of
+from balancer.daemon.functions.functions import Functions
 from balancer.daemon.handover import successor_member
 from balancer.daemon.handover.former_defaults import FormerDefaults
 from balancer.daemon.handover.metrics_relay import TOTALS, MetricsRelay
@@ -88,8 +89,7 @@ class Components:
         self.config = config
         folder, rng, counted = opened.runtime.path, Random(), Aggregate()
         self._counted, self.metrics = counted, MetricsRelay(counted)
-        private = os.path.abspath(config_path), os.path.abspath(folder)
-        self._make_workers(opened, private, rng, accept=not has_predecessor)
+        self._make_workers(opened, config_path, rng, accept=not has_predecessor)
         self.member = member_of(config, counted, opened, bind=not has_predecessor)
         self.member_upgrade = None
         if self.member is not None:
@@ -119,6 +119,7 @@ class Components:
             certificates=self._automatic,
             containers=self._containers,
             session_secret=session_secret,
+            functions=self.functions,
             included=opened.included,
             sources=self._sources,
             found=self._found,
@@ -161,7 +162,7 @@ class Components:
             self.coordination.limits.connect(self.memory, self.workers)
             self.coordination.purges.connect(self.workers.cache)
 
-    def _make_workers(self, opened: Opened, private: tuple[str, ...], rng: Random, *, accept: bool) -> None:
+    def _make_workers(self, opened: Opened, config_path: str, rng: Random, *, accept: bool) -> None:
         config = self.config
         rows = max(config.workers, ROWS_MIN, opened.bindings.slots)
         self.memory = SharedMemory.create(rows=rows, backends=room_for(config), clients=config.rate_limit_clients)
@@ -181,13 +182,15 @@ class Components:
             bindings=opened.bindings,
             memory=self.memory,
             standings=self.standings,
-            private=private,
+            private=(os.path.abspath(config_path), os.path.abspath(opened.runtime.path)),
             generation=self._generation,
             on_report=self._worker_reported,
             on_exit=self._worker_exited,
             accept=accept,
         )
-        saved = opened.runtime.path / runtime_dir.KNOWN_PROVIDERS
+        runtime = opened.runtime
+        self.functions = Functions(runtime.path, self.workers.oldest_in_use, after_crash=runtime.after_crash)
+        saved = runtime.path / runtime_dir.KNOWN_PROVIDERS
         self.providers = Providers(saved, self.standings.standing, self.workers.send_all)
         self.workers.on_login = self.providers.received
         self.health = HealthChecks(self.standings, rng)

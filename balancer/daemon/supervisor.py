@@ -111,6 +111,7 @@ class Supervisor:
             self._reloader.close()
             self._workers.kill()
             await self._workers.end(_KILLED_WITHIN)
+            await self._components.functions.close()
             self._components.providers.close()
             await self._end_member()
             await self._admin.close()

@@ -7,6 +7,7 @@ The folders, from the client to the backend:
 - `plans`: the configuration in the form that the data path uses.
 - `gates`: what a request must pass before the action of its route, such as limits and passwords.
 - `logins`: the gates for tokens and OpenID Connect.
+- `functions`: the calls of a route's Python function, after its gates.
 - `files` and `cache`: responses without a backend.
 - `exchange`: one request and its response. Begin with `exchange/exchange.py`.
 - `upstream`: attempts, and the streams and connections to backends. It imports none of the other folders.

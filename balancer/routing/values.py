@@ -51,7 +51,7 @@ class RequestValues:
 
     `capture` finds the groups of the route's `path_regex` in a path. `tables` are the lookup tables. They store their
     results for this request in `looked_up`, which is created at the first lookup. `user` is the user who logged in, or
-    None if no login was checked. `claims` are those of a verified token.
+    None if no login was checked. `claims` are those of a verified token. `decided` are those of a function.
 
     Conditions that test texts get this object as the request (see `routing.condition.Request`).
     """
@@ -61,6 +61,7 @@ class RequestValues:
         "_captured",
         "claims",
         "client",
+        "decided",
         "head",
         "looked_up",
         "request_id",
@@ -80,6 +81,7 @@ class RequestValues:
         capture: Callable[[bytes], Mapping[str, bytes]] | None = None,
         user: bytes | None = None,
         claims: Mapping[str, bytes] | None = None,
+        decided: Mapping[str, bytes] | None = None,
     ) -> None:
         self.head = head
         self.view = view
@@ -88,6 +90,7 @@ class RequestValues:
         self.tables = tables
         self.user = user
         self.claims = claims
+        self.decided = decided
         self.looked_up: dict[str, bytes] | None = None
         self._capture = capture
         self._captured: Mapping[str, bytes] | None = None
@@ -128,6 +131,7 @@ class RequestValues:
             capture=self._capture,
             user=self.user,
             claims=self.claims,
+            decided=self.decided,
         )
 
     # These properties have the same names and meanings as in RequestHead. Conditions use them.
@@ -227,6 +231,8 @@ def getter(name: str) -> Getter:
         return partial(_OF_PARTS[family], member.encode())
     if family == "claim" and member:
         return partial(_claim, member)
+    if family == "python" and member:
+        return partial(_decided, member)
     if family == "map" and member:
         return partial(_mapped, member)
     return partial(_group, name)
@@ -242,6 +248,10 @@ def _header(name: bytes, values: RequestValues) -> bytes:
 
 def _claim(name: str, values: RequestValues) -> bytes:
     return b"" if values.claims is None else values.claims.get(name, b"")
+
+
+def _decided(name: str, values: RequestValues) -> bytes:
+    return b"" if values.decided is None else values.decided.get(name, b"")
 
 
 def _mapped(table: str, values: RequestValues) -> bytes:

@@ -502,6 +502,18 @@ SCRIPT_REPORTED_ERRORS = _event(
     "minute; `unlogged` counts the requests in between.",
     *("pool", "backend", "request_id", "message", "unlogged"),
 )
+FUNCTION_STARTED = _event("function.started", "A process has imported the function of a route.", "function", "pid")
+FUNCTION_FAILED = _event(
+    "function.failed",
+    "The process of a function has ended, is stuck, or could not be started again. Another process follows.",
+    *("function", "error"),
+)
+FUNCTION_PRINTED = _event(
+    "function.printed",
+    "The process of a function wrote to its standard output or error. Equal texts are logged once a minute, and at "
+    "most 600 texts; `unlogged` counts the others.",
+    *("function", "text", "unlogged"),
+)
 UPLOAD_NOT_STORED = _event(
     "upload.not_stored",
     "The body of a request could not be stored on the disk, so its backend gets it directly from the client. This is "

@@ -5,7 +5,7 @@ versions, so new fields need a default value. Times that end in `_ms` are millis
 of the request's head.
 
 Invariant: a record never contains the query or the path parameters. Of the header fields, it contains only the host and
-the ids.
+the ids. Only the message of a function's exception can quote more.
 """
 
 from datetime import datetime
@@ -19,6 +19,7 @@ FAILED, REPEATED, WAS_SLOW = "failed", "repeated", "slow"
 # What a request can wait for before an attempt.
 LOGIN, RATE_LIMIT, UPLOAD, QUEUE = "login", "rate_limit", "upload", "queue"
 CACHE = "cache"
+FUNCTION = "function"
 RESTART = "restart"
 
 
@@ -82,6 +83,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     grpc_status: str = ""  # its name, for a call of gRPC; `status` is then what the call counts as
     concurrency_limit: int = 0  # the adaptive limit because of which the request waited or was refused, or 0
     login: str = ""  # why `jwt` or `oidc` refused the request, as a clause
+    function_error: str = ""  # why the Python function failed, such as a traceback
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     trace: Trace | None = None

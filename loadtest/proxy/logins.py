@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -43,21 +43,25 @@ end
 
 
 @contextmanager
-def running_balancer(provider: Provider, command: Sequence[str]) -> Iterator[Daemon]:
+def running_cases(cases: Mapping[str, Mapping[str, object]], command: Sequence[str]) -> Iterator[Daemon]:
     """Each case has its own listener, route and pool. A shared pool would make the open route remove fields."""
-    cases = {"open": {}, "token": {"jwt": provider.jwt()}, "cookie": {"oidc": provider.oidc()}}
     listener = {"bind": "127.0.0.1:0", "limits": {"max_requests_per_connection": 100_000_000}}
     with tempfile.TemporaryDirectory() as folder, running_origin(Path(folder), LOAD_CORE) as origin:
         configuration = {
             "workers": 1,
             "listeners": {name: {**listener, "routes": [name]} for name in cases},
-            "routes": [{"name": name, "pool": name, **login} for name, login in cases.items()],
+            "routes": [{"name": name, "pool": name, **keys} for name, keys in cases.items()],
             "pools": {name: {"backends": [f"127.0.0.1:{origin.ports[0]}"]} for name in cases},
         }
         with on_core(PROXY_CORE):
             daemon = Daemon(configuration, Path(folder), program=command)
         with daemon:
             yield daemon
+
+
+def running_balancer(provider: Provider, command: Sequence[str]) -> AbstractContextManager[Daemon]:
+    cases = {"open": {}, "token": {"jwt": provider.jwt()}, "cookie": {"oidc": provider.oidc()}}
+    return running_cases(cases, command)
 
 
 def session_field(daemon: Daemon) -> str:

@@ -28,6 +28,8 @@ def fingerprint(listener: model.Listener, route: model.Route, pool: model.Pool) 
     if (logins := token_logins(listener, route)) is not None:  # at another issuer, the same name is another user
         identities = [(login.provider.issuer, login.user, login.headers) for login in logins.each]
         text += msgspec.json.encode(identities, order="sorted")
+    if route.python is not None:
+        text += route.python.label.encode()
     return blake2b(text, digest_size=_SIZE // 2).hexdigest().encode("ascii")
 
 

@@ -5,6 +5,7 @@ A key is the URL, a space, the audience of the request, and everything else that
 - the `fingerprint` of the route on its listener, so that old responses are not used after a reload changes them;
 - the fields in which a proxy reports the host, the scheme, a prefix or a user;
 - the Origin of a request, because backends often send CORS fields and `Vary: Origin` only to some origins;
+- the decision of the route's function, which `CachedRoute` appends;
 - the values in `key`, and the values that header changes or FastCGI parameters pass to the backend.
 
 The address of the client and the request id are left out, although backends get them. Otherwise no two clients could

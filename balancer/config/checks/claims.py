@@ -15,14 +15,20 @@ from balancer.errors import Problem
 _EMPTY: Final = "uses a claim, which is always empty without `jwt` or `oidc`; add such a login"
 
 
-def check_claims(file: File, source: Source) -> Iterator[Problem]:
+def uses_of(family: str, source: Source) -> tuple[set[str], list[Path]]:
+    """Return the values of a family together with the tables that depend on them, and the places that use these."""
     texts = [(path, set(named(text))) for path, text in texts_with("{", source.data(), ())]
-    claims = {name for _, names in texts for name in names if name.startswith("claim.")}
+    values = {name for _, names in texts for name in names if name.startswith(f"{family}.")}
+    tables = [(f"map.{path[1]}", names) for path, names in texts if len(path) > 1 and path[0] == "maps"]
+    while more := {table for table, names in tables if names & values} - values:
+        values |= more
+    return values, [path for path, names in texts if names & values]
+
+
+def check_claims(file: File, source: Source) -> Iterator[Problem]:
+    claims, places = uses_of("claim", source)
     if not claims or source.damaged(("listeners",)) or source.damaged(("routes",)):
         return
-    while more := {f"map.{path[1]}" for path, names in texts if path[0] == "maps" and names & claims} - claims:
-        claims |= more
-    places = [path for path, names in texts if names & claims]
     limits = {path[1] for path in places if path[0] == "rate_limits"}
     with_login: set[Path] = set()
     for index, route in enumerate(file.routes):

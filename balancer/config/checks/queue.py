@@ -44,7 +44,7 @@ def check_priority(
     yield from values(route.priority, spot, source, groups)
     split = () if route.split is None else (route.split.read, route.split.write)
     php = None if route.files is None else route.files.php
-    names = [name for name in (route.pool, *split, php, route.fallback) if name]
+    names = [name for name in (route.pool, *split, php, route.fallback, *route.function_pools) if name]
     if any(name not in pools or source.damaged(("pools", name)) for name in names):
         return
     reasons = [_why_no_queue(pools[name]) for name in names]

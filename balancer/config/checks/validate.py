@@ -20,6 +20,7 @@ from balancer.config.checks.coordination import check_coordination, check_regist
 from balancer.config.checks.cors import cors
 from balancer.config.checks.errors import check_error_pages
 from balancer.config.checks.forward_auth import check_forward_auth
+from balancer.config.checks.functions import check_functions
 from balancer.config.checks.headers import edits, hosts
 from balancer.config.checks.http3 import check_http3
 from balancer.config.checks.match import check_conditions
@@ -68,6 +69,7 @@ def check(file: File, source: Source, base: str) -> list[Problem]:
         *check_forward_auth(file, source),
         *check_tokens(file, source, base),
         *check_claims(file, source),
+        *check_functions(file, source),
         *check_proxy_protocol(file, source),
         *check_rate_limits(file, source),
         *check_sticky(file, source),

@@ -19,6 +19,7 @@ from balancer.config.model.errors import ErrorPages
 from balancer.config.model.fastcgi import FastCgi
 from balancer.config.model.files import FilesAction
 from balancer.config.model.forward_auth import ForwardAuth
+from balancer.config.model.functions import Function
 from balancer.config.model.headers import SET_ONLY_FIELDS, UNEDITABLE_FIELDS, HeaderEdits, RouteHeaders
 from balancer.config.model.listeners import (
     Bind,
@@ -97,6 +98,7 @@ __all__ = [
     "FastCgi",
     "FilesAction",
     "ForwardAuth",
+    "Function",
     "HeaderEdits",
     "HealthCheck",
     "Http2",

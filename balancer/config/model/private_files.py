@@ -1,5 +1,7 @@
 """The files of a configuration that clients must never get, because they have secrets or data about other clients."""
 
+import glob
+import posixpath
 from collections.abc import Iterator
 
 from balancer.config.model.access import password_files
@@ -32,6 +34,9 @@ def private_files(config: Config) -> Iterator[str]:
                 found += [acme.storage, acme.dns_program, acme.shared_secret_file]
                 found += [] if account is None else [account.key_file]
                 found += [] if acme.dns_provider is None else [one.file for one in acme.dns_provider.settings.values()]
+    for file in (route.python.file for route in config.routes if route.python is not None):
+        folder = posixpath.dirname(file)
+        found += [file, f"{glob.escape(folder)}/*.py", f"{folder}/__pycache__"]
     for pool in config.pools:
         found += [tls.key for tls in pool.tls_sections.values()]
         found += [] if pool.sticky is None else [pool.sticky.secret_file]

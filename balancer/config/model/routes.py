@@ -11,6 +11,7 @@ from balancer.config.model.cors import Cors
 from balancer.config.model.errors import ErrorPages
 from balancer.config.model.files import FilesAction
 from balancer.config.model.forward_auth import ForwardAuth
+from balancer.config.model.functions import Function
 from balancer.config.model.headers import RouteHeaders
 from balancer.config.model.match import Match
 from balancer.config.model.rate_limits import RateLimit
@@ -82,6 +83,7 @@ class Route(Struct, frozen=True, kw_only=True):
     priority: str = "0"  # a number, or a text with values of the request
     max_body: int | None = None
     fallback: str | None = None  # the pool to use if no backend of the action's pool is usable
+    python: Function | None = None
     mirror: tuple[Mirror, ...] = ()
     cache: Cache | None = None  # None means off
     internal_files: dict[str, str] = {}  # maps internal paths to folders for X-Accel-Redirect
@@ -120,4 +122,6 @@ class Route(Struct, frozen=True, kw_only=True):
             names += action.read, action.write
         elif isinstance(action, FilesAction):
             names += action.php, action.otherwise
+        if self.python is not None:
+            names += self.python.pools
         return [name for name in names if name is not None]

@@ -38,6 +38,7 @@ FAMILIES: Final = {
     "query": "first query parameter `NAME`, decoded",
     "raw_query": "first query parameter `NAME` as the client sent it, with its escapes",
     "claim": "claim `NAME` of the verified token or session, with `jwt` or `oidc`",
+    "python": "value `NAME` that the [function](python-rules.md) of the route has returned",
     "map": "value that the lookup table `NAME` has for the request",
 }
 """Values whose names have a second part, as in `{header.User-Agent}`."""

@@ -33,6 +33,7 @@ from balancer.config.schema.fields import (
     size,
 )
 from balancer.config.schema.forward_auth import Services
+from balancer.config.schema.functions import Function
 from balancer.config.schema.headers import RouteHeaders
 from balancer.config.schema.match import Match
 from balancer.config.schema.scalars import is_off, shown
@@ -332,6 +333,11 @@ class Route(Base):
         description="Whether clients need both an allowed network and a login (all), or only one of them (any). Unset: "
         "the setting of the listener.",
     )
+    python: Function | None = key(
+        None,
+        description="Python function that decides about each request after logins and rate limits: FILE.py:NAME, or a "
+        "mapping (see docs/how-to/python-rules.md). Unset: no function, and no process for it.",
+    )
     fallback: Reference | None = key(
         None,
         description="Pool to use if no backend of the route's own pool is usable, or if all of them failed for a "
@@ -397,6 +403,10 @@ class Route(Base):
     access_log: AccessLog | None = key(
         None, description="Where and how requests are logged. Unset: the setting of the listener."
     )
+
+    @property
+    def function_pools(self) -> list[str]:
+        return [] if self.python is None else self.python.pools
 
     @property
     def exempt(self) -> bool:

@@ -1,5 +1,6 @@
 """Checks the files that a configuration needs: whether they exist, can be read, and have the expected content."""
 
+import ast
 import os
 import pathlib
 from collections.abc import Iterator
@@ -52,6 +53,7 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from check_acme_files(config, wall())
     yield from _tokens(config.admin)
     yield from _kubeconfigs(config)
+    yield from _functions(loaded)
     for pool in config.pools:
         if pool.sticky is not None and pool.sticky.secret_file is not None:
             yield from _word(("pools", pool.name, "sticky", "secret_file"), pool.sticky.secret_file, "secret")
@@ -69,6 +71,27 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
         impossible = "" if path in NO_FILES else probe(path, _no_log_file)
         if impossible:
             yield log_key(place, loaded), impossible, False
+
+
+def _functions(loaded: Loaded) -> Iterator[Finding]:
+    """This process may be root, so it runs neither the file nor its interpreter."""
+    for route in loaded.config.routes:
+        function = route.python
+        if function is None:
+            continue
+        place = (*loaded.routes[route.name], "python")
+        if unreadable := unreadable_because(function.file):
+            yield place, unreadable, False
+        elif function.interpreter is None:  # another Python may know another syntax
+            try:
+                ast.parse(pathlib.Path(function.file).read_bytes(), function.file)
+            except SyntaxError as error:
+                yield place, f"{function.file}:{error.lineno or 1}: {type(error).__name__}: {error.msg}", False
+            except (ValueError, RecursionError, MemoryError) as error:
+                yield place, f"{function.file} cannot be parsed: {error}", False
+        elif not os.path.isfile(function.interpreter):
+            message = f"there is no file {function.interpreter}; write a path such as /srv/app/.venv/bin/python"
+            yield (*place, "interpreter"), message, False
 
 
 def _kubeconfigs(config: model.Config) -> Iterator[Finding]:

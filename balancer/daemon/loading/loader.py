@@ -18,7 +18,7 @@ import msgspec
 
 from balancer import python_process
 from balancer.daemon.loading.file_contents import FileContents
-from balancer.daemon.loading.loader_messages import LENGTH, Answer, BadConfig, GoodConfig
+from balancer.daemon.loading.loader_messages import LENGTH, RUNS_FUNCTIONS, Answer, BadConfig, GoodConfig
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.processes import answering_process
@@ -124,7 +124,7 @@ class Loader:
             root_again = os.geteuid() != os.getuid()
             return subprocess.Popen(
                 self._command,
-                env=python_process.environ(),
+                env=python_process.environ() | {RUNS_FUNCTIONS: "1"},
                 stdin=channel,
                 stdout=channel,
                 stderr=errors,

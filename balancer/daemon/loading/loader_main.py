@@ -18,7 +18,7 @@ import msgspec
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
-from balancer.daemon.loading.loader_messages import LENGTH, Answer, BadConfig, GoodConfig
+from balancer.daemon.loading.loader_messages import LENGTH, RUNS_FUNCTIONS, Answer, BadConfig, GoodConfig
 from balancer.daemon.loading.tls_files import TlsFiles
 from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.errors import ConfigError
@@ -39,6 +39,8 @@ def read(path: str) -> Answer:
         return BadConfig((str(error),))
     except FilesError as error:  # a file was removed or changed after `check_named_files` had checked it
         return BadConfig(tuple(str(error).splitlines()))
+    if RUNS_FUNCTIONS not in os.environ and any(route.python for route in loaded.config.routes):
+        return BadConfig(("the running daemon is too old for `python` of routes; run `balancer upgrade`",))
     warnings = tuple(str(problem) for problem in loaded.warnings)
     return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded))
 

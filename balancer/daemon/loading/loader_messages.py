@@ -10,6 +10,8 @@ from balancer.config.model import Config
 from balancer.daemon.loading.file_contents import FileContents
 
 LENGTH = 4  # the number of bytes for the length at the beginning of each message (little-endian)
+RUNS_FUNCTIONS = "BALANCER_RUNS_FUNCTIONS"
+"""A supervisor sets this variable for the process. An older one would drop `python`, and so leave the route open."""
 
 
 class Included(msgspec.Struct, frozen=True):

@@ -52,6 +52,8 @@ def _uses(config: Config) -> Iterator[tuple[str, str | None]]:
         if settings := listener.tcp or listener.udp:
             yield f"listener {listener.name}", settings.pool
     for route in config.routes:
+        if route.python is not None:
+            yield from ((f"route {route.name}", name) for name in route.python.pools)
         match route.action:
             case PoolAction(pool=pool):
                 yield f"route {route.name}", pool

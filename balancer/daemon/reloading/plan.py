@@ -110,6 +110,7 @@ def changes_in_words(old: Prepare, target: Target, file: GoodConfig, renames: Re
     secrets = [path for path in (*session_secrets(config), SHARED_SECRET) if path in old.files and path in file.files]
     files = [
         *_other_files(old, config, file.files),
+        *_other_functions(old, config, file.files),
         *(f"error page {path} has changed" for path in pages),
         *(f"passwords in {path} have changed" for path in logins),
         *(
@@ -135,6 +136,13 @@ def _other_files(old: Prepare, config: Config, files: dict[str, bytes]) -> Itera
     other = {path for path in same if old.files[path] != files[path]}
     for user in dict.fromkeys(one.user for one in tls_files(config) if not other.isdisjoint(one.paths)):
         yield f"{user}: its TLS files have changed"
+
+
+def _other_functions(old: Prepare, config: Config, files: dict[str, bytes]) -> Iterator[str]:
+    labels = {route.python.key: route.python.label for route in config.routes if route.python is not None}
+    for key, label in labels.items():
+        if key in old.files and key in files and old.files[key] != files[key]:
+            yield f"function {label}: imported again"
 
 
 def _other_addresses(old: Prepare, config: Config, resolution: Resolution) -> Iterator[str]:

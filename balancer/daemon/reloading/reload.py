@@ -23,6 +23,7 @@ from balancer.config.model import Config, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.functions.functions import Functions
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
@@ -111,6 +112,7 @@ class Reloader:
         certificates: AutomaticCertificates,
         containers: ContainerRoutes,
         session_secret: SessionSecret,
+        functions: Functions,
         included: Included,
         sources: Sequence[Source],
         found: FoundBackends,
@@ -134,6 +136,7 @@ class Reloader:
         self._configure_pools = configure_pools
         self._on_result = on_result
         self._session_secret = session_secret
+        self._functions = functions
         self._included = included  # as the configuration in use has found them
         self._generation: Generation | None = None
         # These three have the values of the last `Target`.
@@ -167,6 +170,9 @@ class Reloader:
 
     async def start(self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
         """Make the first generation for the workers to prepare. Raises SlotsExhaustedError and NotUsableError."""
+        sockets, problems = await self._functions.propose(config)
+        if problems:
+            raise NotUsableError(*problems)
         listings = await self._prepare_sources(config)
         target = await self._target_of(config, LookUp.ALL)
         self._failed_at_start = emptied_pools.failed_sources(target, listings)
@@ -174,7 +180,8 @@ class Reloader:
         await self._health.make_ready(target.config, tls_files)
         backends, columns = self._slots.take(1, target.config, target.resolution)
         rows = self._workers.rows(worker_slots)
-        self._generation = Generation(Prepare(1, target.config, backends, tls_files, columns, rows))
+        self._generation = Generation(Prepare(1, target.config, backends, tls_files | sockets, columns, rows))
+        await self._functions.settle(self.generation)
         for _ in self._configure(self.generation):
             pass
         self._live.use(target.live)
@@ -225,19 +232,32 @@ class Reloader:
                 return self._refuse(list(answer.problems), quiet=dry_run)
             if emptied := answer.included.emptied_since(self._included):
                 return self._refuse(emptied, quiet=dry_run)
-            fetched = await self._fetch(answer.config) if look_up or not dry_run else None
-            if not dry_run:
-                if _has_sources(self._as_read):
-                    await self._workers.until_responsive()
-                async with self._one_at_a_time:
-                    return await self._change(answer, discard=discard, fetched=fetched)
+            if dry_run and not look_up:
+                return await self._reload_from(answer, dry_run, discard, look_up)
             try:
-                names = LookUp.ALL if look_up else LookUp.NONE
-                async with self._one_at_a_time:
-                    plan = await self._plan(answer, names, discard=discard, keep=False, fetched=fetched)
-            except NotUsableError as error:
-                return self._refuse(error.problems, quiet=True)
-            return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
+                sockets, problems = await self._functions.propose(answer.config)
+                if problems:
+                    self.worth_another_try = False
+                    return self._refuse(problems, quiet=dry_run)
+                answer = msgspec.structs.replace(answer, files=answer.files | sockets)
+                return await self._reload_from(answer, dry_run, discard, look_up)
+            finally:
+                await self._functions.settle(self.generation)
+
+    async def _reload_from(self, answer: GoodConfig, dry_run: bool, discard: bool, look_up: bool) -> ReloadResult:
+        fetched = await self._fetch(answer.config) if look_up or not dry_run else None
+        if not dry_run:
+            if _has_sources(self._as_read):
+                await self._workers.until_responsive()
+            async with self._one_at_a_time:
+                return await self._change(answer, discard=discard, fetched=fetched)
+        try:
+            names = LookUp.ALL if look_up else LookUp.NONE
+            async with self._one_at_a_time:
+                plan = await self._plan(answer, names, discard=discard, keep=False, fetched=fetched)
+        except NotUsableError as error:
+            return self._refuse(error.problems, quiet=True)
+        return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings))
 
     async def _fetch(self, file: Config) -> _Fetched:
         """Names come first, because they may take seconds, in which a list of pods would become stale."""

@@ -60,6 +60,7 @@ class Hello(Struct, frozen=True, tag=True):
     version: int
     worker: int
     pid: int
+    calls_functions: bool = False  # an older worker would ignore `python` of a route, and so leave the route open
 
 
 class Ready(Struct, frozen=True, tag=True):

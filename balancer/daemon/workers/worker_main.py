@@ -138,7 +138,7 @@ class Worker:
 
     async def run(self) -> int:
         """Serve until the supervisor ends this worker. Returns the exit code."""
-        self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid()))
+        self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid(), calls_functions=True))
         self._begin(self._run_commands())
         self._begin(self._push_counters())
         self._begin(self._measure_lag())

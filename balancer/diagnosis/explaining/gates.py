@@ -1,7 +1,7 @@
 """Describes the gates of a route and their verdicts for one client, from the workers' `gate_order`.
 
-Invariant: no password is checked, no login service is asked, and no rate limit counts the request. So an explanation
-does not show which users exist, and cannot be used to guess passwords.
+Invariant: no password is checked, no login service or function is asked, and no rate limit counts the request. So an
+explanation does not show which users exist, and cannot be used to guess passwords.
 """
 
 from collections.abc import Sequence
@@ -12,10 +12,10 @@ from balancer.config.model.value_names import is_known
 from balancer.config.schema.scalars import shown
 from balancer.diagnosis.explaining.case import Case, RefusalError
 from balancer.diagnosis.explaining.explanation import Gate
-from balancer.diagnosis.explaining.limits import rate_text
+from balancer.diagnosis.explaining.limits import rate_text, size_text
 from balancer.diagnosis.explaining.secrecy import HIDDEN
 from balancer.diagnosis.explaining.tokens import kind_of, token_gate
-from balancer.errors import CLIENT_DENIED, LOGIN_REQUIRED, TOKEN_REQUIRED
+from balancer.errors import BODY_TOO_LARGE, CLIENT_DENIED, LOGIN_REQUIRED, TOKEN_REQUIRED
 from balancer.proxy.gates.password_gate import credentials_of
 from balancer.proxy.gates.rate_limit_gate import key_getter
 from balancer.proxy.gates.route_gates import GateSettings, Networks, gate_order
@@ -30,6 +30,7 @@ class RouteGates:
     def __init__(self, case: Case, listener: model.Listener, route: model.Route) -> None:
         self._case = case
         self._order = gate_order(listener, route)
+        self._function = route.python
         self.service = next((each for each in self._order if isinstance(each, model.ForwardAuth)), None)
 
     def check(self, request: RequestValues, *, preflight: bool = False) -> None:
@@ -61,6 +62,8 @@ class RouteGates:
             self._case.found.gates.append(gate)
             if gate.verdict == "refuses":
                 raise _refusal(settings)
+        if self._function is not None and not preflight:
+            self._case.found.gates.append(_function(self._function, request))
 
     def _rate(self, limit: model.RateLimit, request: RequestValues) -> Gate:
         key = Text(limit.by, unescaped, known=is_known, getter_of=key_getter).fill(request)
@@ -82,6 +85,14 @@ class RouteGates:
             text = f"passes if the login service in the pool {service.pool} answers GET {path} with 2xx"
             gates.append(Gate(kind="forward_auth", verdict="assumed", text=text))
         return gates
+
+
+def _function(function: model.Function, request: RequestValues) -> Gate:
+    if function.body is not None and request.head.length > function.body:
+        raise RefusalError(BODY_TOO_LARGE, f"Content-Length is over python.body, which is {size_text(function.body)}")
+    choice = f", or choose among the pools {', '.join(function.pools)}" if function.pools else ""
+    text = f"{function.label} decides: it may answer itself{choice}; what follows applies if it returns None"
+    return Gate(kind="python", verdict="assumed", text=text)
 
 
 def _skipped(login: GateSettings, text: str) -> Gate:

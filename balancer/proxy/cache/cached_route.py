@@ -44,7 +44,7 @@ class CachedRoute:
         """Answer a request that has passed the gates, or send it to the route's pool. Raises ProtocolError."""
         route = exchange.route
         assert route is not None
-        self.serve(exchange, route.destination or route.split(exchange.head.method))
+        self.serve(exchange, exchange.chosen_pool(route))
 
     def serve(self, exchange: "Exchange", destination: "Destination") -> None:
         """Like `begin`, for a request to `destination`."""
@@ -71,7 +71,8 @@ class CachedRoute:
 
     def _key(self, exchange: "Exchange") -> bytes:
         head, keys = exchange.head, self.rules.keys
-        return keys.key(head, exchange.downstream.view(head), exchange.values() if keys.needs_values else None)
+        key = keys.key(head, exchange.downstream.view(head), exchange.values() if keys.needs_values else None)
+        return key + exchange.decided.digest() if exchange.decided is not None and key else key
 
     def send_hit(self, exchange: "Exchange", entry: Entry, result: Result, now: float) -> None:
         """Answer with a complete entry."""

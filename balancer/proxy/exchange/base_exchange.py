@@ -40,7 +40,7 @@ from balancer.telemetry.request_record import LOGIN, RATE_LIMIT
 if TYPE_CHECKING:
     from balancer.proxy.cache.results import Result
     from balancer.proxy.exchange.client_side import ClientSide
-    from balancer.proxy.exchange.route_plan import RoutePlan
+    from balancer.proxy.exchange.route_plan import Decided, RoutePlan
     from balancer.proxy.logins.identities import Identity
     from balancer.proxy.worker_context import WorkerContext
     from balancer.routing.edits import RouteEdits
@@ -52,7 +52,7 @@ _unlogged: Final = LineLimit(LINES_PER_MINUTE)
 
 
 class Wait(Protocol):
-    """What an exchange waits for before an attempt: a task, or the cache."""
+    """What an exchange waits for before an attempt: a task, a function, or the cache."""
 
     def cancel(self) -> object: ...
 
@@ -63,6 +63,7 @@ class BaseExchange(Requester):
     - `route` is None if no route matches.
     - `user` is the name of the logged-in user, and can be empty. It is None if no gate has accepted a login.
     - `identity` is what a token or a session has proved.
+    - `decided` is None until the function of the route has let the request go on.
     - `cached` is what the cache of the route did with the request, or None if no cache has seen it.
     - `head_s` is the time until the head of a long response or a tunnel, which is already counted. Otherwise it is -1.
     """
@@ -71,6 +72,7 @@ class BaseExchange(Requester):
         "_changes",
         "_wait",
         "cached",
+        "decided",
         "downstream",
         "head_s",
         "identity",
@@ -88,6 +90,7 @@ class BaseExchange(Requester):
         self.route: RoutePlan | None = None
         self.user: bytes | None = None
         self.identity: Identity | None = None
+        self.decided: Decided | None = None
         self.cached: Result | None = None
         self.tunnel: Tunnel | None = None
         self.head_s = -1.0
@@ -206,7 +209,10 @@ class BaseExchange(Requester):
         self._wait = task
 
     async def _prepare(self, step: Awaitable[Callable[[], None]]) -> None:
-        then = await step
+        self.resume(await step)
+
+    def resume(self, then: Callable[[], None]) -> None:
+        """End the wait, and go on with `then`."""
         self._wait = None
         try:
             then()
@@ -251,6 +257,7 @@ class BaseExchange(Requester):
             capture=None if route is None else route.capture,
             user=self.user,
             claims=None if self.identity is None else self.identity.claims,
+            decided=None if self.decided is None else self.decided.values,
         )
 
     def is_gone(self) -> bool:

@@ -2,7 +2,7 @@
 
 The code follows the life of an exchange:
 
-1. `begin` shows the phases of a request: route, early answers, gates, action. The usual action is `forward`.
+1. `begin` shows the phases of a request: route, early answers, gates, function, and an action such as `forward`.
 2. `Dispatch.start` picks a backend. Its `Attempt` gets a stream to it, and sends the request.
 3. `request_data` sends the rest of the request's body.
 4. `on_head` sends the head of the response to the client, unless `_intercept` replaces the response.
@@ -46,6 +46,7 @@ from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import report
 from balancer.proxy.exchange.route_plan import SAFE
 from balancer.proxy.exchange.tunnel import Tunnel
+from balancer.proxy.upstream.buffered_upload import EXPECT
 from balancer.proxy.upstream.connections.login_connections import asks_for_login
 from balancer.proxy.upstream.mirror import MirrorCopy, MirrorPlan, can_be_copied
 from balancer.proxy.upstream.request import BackendRequest, ScriptFile, backend_request
@@ -56,7 +57,8 @@ if TYPE_CHECKING:
     from balancer.protocols.http1.client_view import ClientView
     from balancer.proxy.cache.results import Result
     from balancer.proxy.exchange.client_side import ClientSide
-    from balancer.proxy.exchange.route_plan import RoutePlan
+    from balancer.proxy.exchange.held_body import HeldBody
+    from balancer.proxy.exchange.route_plan import Decided, RoutePlan
     from balancer.proxy.files.file_responses import ReadyFile
     from balancer.proxy.upstream.pool_plan import Destination
     from balancer.proxy.worker_context import WorkerContext
@@ -80,6 +82,7 @@ class Exchange(BaseExchange):
         "_early",
         "_expectation",
         "_has_length",
+        "_held",
         "_proxy_fields",
         "_relay",
         "_trailers",
@@ -101,6 +104,7 @@ class Exchange(BaseExchange):
         self._chunked_bytes = 0
         self._early = self._trailers = b""  # the part of the body that arrived while no attempt could take it
         self._copies: list[MirrorCopy] | None = None  # those for mirrors that wait for the rest of the body
+        self._held: HeldBody | None = None
         self._expectation: Expectation | None = None
         self._relay: ResponseReceiver | None = None  # gets the body instead of the client: an encoder or a tunnel
         self._web: WebResponse | None = None  # translates a response in parts for a client of gRPC-Web
@@ -119,7 +123,7 @@ class Exchange(BaseExchange):
         self.started = now = monotonic()
         self.status = 0
         self.head_s = -1.0
-        self.destination = self.user = self.identity = self.cached = self.script = self.call = None
+        self.destination = self.user = self.identity = self.cached = self.script = self.call = self.decided = None
         self.uploading = self.in_parts = False
         self._changes = ()
         self.outcome = COMPLETED
@@ -177,10 +181,13 @@ class Exchange(BaseExchange):
             return
         if route.carries_calls:
             self.call = self._find_call(self.started)
-        self._body_limit = limit = self._max_body()
-        if limit is not None and (self._chunked_bytes if self.head.length == CHUNKED else self.head.length) > limit:
-            raise ProtocolError(BODY_TOO_LARGE, "the content is over max_body")
+        self._limit_body(self._max_body(), "max_body")
         self._pass_rest(route, 0)
+
+    def _limit_body(self, limit: int | None, key: str) -> None:
+        self._body_limit = limit
+        if limit is not None and (self._chunked_bytes if self.head.length == CHUNKED else self.head.length) > limit:
+            raise ProtocolError(BODY_TOO_LARGE, f"the content is over {key}")
 
     def _max_body(self) -> int | None:
         limit = None if self.route is None else self.route.max_body
@@ -206,6 +213,13 @@ class Exchange(BaseExchange):
     def act(self, waited: bool = False) -> None:
         head, route = self.head, self.route
         assert route is not None
+        if route.ask_function is not None and self.decided is None:
+            if not waited:
+                self.before_waiting()
+            if route.timeout is not None:
+                self.limit_time(route.timeout)
+            route.ask_function(self)
+            return
         if route.edits.varying is not None:
             self.edits = route.edits.varying.for_request(self.values())
         if self._changes:
@@ -220,7 +234,22 @@ class Exchange(BaseExchange):
                 self.before_waiting()
             route.handler.begin(self)
         else:
-            self.forward(route.destination or route.split(head.method), monotonic() if waited else self.started, waited)
+            self.forward(self.chosen_pool(route), monotonic() if waited else self.started, waited)
+
+    def follow(self, decided: "Decided") -> None:
+        """Begin the action, after the function of the route has agreed. Raises ProtocolError."""
+        self.decided = decided
+        held, self._held = self._held, None
+        self.stop_timers()  # the action starts its own timeouts, but still needs the body
+        if held is not None:
+            self._held = held
+            self._early = held.content
+        self.act(True)
+
+    def chosen_pool(self, route: "RoutePlan") -> "Destination":
+        if self.decided is not None and self.decided.destination is not None:
+            return self.decided.destination
+        return route.destination or route.split(self.head.method)
 
     def _mirror(self, mirrors: list[MirrorPlan], waited: bool) -> None:
         """Begin the copies of a request that has passed the gates."""
@@ -276,7 +305,10 @@ class Exchange(BaseExchange):
         if self.call is not None and self.call.timeout < math.inf:
             self.limit_time(self.call.timeout, DEADLINE_EXCEEDED)
         if head.rare.continues:
-            self._expectation = Expectation(self.server.deadlines, self._send_continue, now)
+            if self._held is None:
+                self._expectation = Expectation(self.server.deadlines, self._send_continue, now)
+            else:
+                request.replace_lines(EXPECT)  # `hold_body` has met it
         self.dispatch.start(destination, request, now)
 
     def _answers_itself(self, route: "RoutePlan") -> bool:
@@ -437,10 +469,32 @@ class Exchange(BaseExchange):
         self._note_content(content, last)
         return content
 
+    def hold_body(self, held: "HeldBody", limit: int) -> None:
+        """Collect the whole body in `held`, while the exchange waits. Raises ProtocolError."""
+        self._held = held
+        if self._body_limit is None or limit < self._body_limit:
+            self._limit_body(limit, "python.body")
+        held.add(self._early, not self.uploading)
+        self._early = b""
+        if self.uploading:
+            if self.head.rare.continues:
+                self._send_continue()
+            self.downstream.resume_reading()
+
+    def holds_body(self) -> bool:
+        return self._held is not None
+
+    def _release_body(self) -> None:
+        if self._held is not None:
+            self._held.release()
+            self._held = None
+
     def request_data(self, content: bytes, last: bool) -> None:
         """Called with more of the body. `last` means that the body ends with `content`. Raises ProtocolError."""
         self._note_content(content, last)
-        if self._wait is not None:
+        if self._held is not None:
+            self._held.add(content, last)
+        elif self._wait is not None:
             self._early += content  # reading is paused, so this is at most one more read
         elif content or last:
             self.dispatch.send_body(content, last, self._trailers)
@@ -534,6 +588,7 @@ class Exchange(BaseExchange):
         self._has_length = head.length >= 0
         self._relay = relay
         self._web = None
+        self._release_body()
         self.dispatch.accept(now)
         self.watch_body(head)
 
@@ -705,6 +760,7 @@ class Exchange(BaseExchange):
 
     def stop_timers(self) -> None:
         super().stop_timers()
+        self._release_body()
         if self._expectation is not None:
             self._expectation.stop()
             self._expectation = None

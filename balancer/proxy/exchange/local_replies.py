@@ -4,12 +4,13 @@ these responses, and the exchange sends them.
 
 import math
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar
 
 from balancer.clock import monotonic
 from balancer.errors import (
     COMPLETED,
+    FUNCTION_REFUSED,
     METHOD_NOT_ROUTED,
     METHOD_REFUSED,
     NO_ROUTE,
@@ -167,6 +168,20 @@ def _edit(exchange: "Exchange") -> Edit | None:
     """Return the change of header fields for our own errors."""
     exchange.fill_edits()
     return exchange.edits.edit_error
+
+
+def by_function(exchange: "Exchange", status: int, fields: bytes, body: bytes) -> LocalReply:
+    """Return the `Reply` of a function. An error without a body or its type gets the configured page."""
+    exchange.fill_edits()
+    exchange.fill_edits(exchange.edits)  # a login service may have renewed its cookie
+    has_type = b"\ncontent-type:" in b"\n" + fields.lower()
+    if body and not has_type:
+        fields += b"Content-Type: %b\r\n" % TEXT
+    if status < 400:
+        return LocalReply(COMPLETED, status, edited(fields, exchange.edits.edit_response), body, b"")
+    if body or has_type:
+        return LocalReply(FUNCTION_REFUSED, status, edited(fields, exchange.edits.edit_error), body, b"")
+    return replace(with_status(exchange, status, fields), outcome=FUNCTION_REFUSED)
 
 
 def by_route(exchange: "Exchange", route: "RoutePlan") -> LocalReply:

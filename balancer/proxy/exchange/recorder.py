@@ -129,6 +129,7 @@ def _record(exchange: "BaseExchange", seconds: float, kept_as: str, traced: bool
         left_pool=journal.left_pool,
         concurrency_limit=journal.concurrency_limit,
         login=journal.login,
+        function_error=journal.function_error,
         waits=tuple(journal.waits),
         attempts=journal.attempts(),
         trace=journal.trace if traced else None,

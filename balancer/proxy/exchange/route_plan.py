@@ -5,6 +5,7 @@
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, Protocol
 
 from balancer.protocols.http1.message import RequestHead, ResponseHead
@@ -53,6 +54,22 @@ class ResponseFilter(Protocol):
         """Called from `on_head`. Return True if the filter sends the response itself."""
 
 
+class Decided:
+    """What the function of a route has decided. Without `destination`, the action of the route chooses the pool."""
+
+    __slots__ = ("destination", "values")
+
+    def __init__(self, destination: Destination | None, values: dict[str, bytes]) -> None:
+        self.destination = destination
+        self.values = values
+
+    def digest(self) -> bytes:
+        """Return a text of fixed length for the keys of the cache."""
+        pool = [] if self.destination is None else [self.destination.pool.name, repr(self.destination.pool.host)]
+        text = repr(pool) + repr(sorted(self.values.items()))
+        return blake2b(text.encode(), digest_size=16).hexdigest().encode("ascii")
+
+
 class RoutePlan:
     """A route of one listener.
 
@@ -61,6 +78,7 @@ class RoutePlan:
       client could escape limits by its content type.
     - `only_forwards` means that only its gates can make the route `special`.
     - `destination` is None unless the action is one pool. `read` and `write` are the pools of a split.
+    - `ask_function` gets each request between the gates and the action. It is None without `python`.
     - `on_uncached` shows the route's cache a response that has bypassed it.
     - `send_file` answers with the file that a response names. It is None without `internal_files`.
     - `redirects` has the changes for redirects of backends, or None if all responses have the same changes.
@@ -70,6 +88,7 @@ class RoutePlan:
 
     __slots__ = (
         "answer",
+        "ask_function",
         "capture",
         "carries_calls",
         "chosen_log",
@@ -109,6 +128,7 @@ class RoutePlan:
         self.timeout: float | None = None
         self.max_body: int | None = None
         self.gates: tuple[Gate, ...] = ()
+        self.ask_function: Callable[[Exchange], None] | None = None
         self.mirrors: list[MirrorPlan] | None = None
         self.only_forwards = False
         self.capture: Callable[[bytes], Mapping[str, bytes]] | None = None

@@ -129,9 +129,10 @@ def slow_parts(
 
 
 def gate_files(listener: model.Listener, route: model.Route) -> list[str]:
-    """Return the paths of the files that the gates of a route use."""
+    """Return the paths of the files that the gates of a route use, and the key of its function."""
     login = route.basic_auth or listener.basic_auth
-    return [] if login is None or login.file is None else [login.file]
+    paths = [] if login is None or login.file is None else [login.file]
+    return paths if route.python is None else [*paths, route.python.key]
 
 
 def gate_pools(listener: model.Listener, route: model.Route) -> list[str]:

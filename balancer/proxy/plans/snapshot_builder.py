@@ -378,7 +378,8 @@ class SnapshotBuilder:
         rules = None
         if (name := cached_pool(route)) is not None:
             rules = CacheRules(listener, route, next(pool for pool in self._config.pools if pool.name == name))
-        return self._planner(listener).plan(route, gates=gates, cache_rules=rules)
+        socket = b"" if route.python is None else self._files[route.python.key]
+        return self._planner(listener).plan(route, gates=gates, cache_rules=rules, function_socket=socket)
 
     def _planner(self, listener: model.Listener) -> RoutePlanner:
         return RoutePlanner(listener, self._pools, self._registry, self._templates)

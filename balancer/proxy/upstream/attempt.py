@@ -245,7 +245,7 @@ class Attempt(ResponseReceiver):
         self.state = AWAITING_HEAD
         self.stream = stream
         self._unsent = 0
-        if len(request.body) > REPLAY_BYTES:
+        if len(request.body) > REPLAY_BYTES and not requester.holds_body():
             self._replay.discard()
         if requester.uploading:
             self.account.owe_from(math.inf)

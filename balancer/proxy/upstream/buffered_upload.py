@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 log: Final = get_logger()
 _unlogged: Final = LineLimit(1)
-_EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
+EXPECT: Final = re.compile(rb"\r\nExpect:[^\r]*", re.IGNORECASE)
 
 Callback = Callable[[], None]
 OnFailure = Callable[[Outcome, str], None]
@@ -88,7 +88,7 @@ class BufferedUpload:
 
     def describe(self, request: BackendRequest) -> None:
         """Adapt the head of `request` to the collected body."""
-        request.replace_lines(_EXPECT)  # we have already asked the client for the body
+        request.replace_lines(EXPECT)  # we have already asked the client for the body
         self.lacks_length = self._chunked and not self._buffer.complete
         if self._chunked and self._buffer.complete:
             request.set_length(self._buffer.size)

@@ -38,6 +38,7 @@ class Journal:
         "_waiting",
         "_waiting_since",
         "concurrency_limit",
+        "function_error",
         "left_pool",
         "login",
         "queued",
@@ -50,6 +51,7 @@ class Journal:
         self.waits: list[Wait] = []
         self.left_pool = ""
         self.login = ""  # why `jwt` or `oidc` refused the request
+        self.function_error = ""
         self.queued = 0.0  # seconds in the queues of pools
         self.concurrency_limit = 0  # the adaptive limit that has held the request back, or 0
         self._started = started
@@ -72,6 +74,9 @@ class Journal:
 
     def note_login(self, reason: str) -> None:
         self.login = reason
+
+    def note_function_error(self, text: str) -> None:
+        self.function_error = text
 
     def begin_wait(self, kind: str, now: float) -> None:
         """Record the start of a wait. It lasts until `end_wait`, the next wait or the next attempt."""

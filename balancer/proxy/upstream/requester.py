@@ -138,6 +138,10 @@ class Requester(ResponseReceiver):
     def count_as(self, status: int) -> None:
         self.status = status
 
+    def holds_body(self) -> bool:
+        """Whether the whole body is in memory anyway, so that a retry may keep it at any size."""
+        return False
+
     def open_journal(self) -> Journal:
         if self.journal is None:
             self.journal = Journal(self.started)

@@ -103,11 +103,17 @@ def test_the_supervisor_can_become_root_again_but_workers_and_the_member_cannot(
     }
     account = getpwnam(USER)
     uid, gid = str(account.pw_uid), str(account.pw_gid)
-    with Daemon(of_user(folder, coordination={"embedded": embedded}), folder / "etc") as daemon:
+    (folder / "rules.py").write_text("import os\nassert 0 not in os.getresuid()\ndef check(request): pass")
+    settings = of_user(folder, coordination={"embedded": embedded})
+    settings["routes"] = [{**route, "python": f"{folder}/rules.py:check"} for route in settings["routes"]]
+    with Daemon(settings, folder / "etc") as daemon:
         assert wait_until(lambda: daemon.events("member.became_ready"), PATIENCE), daemon.stderr
         assert by_request(daemon).ok, "who reads the file is root, and none of those below"
+        assert get(daemon.address("web"), "/hello") == (200, HELLO)
+        replaced = daemon.events("function.started")[0]["pid"]
+        assert wait_until(lambda: replaced not in children_of(daemon.pid), PATIENCE)
         children = [pid for pid in children_of(daemon.pid) if ids(pid)["Uid"] != ["0"] * 4]
-        assert len(children) == 3, "two workers and the member"
+        assert len(children) == 4, "two workers, the member and the function"
         for pid in children:
             found = ids(pid)
             assert found["Uid"] == [uid] * 4

@@ -64,7 +64,7 @@ def test_a_raw_parameter_keeps_its_escapes() -> None:
 def test_every_value_has_a_name_in_the_list() -> None:
     for name in VALUES:
         assert filled(f"{{{name}}}"), name
-    assert set(FAMILIES) == {"header", "cookie", "query", "raw_query", "claim", "map"}
+    assert set(FAMILIES) == {"header", "cookie", "query", "raw_query", "claim", "python", "map"}
 
 
 def test_a_request_keeps_its_host_if_an_edit_would_set_an_empty_host() -> None:

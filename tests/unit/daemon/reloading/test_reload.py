@@ -29,6 +29,7 @@ from balancer.config.model import (
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.renames import NO_RENAMES
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.functions.functions import Functions
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.loading.loader_messages import BadConfig, GoodConfig, Included
@@ -225,6 +226,7 @@ class Scene:
             certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
             containers=containers,
             session_secret=SessionSecret(folder),
+            functions=Functions(folder.path, lambda: 0),
             included=Included(),
             sources=[containers],
             found=FoundBackends(Aggregate()),

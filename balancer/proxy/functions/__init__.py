@@ -1,0 +1,6 @@
+"""A worker's calls of Python functions. `balancer/daemon/functions/` runs their processes.
+
+- `route_function` takes a request from its last gate to the decision.
+- `link` has the connections to one function, and its queue.
+- `messages` writes calls, and checks answers.
+"""

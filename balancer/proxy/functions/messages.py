@@ -1,0 +1,97 @@
+"""The messages between a worker and a function. `balancer/daemon/functions/runner.py` is the other side.
+
+A call has three sizes, and then these parts: the head, the user and the body. An answer has two sizes, and then JSON
+and the body of a `Reply`. The two sides can have different versions, so the format must stay compatible.
+
+Invariant: an answer is input. Nothing in it is used before it was checked here.
+"""
+
+import re
+import struct
+from typing import Annotated, Final
+
+import msgspec
+
+from balancer.config.model import UNEDITABLE_FIELDS
+from balancer.protocols.http1.message import TOKEN, RequestHead
+
+CALL: Final = struct.Struct("!III")
+ANSWER: Final = struct.Struct("!II")
+GO_ON: Final = ANSWER.pack(0, 0)
+JSON_MAX: Final = 32 * 1024  # fields and values end up in heads, and few programs accept larger ones
+BODY_MAX: Final = 1024 * 1024  # a reply stays in memory until its client has read it
+_OWN_FIELDS: Final = frozenset((*UNEDITABLE_FIELDS, "date"))
+_NAME: Final = re.compile(TOKEN.decode("ascii"))
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+
+
+class Decision(msgspec.Struct, tag=True):
+    pool: str | None
+    values: dict[str, str]
+
+    def checked_values(self) -> dict[str, bytes]:
+        return {name: _checked(name, value) for name, value in self.values.items()}
+
+
+class Reply(msgspec.Struct, tag=True):
+    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
+    headers: dict[str, str | list[str]]
+
+    def checked_fields(self) -> bytes:
+        """Return the field lines, each ended by CRLF."""
+        lines = []
+        for name, values in self.headers.items():
+            if name.lower() in _OWN_FIELDS:
+                raise ValueError(f"only the balancer sets {name}")
+            for value in [values] if isinstance(values, str) else values:
+                lines.append(b"%b: %b\r\n" % (name.encode(), _checked(name, value).strip(b" \t")))
+        if sum(map(len, lines)) > JSON_MAX:  # a list repeats its name
+            raise ValueError(f"the header fields have more than {JSON_MAX:,} bytes")
+        return b"".join(lines)
+
+
+class Raised(msgspec.Struct, tag=True):
+    traceback: str
+
+
+_DECODER: Final[msgspec.json.Decoder[Decision | Reply | Raised]] = msgspec.json.Decoder(Decision | Reply | Raised)
+
+
+def _checked(name: str, value: str) -> bytes:
+    if len(name) > 256 or not _NAME.fullmatch(name):
+        raise ValueError(f"{name[:40]!r} is not a valid name")
+    if _CONTROL.search(value):
+        raise ValueError(f"the value of {name} has a line break or another control character")
+    return value.encode()
+
+
+def describe(head: RequestHead, client: str) -> bytes:
+    """Return the first part of a call. Raises ProtocolError if the path cannot be normalised."""
+    path = b"*" if head.target == b"*" else head.path
+    return b"\n".join((head.method, head.host, path, head.query, client.encode(), head.raw[head.line_end : -4]))
+
+
+def pack_call(described: bytes, user: bytes, body: bytes) -> bytes:
+    return CALL.pack(len(described), len(user), len(body)) + described + user + body
+
+
+def is_complete(answer: bytes) -> bool:
+    """Raises ValueError."""
+    if len(answer) < ANSWER.size:
+        return False
+    json_size, body_size = ANSWER.unpack_from(answer)
+    if json_size > JSON_MAX or body_size > BODY_MAX:
+        raise ValueError(f"a result may have {JSON_MAX:,} bytes of fields or values, and a body of {BODY_MAX:,} bytes")
+    missing: int = ANSWER.size + json_size + body_size - len(answer)
+    if missing < 0:
+        raise ValueError("data follows the answer")
+    return missing == 0
+
+
+def unpack_answer(answer: bytes) -> tuple[Decision | Reply | Raised, bytes]:
+    """Return the result and the body. Raises ValueError."""
+    body_at = ANSWER.size + ANSWER.unpack_from(answer)[0]
+    try:
+        return _DECODER.decode(answer[ANSWER.size : body_at]), answer[body_at:]
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(str(error)) from error

@@ -1,0 +1,143 @@
+"""Asks the function of a route about a request that has passed all gates, and applies the result.
+
+Invariant: the action of the route begins only after a complete and valid answer that lets the request go on.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
+
+from balancer.clock import monotonic
+from balancer.config.model import Function
+from balancer.errors import FUNCTION_FAILED, Outcome
+from balancer.protocols.http1.client_view import UNKNOWN
+from balancer.proxy.exchange import local_replies
+from balancer.proxy.exchange.held_body import HeldBody
+from balancer.proxy.exchange.route_plan import Decided
+from balancer.proxy.functions import messages
+from balancer.proxy.functions.link import Link
+from balancer.proxy.upstream.pool_plan import Destination
+from balancer.telemetry.request_record import FUNCTION, UPLOAD
+
+if TYPE_CHECKING:
+    from balancer.proxy.exchange.exchange import Exchange
+
+NOTED_AFTER: Final = 0.05  # seconds; a shorter wait is not worth the cost of a journal
+ERROR_MAX: Final = 2000  # characters; the supervisor keeps 10,000 records
+_UNCHANGED: Final = Decided(None, {})
+_links: Final[WeakValueDictionary[bytes, Link]] = WeakValueDictionary()  # routes and listeners share them, by address
+
+
+class RouteFunction:
+    """`destinations` are the pools that the function may choose."""
+
+    def __init__(self, settings: Function, address: bytes, destinations: Mapping[str, Destination]) -> None:
+        self.settings = settings
+        self.destinations = destinations
+        self.link = _links.setdefault(address, Link(settings, address))
+
+    def ask(self, exchange: "Exchange") -> None:
+        """Raises ProtocolError."""
+        call = Call(self, exchange)
+        if self.settings.body is not None and exchange.head.length:
+            call.collect_body(exchange, self.settings.body)
+            return
+        if exchange.uploading:
+            exchange.pause_upload()
+        exchange.wait_for(call)
+        self.link.submit(call)
+
+
+class Call:
+    """The call for one request, and the `Wait` of its exchange. `_exchange` is None when it waits no longer."""
+
+    __slots__ = ("_began", "_body", "_described", "_exchange", "_function", "_sends", "_user")
+
+    def __init__(self, function: RouteFunction, exchange: "Exchange") -> None:
+        client = exchange.client_address()
+        self._function = function
+        self._exchange: Exchange | None = exchange
+        self._described = messages.describe(exchange.head, "" if client == UNKNOWN else client)
+        self._user = exchange.user or b""
+        self._body: HeldBody | None = None
+        self._began = monotonic()
+        self._sends = 0
+
+    def collect_body(self, exchange: "Exchange", limit: int) -> None:
+        # The call begins in a later turn, because the connection cannot take a refusal while it delivers the body.
+        self._body = HeldBody(self._function.link.bodies, partial(exchange.server.loop.call_soon, self._body_arrived))
+        exchange.hold_body(self._body, limit)
+        exchange.wait_for(self)
+
+    def _body_arrived(self) -> None:
+        if self._exchange is not None:
+            self._note_wait(self._exchange, UPLOAD)
+            self._function.link.submit(self)
+
+    def _note_wait(self, exchange: "Exchange", kind: str) -> None:
+        now = monotonic()
+        if now - self._began >= NOTED_AFTER:
+            journal = exchange.open_journal()
+            journal.begin_wait(kind, self._began)
+            journal.end_wait(now)
+        self._began = now
+
+    def cancel(self) -> None:
+        if self._exchange is not None:
+            is_uploading = self._body is not None and self._exchange.uploading
+            self._note_wait(self._exchange, UPLOAD if is_uploading else FUNCTION)
+        self._exchange = None
+        self._function.link.withdraw(self)
+
+    # Called by the link.
+
+    def message(self) -> bytes:
+        self._sends += 1
+        return messages.pack_call(self._described, self._user, b"" if self._body is None else self._body.content)
+
+    def may_resend(self, sends_max: int) -> bool:
+        return self._exchange is not None and self._sends < sends_max
+
+    def fail(self, outcome: Outcome, problem: str) -> None:
+        exchange = self._exchange
+        if exchange is not None:
+            self.cancel()
+            exchange.resume(partial(self._refuse, exchange, outcome, problem))
+
+    def answered(self, answer: bytes) -> None:
+        exchange = self._exchange
+        if exchange is None:
+            return
+        try:
+            step = self._next_step(exchange, answer)
+        except ValueError as error:
+            self.fail(FUNCTION_FAILED, f"invalid result: {error}")
+            return
+        self._exchange = None
+        self._note_wait(exchange, FUNCTION)
+        exchange.resume(step)
+
+    def _next_step(self, exchange: "Exchange", answer: bytes) -> Callable[[], None]:
+        """Raises ValueError."""
+        if answer == messages.GO_ON:
+            return partial(exchange.follow, _UNCHANGED)
+        result, body = messages.unpack_answer(answer)
+        if isinstance(result, messages.Raised):
+            return partial(self._refuse, exchange, FUNCTION_FAILED, result.traceback)
+        if isinstance(result, messages.Reply):
+            return partial(_reply, exchange, result.status, result.checked_fields(), body)
+        destination = None
+        if result.pool is not None:
+            destination = self._function.destinations.get(result.pool)
+            if destination is None:
+                raise ValueError(f"the pool {result.pool[:80]!r} is not in `python.pools` of the route")
+        return partial(exchange.follow, Decided(destination, result.checked_values()))
+
+    def _refuse(self, exchange: "Exchange", outcome: Outcome, problem: str) -> None:
+        exchange.open_journal().note_function_error(f"{self._function.settings.label}: {problem[-ERROR_MAX:]}")
+        exchange.turn_away(exchange.refusal(outcome))
+
+
+def _reply(exchange: "Exchange", status: int, fields: bytes, body: bytes) -> None:
+    exchange.turn_away(local_replies.by_function(exchange, status, fields, body))

@@ -1,0 +1,104 @@
+"""The key `python`: its checks, the limits of its calls, and versions that do not know it."""
+
+import asyncio
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from balancer.config.model import Function
+from balancer.daemon.loading.loader_main import read
+from balancer.daemon.loading.loader_messages import RUNS_FUNCTIONS, BadConfig, GoodConfig
+from balancer.daemon.workers.messages import Hello, Prepare
+from balancer.daemon.workers.worker_process import RefusedError, WorkerProcess
+from balancer.errors import FUNCTION_BUSY, ProtocolError
+from balancer.functions import Request
+from balancer.proxy.exchange.held_body import BUDGET, BodyBudget, HeldBody
+from balancer.proxy.functions.link import QUEUE_MAX, Link
+
+VALID = "pool: a, python: {function: 'rules.py:check', pools: [b]}"
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(RUNS_FUNCTIONS, "1")
+    Path("rules.py").write_text("raise SystemExit('a check must not run this')")
+    Path("broken.py").write_text("\ndef check(:")
+
+
+def loaded(route: str) -> object:
+    Path("site.yaml").write_text(
+        "listeners: {web: {bind: '127.0.0.1:0'}}\n"
+        "pools: {a: {backends: ['127.0.0.1:1']}, b: {backends: ['127.0.0.1:2']}}\n"
+        f"routes: [{{name: r, {route}}}]"
+    )
+    return read("site.yaml")
+
+
+def test_the_pools_of_a_function_count_as_used() -> None:
+    answer = loaded(VALID)
+    assert isinstance(answer, GoodConfig)
+    assert answer.warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("route", "problem"),
+    [
+        ("pool: a, python: rules.py", "names no function"),
+        ("pool: a, python: 'missing.py:check'", "missing.py"),
+        ("pool: a, python: 'broken.py:check'", "broken.py:2: SyntaxError"),
+        ("pool: a, python: {function: 'rules.py:check', interpreter: python9}", "there is no file"),
+        (VALID.replace("[b]", "[c]"), "there is no pool"),
+        (VALID.replace("pool: a", "redirect: /x"), "needs the action pool or split"),
+        (VALID + ", match: {values: {'{python.x}': y}}", "runs only after conditions"),
+    ],
+)
+def test_mistakes_are_refused(route: str, problem: str) -> None:
+    answer = loaded(route)
+    assert isinstance(answer, BadConfig)
+    assert problem in answer.problems[0]
+
+
+def test_a_value_without_a_function_gets_a_warning() -> None:
+    assert "always empty without `python`" in str(loaded("pool: a, headers: {request: {set: {A: '{python.x}'}}}"))
+
+
+def test_an_older_supervisor_never_gets_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(RUNS_FUNCTIONS)
+    assert isinstance(loaded(VALID), BadConfig)
+
+
+def test_an_older_worker_never_gets_the_key() -> None:
+    answer = loaded(VALID)
+    assert isinstance(answer, GoodConfig)
+    worker = Mock(hello=AsyncMock(return_value=Hello(1, 0, 0)))
+    with pytest.raises(RefusedError, match="older version"):
+        asyncio.run(WorkerProcess.build(worker, Prepare(1, answer.config, ())))
+
+
+def test_a_full_queue_refuses() -> None:
+    async def fill() -> None:
+        link = Link(Function(file="rules.py", name="check", concurrency=0), b"")
+        fail = Mock()
+        for _ in range(QUEUE_MAX + 1):
+            link.submit(Mock(fail=fail))
+        assert [call.args[0] for call in fail.call_args_list] == [FUNCTION_BUSY]
+
+    asyncio.run(fill())
+
+
+def test_bodies_share_a_budget() -> None:
+    budget = BodyBudget()
+    budget.take(BUDGET - 3)
+    first, second = HeldBody(budget, Mock()), HeldBody(budget, Mock())
+    first.add(b"ab", False)
+    with pytest.raises(ProtocolError):
+        second.add(b"cd", False)
+    first.release()
+    second.add(b"cde", True)
+    assert second.content == b"cde"
+
+
+def test_a_request_of_a_unit_test_ignores_the_case_of_names() -> None:
+    assert Request(headers={"X-Key": "a"}).headers["x-KEY"] == "a"
