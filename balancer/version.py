@@ -1,8 +1,8 @@
 """The version of this code: the latest release, and the commit that the code comes from.
 
-Each commit has its own version number. A later commit has a higher number, so pip replaces an older package. The
-version contains the commit's time instead of a count of commits, because the time is also known in a shallow clone
-without tags.
+The commit of a release has its plain number. Each other commit adds its time and hash to the number of the release
+before it, so pip and dpkg replace an older package. Unlike tags or a count of commits, times are also known in a
+shallow clone and in an archive.
 """
 
 import os
@@ -14,25 +14,35 @@ from pathlib import Path
 RELEASE = "0.4.0"
 """The latest release in CHANGELOG.md."""
 
+RELEASE_AUTHORED = 0
+"""The author time by which the commit of that release knows itself. `.ci/commit-release` sets it.
+
+A commit cannot contain its own hash. A rebase keeps the author time, and a merge cannot repeat it like a subject.
+"""
+
 GUESSED_BY_DEFAULT = ("0.1.0", "0.3.0")
 """What the programs of releases 0.1.0 to 0.4.0 call themselves. In them, slow start and the latency rule were on."""
 
-COMMIT = "$Format:%ct %H$"
-"""The time and hash of the commit. `git archive` and setup.py fill them in. In a clone, we ask git instead."""
+COMMIT = "$Format:%ct %H %at$"
+"""The commit's time, hash and author time. `git archive` and setup.py fill them in. In a clone, we ask git instead."""
 
 _ROOT = Path(__file__).resolve().parent.parent
-_BUILT = ("balancer", "bin", "pyproject.toml", "setup.py")
+_BUILT = (".ci", "balancer", "bin", "config", "pyproject.toml", "setup.py")
 _PATIENCE = 10.0  # seconds for git, which normally needs milliseconds
 _HASH_DIGITS = 10
+_PREVIEW = "+gff1f140"  # the preview of 0.5.0 has no number of its own
 
 
 @cache
 def version() -> str:
-    """Return the version of the running code, for example 0.4.0.post20261219143005+g1a2b3c4d5e."""
-    seconds, name, *changed = commit().split()
+    """Return the version of the running code, for example 0.5.0 or 0.4.0.post20261219143005+g1a2b3c4d5e."""
+    seconds, name, authored = commit().split()
+    if authored == str(RELEASE_AUTHORED):
+        return RELEASE
     moment = time.strftime("%Y%m%d%H%M%S", time.gmtime(int(seconds)))
     local = name if name == "unknown" else f"g{name[:_HASH_DIGITS]}"
-    return f"{RELEASE}.post{moment}+{'.'.join([local, *changed])}"
+    changed = ".changed" if authored == "changed" else ""
+    return f"{RELEASE}.post{moment}+{local}{changed}"
 
 
 def release_in(text: str) -> str:
@@ -40,23 +50,28 @@ def release_in(text: str) -> str:
     return text.partition(".post")[0]
 
 
+def has_former_defaults(text: str) -> bool:
+    """Return whether this version had rules on by default that are now off."""
+    return release_in(text) in GUESSED_BY_DEFAULT or _PREVIEW in text
+
+
 @cache
 def commit() -> str:
-    """Return the time and hash of the commit, as in `COMMIT`.
+    """Return the time, hash and author time of the commit, as in `COMMIT`.
 
-    If the code differs from the commit, the word `changed` follows. If there is no commit, the hash is `unknown`. In
-    both cases, the time is the latest modification time of a source file.
+    If the code differs from the commit, the author time is `changed`. If there is no commit, it and the hash are
+    `unknown`. In both cases, the time is the latest modification time of a source file.
     """
     if COMMIT[:1].isdigit():
         return COMMIT
     try:
-        found = _git("rev-list", "--timestamp", "--max-count=1", "HEAD")
+        found = _git("rev-list", "--format=%ct %H %at", "--max-count=1", "HEAD").splitlines()[-1]
         if not _git("status", "--porcelain", "--", *_BUILT):
             return found
         names = f"{found.split()[1]} changed"
     # Possible causes: this is not a clone, git is missing, or git refuses the clone because another user owns it.
     except (OSError, subprocess.SubprocessError):
-        names = "unknown"
+        names = "unknown unknown"
     sources = [path for kind in ("*.py", "*.c") for path in (_ROOT / "balancer").rglob(kind)]
     return f"{max(path.stat().st_mtime for path in sources):.0f} {names}"
 

@@ -3,6 +3,7 @@
 Invariant: the copy imports no module of `balancer`. The build fails if the client needs one that is not listed here.
 """
 
+import email
 import re
 import runpy
 import shutil
@@ -15,7 +16,8 @@ from setuptools.command.sdist import sdist
 from setuptools.errors import SetupError
 
 HERE = Path(__file__).resolve().parent
-PROJECT = HERE.parent.parent
+METADATA = HERE / "PKG-INFO"  # only an archive of the sources has it
+PROJECT = HERE if METADATA.exists() else HERE.parent.parent
 CLIENT = PROJECT / "balancer" / "client"
 
 SHARED = {
@@ -39,6 +41,12 @@ SUBSTITUTED = {
 """Modules that suit only the daemon. The client gets the file of this name in substitutes/ instead."""
 
 _IMPORT = re.compile(r"^( *(?:from|import) )(balancer\b[\w.]*)", re.MULTILINE)
+
+
+def version() -> str:
+    if METADATA.exists():
+        return email.message_from_bytes(METADATA.read_bytes())["Version"]
+    return runpy.run_path(str(PROJECT / "balancer" / "version.py"))["version"]()
 
 
 def sources() -> dict[Path, Path]:
@@ -77,16 +85,24 @@ class CopyClient(build_py):
         shutil.copy(PROJECT / "LICENSE", package)
 
 
-class NoSourceArchive(sdist):
-    def run(self) -> None:
-        raise SetupError("balancer-client is built from the whole repository; build only its wheel")
+class SourceArchive(sdist):
+    """This folder, and the files that the build takes from the rest of the repository."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        super().make_release_tree(base_dir, files)
+        modules = [source for source in sources().values() if source.is_relative_to(PROJECT / "balancer")]
+        for source in (*modules, PROJECT / "LICENSE"):
+            target = base_dir / source.relative_to(PROJECT)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            target.unlink(missing_ok=True)  # it may be a link to the original
+            shutil.copy(source, target)
 
 
 with tempfile.TemporaryDirectory(prefix="balancer-client-build-") as build_folder:
     setup(
-        version=runpy.run_path(str(PROJECT / "balancer" / "version.py"))["version"](),
+        version=version(),
         packages=["balancer_client"],
         package_dir={"balancer_client": "substitutes"},  # setuptools needs a folder here, but CopyClient decides
-        cmdclass={"build_py": CopyClient, "sdist": NoSourceArchive},
+        cmdclass={"build_py": CopyClient, "sdist": SourceArchive},
         options={"build": {"build_base": build_folder}},
     )

@@ -9,7 +9,7 @@ import msgspec
 
 from balancer.cli.running_daemon import NoDaemonError, RefusedError, RunningDaemon, print_notes, with_daemon
 from balancer.daemon.handover.successor_member import final_state
-from balancer.version import GUESSED_BY_DEFAULT, release_in
+from balancer.version import has_former_defaults
 
 # The time limit for an upgrade in seconds. A large configuration on a busy machine can need minutes. The daemon has its
 # own time limit for each step, and reports which step took too long. To let that report arrive, this limit is longer
@@ -52,7 +52,7 @@ def command(daemon: RunningDaemon) -> None:
         click.echo(f"version {result.version} was started again and serves now")
     else:
         click.echo(f"version {result.version} serves now, and has replaced {result.before}")
-    if release_in(result.before) in GUESSED_BY_DEFAULT and release_in(result.version) not in GUESSED_BY_DEFAULT:
+    if has_former_defaults(result.before) and not has_former_defaults(result.version):
         _print_former_defaults(daemon)
 
 

@@ -16,6 +16,7 @@ import balancer
 from balancer.version import RELEASE
 
 PROJECT = Path(balancer.__file__).parent.parent
+NEXT = f"{Version(RELEASE).major + 1}.0.0"
 
 
 def run(*command: str | Path, folder: Path, **environ: str) -> str:
@@ -37,7 +38,7 @@ def run(*command: str | Path, folder: Path, **environ: str) -> str:
 def version_in(folder: Path) -> Version:
     """Return the version of the package in `folder`."""
     code = "import sys; sys.path.insert(0, sys.argv[1]); import balancer; print(balancer.__version__)"
-    return Version(run(sys.executable, "-c", code, folder, folder=folder))
+    return Version(run(sys.executable, "-Bc", code, folder, folder=folder))
 
 
 def commit(clone: Path, seconds: int) -> None:
@@ -47,12 +48,20 @@ def commit(clone: Path, seconds: int) -> None:
     run("git", "commit", "-qm", "x", folder=clone, GIT_AUTHOR_DATE=when, GIT_COMMITTER_DATE=when)
 
 
+def commit_release(clone: Path, number: str = NEXT) -> None:
+    run(sys.executable, ".ci/commit-release", number, folder=clone)
+
+
 @pytest.fixture
 def clone(tmp_path: Path) -> Path:
     """A clone with one commit, which was made at 2001-09-09 01:46:40."""
     folder = tmp_path / "clone"
     (folder / "balancer").mkdir(parents=True)
+    (folder / ".ci").mkdir()
     for name in (
+        ".ci/commit-release",
+        "CHANGELOG.md",
+        "README.md",
         "balancer/__init__.py",
         "balancer/version.py",
         "balancer/extension_guard.py",
@@ -75,15 +84,49 @@ def test_a_later_commit_has_a_higher_version(clone: Path) -> None:
     assert version_in(clone) > first
 
 
+@pytest.mark.ci
+def test_only_the_unchanged_commit_of_a_release_has_its_plain_number(clone: Path) -> None:
+    before = version_in(clone)
+    commit_release(clone)
+    assert str(version_in(clone)) == NEXT
+    (clone / "balancer" / "new.py").touch()
+    assert str(version_in(clone)).endswith(".changed")
+    run("git", "add", "-A", folder=clone)
+    run("git", "commit", "-qm", f"Release {NEXT}", folder=clone)
+    assert before < Version(NEXT) < version_in(clone)
+
+
+@pytest.mark.ci
+def test_a_release_survives_a_rebase_and_another_subject(clone: Path) -> None:
+    commit_release(clone)
+    run("git", "commit", "-q", "--amend", "-m", 'Say "hello"', folder=clone)
+    run("git", "rebase", "-q", "--force-rebase", "--root", folder=clone, GIT_COMMITTER_DATE="@4000000000 +0000")
+    assert str(version_in(clone)) == NEXT
+
+
+@pytest.mark.ci
+def test_a_release_needs_a_higher_number_and_a_clean_clone(clone: Path) -> None:
+    for number in (RELEASE, "99.0", "99.01.0"):
+        with pytest.raises(AssertionError, match="must have three parts, and be higher"):
+            commit_release(clone, number)
+    (clone / "forgotten").touch()
+    with pytest.raises(AssertionError, match="forgotten"):
+        commit_release(clone)
+    assert run("git", "diff", folder=clone) == ""
+
+
 def test_the_version_begins_with_the_latest_release() -> None:
     released = re.findall(r"^## \[([0-9.]+)\]", (PROJECT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)
     assert released[0] == RELEASE
 
 
 @pytest.mark.ci
-def test_a_shallow_clone_and_an_archive_have_the_same_version(clone: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_release", [False, True])
+def test_a_shallow_clone_and_an_archive_have_the_same_version(clone: Path, tmp_path: Path, is_release: bool) -> None:
     (clone / "balancer" / "new.py").write_text("x = 1\n")
     commit(clone, 1_000_000_001)
+    if is_release:
+        commit_release(clone)
     run("git", "clone", "-q", "--depth=1", f"file://{clone}", "shallow", folder=tmp_path)
     (tmp_path / "archive").mkdir()
     run("git", "archive", "--output=../archive.tar", "HEAD", folder=clone)
@@ -121,5 +164,6 @@ def test_a_build_contains_its_own_version_and_nothing_from_an_earlier_build(tmp_
     built = tmp_path / "built"
     run(sys.executable, "setup.py", "-q", "install_lib", "--install-dir", built, folder=clone, CC="false")
     assert not list(built.rglob("*.so"))
-    assert re.search('^COMMIT = "[0-9]+ [0-9a-f]{40}( changed)?"$', (built / "balancer/version.py").read_text(), re.M)
+    module = (built / "balancer/version.py").read_text()
+    assert re.search('^COMMIT = "[0-9]+ [0-9a-f]{40} ([0-9]+|changed)"$', module, re.M)
     assert version_in(built) == version_in(clone)

@@ -16,7 +16,7 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.transport.api.http_server import Request, Response
-from balancer.version import GUESSED_BY_DEFAULT, release_in
+from balancer.version import GUESSED_BY_DEFAULT, has_former_defaults, release_in
 
 log = get_logger()
 
@@ -62,12 +62,17 @@ def _lines_of(pool: model.Pool, loaded: Loaded, *, has_http: bool) -> Iterator[s
 
 def advice(lines: Lines, replaced: str) -> list[str]:
     """Return those of `lines` that were defaults in the version `replaced`, each followed by its pools."""
-    release = release_in(replaced)
-    if release not in GUESSED_BY_DEFAULT:
-        return []
-    lost = (line for line in lines if line != _LIMIT or release == _LIMITED_BY_DEFAULT)
+    lost = (line for line in lines if _was_default(line, replaced))
     place = {_LATENCY_IN_SECTION: "in outlier_detection of "}
     return [f"{line}  # {place.get(line, '')}{_listed(lines[line])}" for line in lost]
+
+
+def _was_default(line: str, version: str) -> bool:
+    if line == _PANIC:
+        return has_former_defaults(version)
+    if line == _LIMIT:
+        return release_in(version) == _LIMITED_BY_DEFAULT
+    return release_in(version) in GUESSED_BY_DEFAULT
 
 
 def _listed(pools: list[str]) -> str:

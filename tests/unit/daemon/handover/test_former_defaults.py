@@ -64,5 +64,11 @@ def test_the_advice_has_what_the_replaced_version_had_on() -> None:
     assert advice(lines, __version__) == []
 
 
+def test_the_preview_had_only_another_panic_threshold() -> None:
+    lines = missing_lines(loaded("health_check: /up"))
+    assert advice(lines, "0.4.0.post20261230094315+gff1f140d00") == ["panic_threshold: 50%  # pool p0"]
+    assert advice(lines, "0.5.0") == advice(lines, "0.5.0.post20270101000000+g0123456789") == []
+
+
 def test_the_advice_for_many_pools_is_short() -> None:
     assert advice(missing_lines(loaded(pools=120)), WITH_LIMIT)[0].endswith(", p19 and 100 more")
