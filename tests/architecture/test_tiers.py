@@ -37,13 +37,13 @@ EXCEPTIONS = {
     "installs or builds the product, or runs an earlier version of it": {
         "fuzz/test_versions.py": 1,
         "integration/cache/test_cache_store.py": 1,
-        "integration/coordination/test_cluster_upgrade.py": 1,
+        "integration/coordination/test_cluster_upgrade.py": 2,
         "integration/coordination/test_same_member.py": 1,
         "integration/operations/test_operations.py": 1,
         "integration/operations/test_upgrade.py": 1,
         "integration/operations/test_upgrade_from_releases.py": 2,
         "integration/releases/test_readme.py": 2,
-        "integration/releases/test_release_files.py": 5,
+        "integration/releases/test_release_files.py": 6,
         "integration/zookeeper/test_upgrade.py": 2,
     },
     "checks the tests, not the product": {

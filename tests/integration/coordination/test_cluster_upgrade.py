@@ -1,11 +1,14 @@
 """Upgrades of balancers with an embedded member: one member at a time, on the same data, while clients use them."""
 
 import socket
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from balancer.cli.main import main
 from balancer.client.tls import Tls
 from tests.integration.coordination.mixed_releases import SECRET, asked, certificates, install_released
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
@@ -13,8 +16,12 @@ from tests.support.clients.steady_load import SteadyLoad
 from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.three_balancers import PATIENCE, Three, configuration, merged, put, value_at
 from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.installation import Installation
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
+from tests.support.origins.echo_origin import running_origins
+
+LAST_RELEASED = "ff1f140"
 
 
 @pytest.mark.ci
@@ -124,3 +131,60 @@ def test_daemons_of_release_0_1_become_an_encrypted_cluster_under_load(tmp_path:
         led = longest_gap([*plain.led, *encrypted.led])
         print(f"longest time without an answer {answered:.2f} s, without a leader {led:.2f} s")
         assert max(answered, led) < 1.0
+
+
+class Released(Three):
+    """Three daemons of the last released state in front of one origin. Each has its own installation."""
+
+    def __init__(self, folder: Path, origin: int) -> None:
+        self.installations: dict[str, Installation] = {}
+        pool = {"backends": [f"127.0.0.1:{origin}"], "health_check": "/?size=1"}
+        site = {"workers": 1, "routes": [{"name": "all", "pool": "web"}], "pools": {"web": pool}}
+        super().__init__(folder, extra=lambda _: site)
+
+    def start(self, name: str) -> Daemon:
+        folder = self.folder / name
+        installed = self.installations[name] = Installation(folder / "site")
+        installed.put_commit(LAST_RELEASED)
+        self.daemons[name] = Daemon(self.configuration(name), folder, environ=installed.environ, current_folder=folder)
+        return self.daemons[name]
+
+    def upgrade(self, name: str) -> str:
+        """Follow the manual, and wait until the old processes have ended. Returns what `balancer upgrade` prints."""
+        daemon = self.daemons[name]
+        old = daemon.pid
+        self.installations[name].put("99.0")
+        upgraded = CliRunner().invoke(main, ["upgrade", "--admin", daemon.admin])
+        assert upgraded.exit_code == 0, upgraded.output
+        endpoints = f"--endpoints=127.0.0.1:{self.clients[name]}"
+        status = CliRunner().invoke(main, ["cluster", "status", "--wait=60", endpoints])
+        assert status.exit_code == 0, status.output
+        assert wait_until(lambda: old not in daemon.supervisors(), PATIENCE), daemon.stderr
+        return upgraded.stdout
+
+
+@pytest.mark.full
+@pytest.mark.timeout(900)
+def test_a_rolling_upgrade_from_the_last_release_fails_no_request(tmp_path: Path) -> None:
+    with running_origins(1) as (origin,), Released(tmp_path, origin) as three, ExitStack() as clients:
+        assert three.serving(), three.said()
+        urls = [f"http://127.0.0.1:{port}" for port in three.clients.values()]
+        use = clients.enter_context(SteadyUse(urls, "load", pause=0.2))
+        loads = [
+            clients.enter_context(SteadyLoad(daemon.address("web"), clients=2, target="/?size=100", pause=0.05, **kind))
+            for daemon in three.daemons.values()
+            for kind in ({"new": True}, {"sent": b"order"})
+        ]
+        for name in three.daemons:
+            printed = three.upgrade(name)
+            assert f"+g{LAST_RELEASED}" in printed
+            assert printed.endswith("and reload:\n  panic_threshold: 50%  # pool web\n")
+            for load in loads:
+                load.go_on(5)
+        clients.close()
+        answered = sum(load.answered for load in loads)
+        print(f"{answered} requests, {len(use.acknowledged)} writes, {len(use.tokens)} locks")
+        assert [failure for load in loads for failure in load.failures] == []
+        assert use.errors == []
+        use.check()
+        assert "Traceback" not in three.said()

@@ -16,12 +16,17 @@ import pytest
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
+from balancer.version import version
 from tests.support.clients.http3_client import Http3Client
 from tests.support.clients.steady_load import SteadyLoad
+from tests.support.clients.visitors import MBIT, VERSIONS, Visitor, visit
+from tests.support.cluster.three_balancers import configuration
 from tests.support.daemons.bare_system import BareSystem, network_of
 from tests.support.daemons.daemon import STOP_SECONDS
 from tests.support.daemons.queries import get
+from tests.support.daemons.usual_site import SHOP, SOURCES, usual_site
 from tests.support.network.certificates import issued
+from tests.support.network.ports import free_ports
 from tests.support.real_parts import podman
 
 pytestmark = [
@@ -30,7 +35,8 @@ pytestmark = [
     pytest.mark.real_part("debootstrap", "dh", "ip", "nsenter", "podman", "runc", "systemctl", "unshare"),
 ]
 
-RELEASE = Path(__file__).resolve().parents[3] / ".ci" / "release"
+PROJECT = Path(__file__).resolve().parents[3]
+RELEASE = PROJECT / ".ci" / "release"
 CONSTRAINTS = RELEASE.with_name("constraints.txt")
 CONFIGURATION = """
 admin: {bind: "127.0.0.1:0"}
@@ -39,6 +45,12 @@ listeners: {web: {bind: "127.0.0.1:0"}}
 routes: [{name: all, respond: {body: "hello"}}]
 """
 WITH_HTTP3 = "tls: {certificates: [{cert: site.pem, key: site.key}]}, http3: on"
+TAKE_LOCK = """
+import importlib.metadata, sys
+from balancer_client import blocking
+with blocking.Coordination(sys.argv[1]) as client, client.lock("deploy"):
+    print(importlib.metadata.version("balancer-client"))
+"""
 BACKPORTS = """
 if grep -qx VERSION_CODENAME=bookworm /etc/os-release; then
     echo 'deb http://deb.debian.org/debian bookworm-backports main' >>/etc/apt/sources.list
@@ -56,14 +68,21 @@ def folder() -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def files(folder: Path) -> Path:
-    """The folder with the release files. `BALANCER_RELEASE` can name one with earlier builds."""
+def distributions(folder: Path) -> Path:
+    """The folder with the checked files for pip. `BALANCER_RELEASE` can name one with earlier builds."""
     path = Path(os.environ.get("BALANCER_RELEASE") or folder / "files")
     packaged = Path(sys.prefix, "release")  # by `.ci/run package`; only files of this version are used again
     if packaged.is_dir() and not path.exists():
         shutil.copytree(packaged, path)
-    release(str(path), "sdist", "wheel", "deb")
+    release(str(path), "sdist", "wheel", "client", "check")
     return path
+
+
+@pytest.fixture(scope="module")
+def files(distributions: Path) -> Path:
+    """The same folder, with the Debian package."""
+    release(str(distributions), "deb")
+    return distributions
 
 
 @pytest.fixture(scope="module")
@@ -136,7 +155,7 @@ def test_the_debian_package_starts_a_service_that_loses_no_request_in_an_upgrade
         needs = shell("grep -m1 ^Requires-Python: /usr/lib/balancer/lib/*/site-packages/*/METADATA").splitlines()
         assert [line for line in needs if python not in SpecifierSet(line.rpartition(":")[2])] == []
         bundled = re.findall(r"(\S+)-(\S+)\.dist-info", shell("ls /usr/lib/balancer/lib/*/site-packages"))
-        pins = {f"{canonicalize_name(name)}=={version}" for name, version in bundled if name != "balancer"}
+        pins = {f"{canonicalize_name(name)}=={number}" for name, number in bundled if name != "balancer"}
         assert pins
         assert pins <= set(CONSTRAINTS.read_text().splitlines())
         shell("systemctl is-enabled balancer")
@@ -193,7 +212,7 @@ def packages(folder: Path, files: Path, with_python: BareSystem) -> Path:
     path = folder / "packages"
     for_system = ["--python-version", with_python.run("python3 --version").split()[-1], "--only-binary", ":all:"]
     pip = [sys.executable, "-m", "pip", "download", "-q", "-c", str(CONSTRAINTS), *for_system, "--dest", str(path)]
-    subprocess.run([*pip, str(only(files, "*.whl")), "setuptools", "msgspec", "mypy"], check=True, timeout=600)
+    subprocess.run([*pip, str(only(files, "balancer-*.whl")), "setuptools", "msgspec", "mypy"], check=True, timeout=600)
     for wheel in path.glob("balancer-*"):
         wheel.unlink()
     return path
@@ -202,7 +221,7 @@ def packages(folder: Path, files: Path, with_python: BareSystem) -> Path:
 def test_the_wheel_serves_with_a_compiled_data_path(
     folder: Path, files: Path, packages: Path, with_python: BareSystem
 ) -> None:
-    assert "(compiled" in install(with_python.another(folder / "wheel"), only(files, "*.whl"), packages)
+    assert "(compiled" in install(with_python.another(folder / "wheel"), only(files, "balancer-*.whl"), packages)
 
 
 def test_the_sources_can_be_installed_on_a_system_with_a_compiler(
@@ -211,7 +230,56 @@ def test_the_sources_can_be_installed_on_a_system_with_a_compiler(
     """The test does not compile the sources again, because the wheel is built from them."""
     system = with_python.another(folder / "sources")
     system.run("apt-get install -y --no-install-recommends gcc libc6-dev python3-dev")
-    assert "(interpreted" in install(system, only(files, "*.tar.gz"), packages, BALANCER_COMPILE="no")
+    assert "(interpreted" in install(system, only(files, "balancer-*.tar.gz"), packages, BALANCER_COMPILE="no")
+
+
+def run_in(environment: Path, program: str, *words: str | Path) -> str:
+    """Run a program of a virtual environment, which does not see the checkout. Returns what it prints."""
+    environ = os.environ | {"PYTHONPATH": ""}
+    command = [environment / "bin" / program, *words]
+    return subprocess.check_output(command, cwd=environment, env=environ, text=True, timeout=120).strip()
+
+
+def pip_install(environment: Path, name: str, requirement: str | Path) -> None:
+    """Replace the distribution `name`. Its dependencies stay, and only the wheel has a compiled data path."""
+    pins = CONSTRAINTS.as_uri()
+    environ = os.environ | {"PYTHONPATH": "", "BALANCER_COMPILE": "no"}
+    environ |= {"PIP_CONSTRAINT": pins, "PIP_BUILD_CONSTRAINT": pins}
+    pip = [sys.executable, "-m", "pip", "-q", "--python", environment / "bin" / "python"]
+    if environment.exists():
+        subprocess.run([*pip, "uninstall", "-y", name], env=environ, check=True)
+    else:
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", environment], check=True)
+    # pip would keep the interpreted wheel for later installations of this archive.
+    subprocess.run([*pip, "install", "--no-compile", "--no-cache-dir", requirement], env=environ, check=True)
+
+
+@pytest.mark.parametrize("kind", ["wheel", "sdist", "git"])
+def test_both_distributions_serve_the_usual_site_and_take_a_lock(
+    folder: Path, distributions: Path, tmp_path: Path, kind: str
+) -> None:
+    server, client = folder / "server", folder / "client"
+    if kind == "git":
+        assert not version().endswith(".changed"), "a git URL has only what is committed"
+        pip_install(server, "balancer", f"git+{PROJECT.as_uri()}")
+        pip_install(client, "balancer-client", f"git+{PROJECT.as_uri()}#subdirectory=.ci/client")
+    else:
+        ending = ".tar.gz" if kind == "sdist" else "-*.whl"
+        pip_install(server, "balancer", only(distributions, f"balancer-{version()}{ending}"))
+        pip_install(client, "balancer-client", only(distributions, f"balancer_client-{version()}{ending}"))
+    assert run_in(server, "balancer", "--version").split()[2] == version()
+
+    peer, port = free_ports(2)
+    member = configuration("n1", {"n1": peer}, port, tmp_path / "data")["coordination"]
+    endpoints = f"--endpoints=127.0.0.1:{port}"
+    with usual_site(lambda file: file.update(coordination=member), installed=server / "bin" / "balancer") as site:
+        photos = site.publish_photos("album", [1_000, 200_000])
+        pages = {f"/{source}/{name}": content for source in SOURCES for name, content in photos.items()}
+        assert not visit(site.port, SHOP, [Visitor(protocol, 100 * MBIT, pages) for protocol in VERSIONS])
+        run_in(server, "balancer", "cluster", "status", endpoints, "--wait=60")
+        assert run_in(server, "balancer", "cluster", "lock", endpoints, "deploy", "--", "echo", "held") == "held"
+        assert run_in(client, "python", "-c", TAKE_LOCK, f"127.0.0.1:{port}") == version()
+        assert "Traceback" not in site.daemon.stderr
 
 
 def test_the_image_serves_without_root(files: Path, with_python: BareSystem) -> None:

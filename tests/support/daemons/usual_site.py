@@ -83,10 +83,13 @@ class UsualSite:
 
 
 @contextmanager
-def usual_site(edit: Callable[[dict[str, Any]], object] | None = None) -> Iterator[UsualSite]:
+def usual_site(
+    edit: Callable[[dict[str, Any]], object] | None = None, *, installed: Path | None = None
+) -> Iterator[UsualSite]:
     """Run the site. `edit` may change its configuration first.
 
     If root calls this, the daemon runs as `nobody`, provided that this user can read the package and run a Python.
+    `installed` is the program of an installation, which then runs in place of this package, as the caller.
     """
     with TemporaryDirectory(prefix="balancer-site-") as name:  # pytest's folders are closed to other users
         folder = Path(name)
@@ -96,13 +99,14 @@ def usual_site(edit: Callable[[dict[str, Any]], object] | None = None) -> Iterat
         _write_public(folder / "public" / "page.json", PAGE)
         with _running_backends(folder) as ports:
             settings = _configuration(folder, ports)
-            python = _unprivileged_python()
+            python = None if installed else _unprivileged_python()
             if python is not None:
                 settings["user"] = _USER
             if edit is not None:
                 edit(settings)
-            program = (python or sys.executable, "-m", "balancer")
-            with Daemon(settings, folder, program=program, environ=_ENVIRON) as daemon:
+            program = (str(installed),) if installed else (python or sys.executable, "-m", "balancer")
+            environ = {"PYTHONPATH": ""} if installed else _ENVIRON
+            with Daemon(settings, folder, program=program, environ=environ) as daemon:
                 yield UsualSite(daemon)
 
 
