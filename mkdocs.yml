@@ -72,6 +72,7 @@ nav:
       - internals/consensus.md
       - internals/extending.md
       - internals/testing.md
+      - internals/releasing.md
       - internals/glossary.md
       - decisions/README.md
   - Changelog: project/CHANGELOG.md

@@ -130,7 +130,7 @@ def test_each_smoke_test_exists_and_runs_by_default(protocol: str) -> None:
 
 
 def test_a_mark_that_the_text_of_its_file_does_not_show_is_noticed() -> None:
-    files = ["tests/architecture/test_acceptance.py", "tests/architecture/test_tiers.py", "tests/integration/test_a.py"]
+    files = ["tests/architecture/test_docs.py", "tests/architecture/test_tiers.py", "tests/integration/test_a.py"]
     marked = [SimpleNamespace(nodeid=f"{file}::test_a", get_closest_marker=lambda _: True) for file in files]
     assert tiers.hidden_from_ci(marked) == {files[0]}
 
