@@ -92,7 +92,14 @@ def test_the_first_page_leads_to_the_pages_that_released_examples_name() -> None
 
 
 def test_the_readme_names_the_last_release() -> None:
-    assert f"The last release is {RELEASE}," in (PROJECT / "README.md").read_text(encoding="utf-8")
+    assert f"The last release is {RELEASE}. " in (PROJECT / "README.md").read_text(encoding="utf-8")
+
+
+def test_each_release_in_the_changelog_has_its_sections_in_order() -> None:
+    order = ["What an upgrade changes", "Security", "Added", "Fixed"]
+    for release in (PROJECT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## "):
+        sections = re.findall(r"^### (.+)", release, re.MULTILINE)
+        assert sections == [name for name in order if name in sections]
 
 
 def test_documented_paths_exist() -> None:

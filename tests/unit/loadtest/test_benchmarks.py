@@ -1,5 +1,6 @@
 """The page of benchmarks: it shows the stored results, and judges them by their intervals."""
 
+from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
@@ -30,7 +31,7 @@ INVENTED = {
 def reliable(name: str) -> Record:
     """The stored or invented record, as if it had its usual rounds on a quiet machine."""
     if name in INVENTED:
-        return replace(reliable("cpu"), rounds=PARTS[name].rounds, samples=INVENTED[name])
+        return replace(reliable("cpu"), rounds=PARTS[name].rounds, samples=deepcopy(INVENTED[name]))
     record, samples = read_record(RESULTS / f"{name}.json"), Samples()
     for key, row in record.samples.rows.items():
         for contestant, values in row.items():
@@ -101,21 +102,26 @@ def test_each_row_of_the_part_cpu_is_shown_as_it_was_measured(ours: int, factor:
     records["cpu"] = replace(records["cpu"], peers={"nginx": "1.2.3", "haproxy": "4.5.6"})
     for key in rows.CPU | rows.IDLE | rows.BURST:
         records["cpu"].samples.rows[key] = {"balancer": [ours] * 3, "nginx": [300] * 3, "haproxy": [100] * 3}
-    text, readme = page(records), with_headlines("<!-- benchmarks -->\n<!-- /benchmarks -->", records)
+    text = page(records)
     for measure in (rows.CPU | rows.BURST).values():
         assert f"| {measure.title} | {ours} | 300 | 100 | {factor} [{factor} - {factor}] | {verdict} |" in text
     assert f"| Connection of HTTP/1.1 with TLS | {ours} | 300 | 100 |" in text
     assert "the better of nginx 1.2.3 and HAProxy 4.5.6" in text
     assert f"{factor} times with a full TLS handshake" in text
     assert f"300 new clients are served in {ours} ms, and by the better peer in 100 ms." in text
-    assert f"| {factor} |" in readme
 
 
 def test_the_readme_has_ten_values_with_the_worst_rows_and_no_unreliable_part() -> None:
     records, marks = {name: reliable(name) for name in PARTS}, "<!-- benchmarks -->\n<!-- /benchmarks -->"
     records["udp"].samples.rows["query"] = {"balancer": [5000] * 3, "nginx": [100] * 3}
     records["faults"].samples.rows["killed"] = {"balancer": [90] * 3, "nginx": [0] * 3}
+    records["large"].samples.rows["reload"] = {"balancer": [70] * 3, "haproxy": [1] * 3}
+    records["cpu"].samples.rows["idle"] = {"balancer": [60] * 3, "nginx": [1] * 3}
+    records["cluster"].samples.rows["locks"] = {"raft": [1] * 3, "etcd": [40] * 3}
     readme = with_headlines(marks, records)
+    assert "large site, **worst row** (A reload of one backend) | 70.00 |" in readme
+    assert "Memory, **worst row** (Connection of HTTP/1.1) | 60.00 |" in readme
+    assert "cluster, **worst row** (Handovers of a lock among 8 clients) | 40.00 |" in readme
     assert readme.count("\n| ") == 1 + 10
     assert "**worst row** (UDP: Queries, each from a new port) | 50.00 |" in readme
     assert "**worst row** (One backend is killed) | 90 % to none |" in readme
