@@ -19,6 +19,7 @@ nav:
       - tutorial/first-cluster.md
   - How-to:
       - how-to/operations.md
+      - how-to/deploy.md
       - how-to/migrating.md
       - how-to/https.md
       - how-to/sites.md

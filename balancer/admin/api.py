@@ -14,6 +14,7 @@ from urllib.parse import unquote
 import msgspec
 
 from balancer import __version__
+from balancer.admin import deployments
 from balancer.admin.cache import CacheStatus
 from balancer.admin.change_requests import BadRequestError, ChangeRequests, check_change
 from balancer.admin.changes import (
@@ -260,6 +261,8 @@ def _pattern_of(path: str) -> tuple[str, tuple[str, ...]]:
             pattern, encoded = _BACKENDS, [pool]
         case ["", "api", "v1", "pools", pool, "backends", backend]:
             pattern, encoded = _BACKEND, [pool, backend]
+        case ["", "api", "v1", "pools", pool, "deployment"]:
+            pattern, encoded = deployments.PATH, [pool]
         case _:
             return path, ()
     try:

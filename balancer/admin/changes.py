@@ -15,6 +15,9 @@ from balancer.errors import BalancerError
 
 WEIGHT_MAX = 65535  # the same limit as in the configuration file
 _NAMES_LISTED = 5
+# Commands wait out these two refusals.
+STOPPING = "the daemon is stopping"
+UPGRADING = "an upgrade is under way; try again in a few seconds"
 
 Weight = Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)]
 LiveWeight = Weight | Literal["file"]

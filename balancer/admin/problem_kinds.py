@@ -503,6 +503,12 @@ FILE_REFUSED = _kind(
     "The last reload failed, because the configuration file has mistakes.",
     "Correct the file, then run `balancer reload`.",
 )
+DEPLOYMENT_ABANDONED = _kind(
+    "deployment_abandoned",
+    "configuration",
+    "A deployment is under way, but no `balancer deploy` has driven it for 15 s. The traffic stays at its last step.",
+    "Run `balancer deploy POOL --finish` or `balancer deploy POOL --undo`.",
+)
 UPGRADE_FAILED = _kind(
     "upgrade_failed",
     "daemon",

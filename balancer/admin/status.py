@@ -187,7 +187,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     are usable, so that the pool uses failing backends, too. `affinity` is true if sticky sessions or a hash choose the
     backend, so that the backends get different kinds of requests. `avoids_slow` is true if a slow backend gets fewer
     requests because of its response times. `queued` is the number of requests that wait in the queue now.
-    `last_minute` has the requests of clients, or None from an old daemon.
+    `last_minute` has the requests of clients, or None from an old daemon. `deployment` describes one under way.
     """
 
     name: str
@@ -198,6 +198,7 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
     affinity: bool = False
     avoids_slow: bool = True
     queued: int = 0
+    deployment: str = ""
     last_minute: Lately | None = None
     backends: tuple[BackendStatus, ...] = ()
 
@@ -233,6 +234,9 @@ class OperatorValues(Protocol):
 
     def source(self, pool: str, name: str) -> Literal["file", "api", "cluster", "container"]:
         """Return where the backend comes from. "cluster" stands for each source in `backends_from`."""
+
+    def deployment(self, pool: str) -> str:
+        """Describe the deployment that is under way, or return ""."""
 
 
 Conditions = Callable[[str, str], Mapping[int, Condition]]
@@ -329,6 +333,7 @@ async def pool_statuses(
                 affinity=pool.sticky is not None or pool.strategy == "consistent_hash",
                 avoids_slow=pool.strategy == "adaptive" or bool(detection and detection.latency),
                 queued=int(facts.aggregate.values(metrics.QUEUE_LENGTH, (pool.name,))[0]),
+                deployment=facts.operator.deployment(pool.name),
                 last_minute=facts.clients(pool.name),
                 backends=tuple(backends),
             )

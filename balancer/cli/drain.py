@@ -8,7 +8,14 @@ from collections.abc import Callable, Sequence
 import click
 import msgspec
 
-from balancer.cli.running_daemon import RefusedError, RunningDaemon, everywhere_option, print_notes, with_daemon
+from balancer.cli.running_daemon import (
+    RefusedError,
+    RunningDaemon,
+    daemon_options,
+    everywhere_option,
+    print_notes,
+    with_daemon,
+)
 from balancer.clock import monotonic
 
 _LOOK_EVERY = 0.5
@@ -133,10 +140,7 @@ def _still_drained(pool: str | None, backend: str | None, server: str | None, *,
     """
     words = ["balancer", "undrain", *(["--all-pools", server] if server is not None else [pool or "", backend or ""])]
     words += ["--cluster"] * everywhere
-    settings = click.get_current_context().params
-    for option, name in (("--admin", "url"), ("--token-file", "token_file")):
-        if settings.get(name):
-            words += [option, str(settings[name])]
+    words += daemon_options()
     return f"it stays drained, and gets no new work; to end this: {shlex.join(words)}"
 
 

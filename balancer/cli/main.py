@@ -22,6 +22,7 @@ _COMMANDS = {
     "why": "balancer.cli.why",
     "simulate": "balancer.cli.simulate",
     "containers": "balancer.cli.containers",
+    "deploy": "balancer.cli.deploy",
     "drain": "balancer.cli.drain",
     "undrain": "balancer.cli.undrain",
     "weight": "balancer.cli.weight",

@@ -33,7 +33,11 @@ class NoDaemonError(BalancerError):
 
 
 class RefusedError(BalancerError):
-    """The daemon answered, but refused the request."""
+    """The daemon answered, but refused the request. `code` is that of the API's error, if known."""
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
 
 
 class _NotReachedError(click.ClickException):
@@ -42,6 +46,7 @@ class _NotReachedError(click.ClickException):
 
 class _Error(msgspec.Struct):
     message: str
+    code: str = ""
 
 
 class _ErrorBody(msgspec.Struct):
@@ -89,7 +94,7 @@ class RunningDaemon:
         if answer.status == 401:
             raise RefusedError(f"{self.url} requires a token; add --token-file FILE")
         if answer.status not in good:
-            raise RefusedError(_refusal(self.url, answer))
+            raise _refusal(self.url, answer)
         return answer
 
     def decoded(self, answer: Response, kind: type[T]) -> T:
@@ -121,6 +126,13 @@ class RunningDaemon:
 def backend_path(pool: str, backend: str) -> str:
     names = (quote(name, safe="", errors="surrogateescape") for name in (pool, backend))
     return "/api/v1/pools/{}/backends/{}".format(*names)
+
+
+def daemon_options() -> list[str]:
+    """Return the options with which another command reaches the same daemon as the running command."""
+    settings = click.get_current_context().params
+    given = {"--admin": settings.get("url"), "--token-file": settings.get("token_file")}
+    return [word for option, value in given.items() if value for word in (option, str(value))]
 
 
 def print_notes(notes: Iterable[str]) -> None:
@@ -270,8 +282,9 @@ def _normal(url: str) -> str:
     return whole.removesuffix("/")
 
 
-def _refusal(url: str, answer: Response) -> str:
+def _refusal(url: str, answer: Response) -> RefusedError:
     try:
-        return msgspec.json.decode(answer.body, type=_ErrorBody).error.message
+        error = msgspec.json.decode(answer.body, type=_ErrorBody).error
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return f"{url} answers {answer.status}: {answer.body[:300].decode('utf-8', 'replace').strip()}"
+        return RefusedError(f"{url} answers {answer.status}: {answer.body[:300].decode('utf-8', 'replace').strip()}")
+    return RefusedError(error.message, error.code)

@@ -12,6 +12,7 @@ from rich.table import Table
 
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
+from balancer.admin.deployments import ways_to_end
 from balancer.admin.http3_listeners import Http3Status
 from balancer.admin.problem_kinds import Problem
 from balancer.admin.problems import OUT, current
@@ -29,7 +30,7 @@ from balancer.admin.status import (
 from balancer.admin.udp_listeners import UdpStatus
 from balancer.cli.build_summary import in_words
 from balancer.cli.pool_lines import failures, milliseconds, pool_lines, rate
-from balancer.cli.running_daemon import RefusedError, RunningDaemon, with_daemon
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, daemon_options, with_daemon
 from balancer.cli.terminal import printable, table_console
 from balancer.clock import time_left, wall
 
@@ -116,6 +117,10 @@ def command(daemon: RunningDaemon, pools: tuple[str, ...], only_problems: bool, 
     if problems:
         console.print("\n[bold red]needs attention[/]")
     _show_problems(console, problems, every=every)
+    for pool in chosen:
+        if pool.deployment:
+            line = f"pool {pool.name}: {pool.deployment}. {ways_to_end(pool.name, daemon_options())}"
+            console.print(f"\n[yellow]{escape(printable(line))}[/]", highlight=False, soft_wrap=True)
     console.print("\n[dim]req/s, errors, p50 and p99 are those of the last minute[/]", highlight=False)
     if known.last_minute is not None and not pools:
         console.print(_all_clients(known.last_minute, known.pools), highlight=False, soft_wrap=True)

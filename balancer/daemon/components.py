@@ -18,6 +18,7 @@ from balancer.clock import monotonic, wall
 from balancer.config.model import Config
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.admin.deployments import Deployments
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.removed_backends import RemovedBackends
@@ -215,7 +216,7 @@ class Components:
             self.standings,
             operator=self.operator,
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
-            login_problems=self.providers.problems,
+            further_problems=lambda: self.providers.problems() + self._deployments.problems(),
             automatic=self._automatic,
             names=self._names,
             containers=self._containers,
@@ -228,7 +229,10 @@ class Components:
         self._requests = RequestView(self.workers.pull_counters, self.view.kept)
         explanations = Explanations(self._generation, self.view.pools, self.standings.standing)
         further = self._traffic.paths | self._requests.paths | explanations.paths | self.view.cache.paths
-        further |= self.former_defaults.paths
+        self._deployments: Deployments = Deployments(
+            self._live, self.operator, self.view, standings=self.standings, health=self.health, reloader=self.reloader
+        )
+        further |= self.former_defaults.paths | self._deployments.paths
         further[successor_member.PATH] = reading(self._member_state)
         self.admin_api = AdminApi(self.view, self.tokens, frozenset(self.config.admin.hosts), self.operator, further)
 

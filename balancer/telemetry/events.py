@@ -202,6 +202,14 @@ PLACEHOLDER_USED = _event(
     "listener",
 )
 
+DEPLOYMENT = _event(
+    "live.deployment",
+    "`balancer deploy` has changed a pool. `action` is begin, adopt, shift, finish or undo.",
+    "pool",
+    "action",
+    "percent",
+    "backends",
+)
 LIVE_CHANGE_ENDED = _event(
     "live.change_ended",
     "A changed entry in the configuration file replaced a weight or drain that an operator had set.",

@@ -95,7 +95,7 @@ class AdminView:
         operator: Operator,
         names: BackendNames,
         warnings: Callable[[], list[str]],
-        login_problems: Callable[[], list[Problem]],
+        further_problems: Callable[[], list[Problem]],
         automatic: AutomaticCertificates,
         sources: Sequence[Source],
         containers: ContainerRoutes,
@@ -145,7 +145,7 @@ class AdminView:
         self._parts = parts
         self._refused: Problem | None = None
         self._file_warnings = warnings
-        self._login_problems = login_problems
+        self._further_problems = further_problems
         self._automatic = automatic
         self._sources = sources
         self._containers, self._kubernetes = containers, kubernetes
@@ -288,7 +288,7 @@ class AdminView:
     async def problems(self) -> list[Problem]:
         self._examine_pools()
         found = self._full.problems() + await self._failing.problems() + self._load.problems + self._udp.problems()
-        found += self._silent.problems() + self._full.stream_problems() + self._login_problems()
+        found += self._silent.problems() + self._full.stream_problems() + self._further_problems()
         found += await self._refusals.problems(RECENT, wall())
         found += await rejected_requests(self.traffic.requests, self.kept, wall())
         found += event_problems(RECENT, self._started, wall(), self._longest_answer)
@@ -374,6 +374,12 @@ class AdminView:
         for _ in self.traffic.last_minute(traffic):
             await asyncio.sleep(0)
         return await self._statuses(self.config.pools, traffic)
+
+    async def backends_of(self, name: str) -> list[BackendStatus]:
+        """Return the state of one pool's backends, with fresh counts."""
+        await self._workers.pull_counters()
+        pools = tuple(pool for pool in self.config.pools if pool.name == name)
+        return [backend for pool in await self._statuses(pools, no_tallies()) for backend in pool.backends]
 
     async def _statuses(self, pools: tuple[Pool, ...], traffic: Tallies) -> list[PoolStatus]:
         operator, seconds = self._operator, self._seconds()

@@ -8,7 +8,14 @@ commands that change something at this balancer are refused.
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from balancer.admin.changes import LiveWeight, NewBackend, RefusedChangeError, ReloadResult, UnknownBackendError
+from balancer.admin.changes import (
+    UPGRADING,
+    LiveWeight,
+    NewBackend,
+    RefusedChangeError,
+    ReloadResult,
+    UnknownBackendError,
+)
 from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
 from balancer.config.diff import slow_start_of
@@ -170,8 +177,16 @@ class Operator:
             self._refuse_registered(pool, name)
             await self._edit(pool, lambda live, file: live.without_backend(file, pool, name))
 
-    async def _edit(self, pool: str, edit: Edit) -> None:
-        result = await self._reloader.update_pools([pool], edit=edit)
+    async def edit(self, pool: str, edit: Edit, *, only_backends: bool) -> None:
+        async with self._one_at_a_time:
+            self._refuse_during_upgrade()
+            await self._edit(pool, edit, only_backends=only_backends)
+
+    async def _edit(self, pool: str, edit: Edit, *, only_backends: bool = True) -> None:
+        if only_backends:
+            result = await self._reloader.update_pools([pool], edit=edit)
+        else:
+            result = await self._reloader.reapply(edit=edit)
         if not result.ok:
             raise RefusedChangeError("; ".join(result.problems))
 
@@ -194,7 +209,7 @@ class Operator:
 
     def _refuse_during_upgrade(self) -> None:
         if self.upgrading:
-            raise RefusedChangeError("an upgrade is under way; try again in a few seconds")
+            raise RefusedChangeError(UPGRADING)
 
     async def differs(self) -> list[str]:
         result = await self._reloader.reload(dry_run=True, look_up=False)

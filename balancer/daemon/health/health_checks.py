@@ -14,7 +14,7 @@ from balancer.daemon.health.leaving_checks import LeavingChecks
 from balancer.daemon.health.standings import Standings
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
-from balancer.transport.probes.probe import Target, Tls
+from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
 from balancer.transport.tls.contexts import ClientKey, Digests, client_context, client_key, requested_name
 
 log = get_logger()
@@ -102,6 +102,14 @@ class HealthChecks:
             target = Target(backend.address, backend.host, "off" if other_port else pool.proxy_protocol)
             checks[backend.slot] = Check(backend.slot, target, check, tls, trackers[backend.slot])
         return checks
+
+    async def probe_once(self, pool: Pool, backend: ResolvedBackend, files: Mapping[str, bytes]) -> ProbeResult:
+        """Make the check of `pool` at the backend's own port. The result changes no standing."""
+        assert pool.health_check is not None
+        await self.make_ready(Config(listeners=(), routes=(), pools=(pool,)), files)
+        key = _context_keys(pool, Digests(files)).get(pool.check_protocol(own_port=True))
+        tls = None if key is None else (self._contexts[key], _server_name(pool, backend.host))
+        return await probe(Target(backend.address, backend.host, pool.proxy_protocol), pool.health_check, tls)
 
     async def run(self) -> None:
         """Probe until cancelled."""

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from balancer.admin.changes import ReloadResult, UnknownBackendError
+from balancer.admin.changes import STOPPING, ReloadResult, UnknownBackendError
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
 from balancer.config.model.containers import SUFFIX
@@ -60,7 +60,6 @@ from balancer.transport.sockets.listening import BindError, url
 
 log = get_logger()
 
-STOPPING = "the daemon is stopping"
 # If a dead or silent worker prevents a reload, the reload is tried up to this many times. This applies to reloads after
 # a signal or a file change.
 TRIES = 3
@@ -271,18 +270,18 @@ class Reloader:
         self._found.propose(file, listings)
         return listings
 
-    async def reapply(self, replaced: Mapping[str, bytes] | None = None) -> ReloadResult:
+    async def reapply(self, replaced: Mapping[str, bytes] | None = None, *, edit: Edit | None = None) -> ReloadResult:
         """Apply the configuration again, after something outside the configuration file has changed. This does not
         count as a reload.
 
         This method does not read the configuration file or the TLS files, and does not repeat DNS lookups. `replaced`
-        has new contents of TLS files, by path.
+        has new contents of TLS files, by path. `edit` is as in `update_pools`.
         """
         async with self._one_at_a_time:
             if self._reloads_ended:
                 return self._refuse([STOPPING], quiet=True)
             files = {path: (replaced or {}).get(path, content) for path, content in self.generation.files.items()}
-            return await self._change(GoodConfig(self._as_read, (), files), reread=False)
+            return await self._change(GoodConfig(self._as_read, (), files), reread=False, edit=edit)
 
     async def update_pools(self, names: Collection[str], *, edit: Edit | None = None) -> ReloadResult:
         """Like `reapply`, if only the backends of these pools may have changed. O(their backends).
@@ -337,6 +336,7 @@ class Reloader:
         discard: bool = False,
         keep: bool = True,
         fetched: Prefetched | None = None,
+        edit: Edit | None = None,
     ) -> Target:
         """Decide which configuration to use, and look up its names. With `keep`, remember the answers."""
         extended = await self._containers.extend(file)
@@ -347,7 +347,7 @@ class Reloader:
         again = look_up is LookUp.ALL and fetched is None
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self._names.expand(extended, again=again, keep=keep, timeout=timeout, fetched=fetched)
-        live = self._live.plan(expanded, discard=discard, finds_renames=look_up.finds_renames)
+        live = self._live.plan(expanded, discard=discard, finds_renames=look_up.finds_renames, edit=edit)
         resolution = await self._names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
         # Let other tasks run here. With a large configuration, each of these steps takes tens of milliseconds.
         await asyncio.sleep(0)
@@ -367,10 +367,11 @@ class Reloader:
         discard: bool = False,
         keep: bool = True,
         fetched: _Fetched | None = None,
+        edit: Edit | None = None,
     ) -> ReloadPlan:
         """Return everything that changes if `file` is applied, but change nothing. Raises NotUsableError."""
         names = None if fetched is None else fetched.names
-        target = await self._target_of(file.config, look_up, discard=discard, keep=keep, fetched=names)
+        target = await self._target_of(file.config, look_up, discard=discard, keep=keep, fetched=names, edit=edit)
         files = file.files | self._certificates.files(target.config)
         if keep:  # only a dry run has `keep=False`, and a dry run must not create a secret
             files |= self._session_secret.files(target.config)
@@ -396,14 +397,21 @@ class Reloader:
     # ---- applying the plan
 
     async def _change(
-        self, file: GoodConfig, *, discard: bool = False, reread: bool = True, fetched: _Fetched | None = None
+        self,
+        file: GoodConfig,
+        *,
+        discard: bool = False,
+        reread: bool = True,
+        fetched: _Fetched | None = None,
+        edit: Edit | None = None,
     ) -> ReloadResult:
         """Plan and apply a change. It counts as a reload if the file was read for it (`reread`)."""
         began = monotonic()
         self.worth_another_try = False
         self._settling.begin()
         try:
-            plan = await self._plan(file, LookUp.ALL if reread else LookUp.NEW, discard=discard, fetched=fetched)
+            look_up = LookUp.ALL if reread else LookUp.NEW
+            plan = await self._plan(file, look_up, discard=discard, fetched=fetched, edit=edit)
             if plan.changes:
                 await self._apply(plan)
             else:

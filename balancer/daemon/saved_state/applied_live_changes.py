@@ -19,7 +19,7 @@ import msgspec
 from balancer.admin.changes import LiveWeight, UnknownBackendError
 from balancer.admin.status import address_text
 from balancer.clock import wall
-from balancer.config.model import Backend, Config
+from balancer.config.model import Backend, Config, Pool
 from balancer.config.renames import NO_RENAMES, Renames, renames_in_file
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES
@@ -120,7 +120,9 @@ class AppliedLiveChanges:
 
     # ---- a change of the configuration
 
-    def plan(self, file: Config, *, discard: bool = False, finds_renames: bool = True) -> LivePlan:
+    def plan(
+        self, file: Config, *, discard: bool = False, finds_renames: bool = True, edit: Edit | None = None
+    ) -> LivePlan:
         """Decide which live changes stay in effect when `file` is used. This method changes nothing. O(backends).
 
         `discard` ends all live changes.
@@ -130,7 +132,8 @@ class AppliedLiveChanges:
             renames = self.changes.possible_renames(file)
         else:
             renames = renames_in_file(self._file.config, extended) if finds_renames else NO_RENAMES
-        kept, ended = self._carried(self.changes, extended, renames, discard=discard)
+        edited = self.changes if edit is None else edit(self.changes, extended)
+        kept, ended = self._carried(edited, extended, renames, discard=discard)
         registered = _further(file, extended)
         return LivePlan(extended, kept.apply(extended), self.changes, kept, ended, registered, discard, renames)
 
@@ -167,7 +170,8 @@ class AppliedLiveChanges:
         for pool in part.pools:
             self.registered -= {(pool.name, entry.name) for entry in self._file.pools[pool.name].backends}
             self.backends()[pool.name] = {entry.name: entry for entry in pool.backends}
-            for entry in pool.backends:
+            # Drains come last, so that the pool is never empty in between.
+            for entry in sorted(pool.backends, key=lambda entry: kept.drained(pool.name, entry.name)):
                 if (pool.name, entry.name) in changed or layers.in_use(pool.name, entry) != (entry.weight, False):
                     self._apply(pool.name, entry, kept)
         self.registered |= plan.registered
@@ -280,6 +284,13 @@ class AppliedLiveChanges:
             pools = () if self._config is None else self._config.pools
             self._backends = {pool.name: {backend.name: backend for backend in pool.backends} for pool in pools}
         return self._backends
+
+    def written(self, pool: str) -> Pool:
+        """Return a pool without its live changes. Raises UnknownBackendError."""
+        pools = {} if self._file is None else self._file.pools
+        if pool not in pools:
+            raise UnknownBackendError(pool, None, pools)
+        return pools[pool]
 
     def entry(self, pool: str, name: str) -> Backend:
         backends = self.backends()

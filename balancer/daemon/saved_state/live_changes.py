@@ -8,6 +8,10 @@ until one of these events:
 - The file gets a backend with the same name.
 - Its pool is removed, or gets settings that do not allow this backend.
 
+A finished deployment leaves added backends, and hides the file's backends that it has replaced. Both go by address, so
+that no other edit of the file brings back a stopped server. The file applies again when it lists other regular backends
+and none of the replaced ones.
+
 This module only decides: `applied_live_changes` applies the changes and saves them.
 """
 
@@ -17,11 +21,13 @@ from typing import Annotated, Literal, Protocol
 import msgspec
 
 from balancer.admin.changes import WEIGHT_MAX, LiveWeight, RefusedChangeError, UnknownBackendError
+from balancer.admin.deployments import ways_to_end
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import NO_RENAMES, Address, Renames, address_of, servers_of
 from balancer.config.schema.scalars import shown
+from balancer.daemon.saved_state.deployment import Deployment, names_of
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
 
 VERSION = 1
@@ -43,20 +49,23 @@ class LiveChange(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     drained_addresses: frozenset[tuple[str, int, str]] = frozenset()  # single addresses of its host name
     written: bool = False  # the backend does not come from the `backends_from` that its pool has
     expires: float | None = None  # a Unix time, while the backend is absent
+    replaced: bool = False  # by a deployment; it is also `drained`, which older releases understand
 
     def has_expired(self, now: float) -> bool:
         return self.expires is not None and now >= self.expires
 
 
-class AddedBackend(msgspec.Struct, frozen=True, kw_only=True):
+class AddedBackend(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pool: str
     entry: model.Backend
+    deployed: bool = False
 
 
-class _Saved(msgspec.Struct, frozen=True, kw_only=True):
+class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     version: int
     changes: tuple[LiveChange, ...]
     added: tuple[AddedBackend, ...]
+    deployments: tuple[Deployment, ...] = ()
 
 
 class LiveChanges:
@@ -67,34 +76,52 @@ class LiveChanges:
     added.
     """
 
-    def __init__(self, changes: Iterable[LiveChange] = (), added: Iterable[AddedBackend] = ()) -> None:
+    def __init__(
+        self,
+        changes: Iterable[LiveChange] = (),
+        added: Iterable[AddedBackend] = (),
+        deployments: Iterable[Deployment] = (),
+    ) -> None:
         self._changes: dict[_Key, LiveChange] = {(change.pool, change.entry.name): change for change in changes}
         self._added: dict[_Key, AddedBackend] = {(one.pool, one.entry.name): one for one in added}
+        self.deployments = {each.pool: each for each in deployments}
+        self._in_effect = self._changes | dict(self._overlay())
+
+    def _overlay(self) -> Iterator[tuple[_Key, LiveChange]]:
+        for pool, deployment in self.deployments.items():
+            keeps = deployment.percent == 100 and not deployment.move_sessions
+            for entry, weight, drained in deployment.settings():
+                key = pool, entry.name
+                base = self._changes.get(key) or LiveChange(pool=pool, entry=entry)
+                yield (
+                    key,
+                    msgspec.structs.replace(base, weight=weight, drained=drained, keep_sessions=drained and keeps),
+                )
 
     def __len__(self) -> int:
-        return len(self._changes) + len(self._added)
+        return len(self._changes) + len(self._added) + len(self.deployments)
 
     # ---- the settings of one backend
 
     def weight(self, pool: str, name: str) -> int | None:
-        change = self._changes.get((pool, name))
+        change = self._in_effect.get((pool, name))
         return None if change is None else change.weight
 
     def drained(self, pool: str, name: str) -> bool:
-        change = self._changes.get((pool, name))
+        change = self._in_effect.get((pool, name))
         return change is not None and change.drained
 
     def keeps_sessions(self, pool: str, name: str) -> bool:
-        change = self._changes.get((pool, name))
+        change = self._in_effect.get((pool, name))
         return change is not None and change.keep_sessions
 
     def drained_addresses(self, pool: str, name: str) -> frozenset[tuple[str, int, str]]:
-        change = self._changes.get((pool, name))
+        change = self._in_effect.get((pool, name))
         return frozenset() if change is None else change.drained_addresses
 
     def is_absent(self, pool: str, name: str) -> bool:
         """Whether a change waits for the return of this backend."""
-        change = self._changes.get((pool, name))
+        change = self._in_effect.get((pool, name))
         return change is not None and change.expires is not None
 
     def weight_by(self, pool: str, name: str) -> Literal["balancer"] | None:
@@ -104,17 +131,22 @@ class LiveChanges:
         return ("balancer",) if self.drained(pool, name) else ()
 
     def source(self, pool: str, name: str) -> Literal["file", "api"]:
-        return "api" if (pool, name) in self._added else "file"
+        deployment = self.deployments.get(pool)
+        is_unwritten = deployment is not None and name not in names_of(deployment.written)
+        return "api" if is_unwritten or (pool, name) in self._added else "file"
+
+    def deployment(self, pool: str) -> str:
+        return str(self.deployments.get(pool, ""))
 
     def changed(self) -> list[tuple[str, str]]:
         """Return pool and name of every backend with a live weight or a drain. O(changes)."""
-        return [*self._changes]
+        return [*self._in_effect]
 
     def of_entry(self, pool: str, entry: model.Backend) -> tuple[int | None, bool]:
         """Return the live weight of a backend, and whether it is drained. Returns (None, False) if there is no live
         change, or if the backend's entry at the time of the change differs from `entry`.
         """
-        change = self._changes.get((pool, entry.name))
+        change = self._in_effect.get((pool, entry.name))
         return (None, False) if change is None or change.entry != entry else (change.weight, change.drained)
 
     # ---- changes by operators; each method returns a new object with all live changes
@@ -137,6 +169,7 @@ class LiveChanges:
         The live weight is removed if `weight` is "file", or if it equals the weight in the backend's entry. `addresses`
         replaces the drained addresses. `registered` means that the backend comes from `backends_from`.
         """
+        self.refuse_during_deployment(pool)
         if self.is_absent(pool, name):
             base = self._changes[pool, name]
         else:
@@ -155,25 +188,68 @@ class LiveChanges:
         )
         others = [other for key, other in self._changes.items() if key != (pool, name)]
         kept = [change] if change.drained or addresses or change.weight is not None else []
-        return LiveChanges([*others, *kept], self._added.values())
+        return LiveChanges([*others, *kept], self._added.values(), self.deployments.values())
 
     def with_backend(self, file: model.Config, pool: str, entry: model.Backend) -> "LiveChanges":
         """Add a backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
+        self.refuse_during_deployment(pool)
         place = _pool_of(file, pool)
         if (pool, entry.name) in self._added or any(one.name == entry.name for one in place.backends):
             raise RefusedChangeError(f"there is a backend {shown(entry.name)}; give the new one another name")
-        unfit = _unfit(entry, place)
+        unfit = why_unfit(entry, place)
         if unfit:
             raise RefusedChangeError(unfit)
-        return LiveChanges(self._changes.values(), [*self._added.values(), AddedBackend(pool=pool, entry=entry)])
+        added = [*self._added.values(), AddedBackend(pool=pool, entry=entry)]
+        return LiveChanges(self._changes.values(), added, self.deployments.values())
 
     def without_backend(self, file: model.Config, pool: str, name: str) -> "LiveChanges":
         """Remove an added backend. O(backends). Raises UnknownBackendError and RefusedChangeError."""
+        self.refuse_during_deployment(pool)
         self._entry(file, pool, name)
         if (pool, name) not in self._added:
             raise RefusedChangeError(f"{shown(name)} is a backend of the file; drain it, or remove it there and reload")
         changes = [change for key, change in self._changes.items() if key != (pool, name)]
-        return LiveChanges(changes, [one for key, one in self._added.items() if key != (pool, name)])
+        added = [one for key, one in self._added.items() if key != (pool, name)]
+        return LiveChanges(changes, added, self.deployments.values())
+
+    # ---- deployments
+
+    def refuse_during_deployment(self, pool: str) -> None:
+        if pool in self.deployments:
+            raise RefusedChangeError(f"pool {pool}: {self.deployments[pool]}. {ways_to_end(pool)}")
+
+    def with_deployment(self, pool: str, deployment: Deployment | None) -> "LiveChanges":
+        deployments = {**self.deployments, pool: deployment}
+        return LiveChanges(self._changes.values(), self._added.values(), filter(None, deployments.values()))
+
+    def with_result_of(self, deployment: Deployment) -> "LiveChanges":
+        """Finish a deployment. The result depends only on the file and the new backends, so nothing piles up."""
+        pool = deployment.pool
+        moved = {(pool, name) for name in names_of(deployment.old + deployment.new)}
+        changes = [change for key, change in self._changes.items() if key not in moved]
+        changes += [_replaced(pool, entry) for entry in deployment.old if entry in deployment.written]
+        changes += [LiveChange(pool=pool, entry=entry, weight=1) for entry in deployment.new if not entry.weight]
+        unwritten = [entry for entry in deployment.new if entry not in deployment.written]
+        added = [one for key, one in self._added.items() if key not in moved]
+        added += [AddedBackend(pool=pool, entry=entry, deployed=True) for entry in unwritten]
+        return LiveChanges(changes, added, self.deployments.values()).with_deployment(pool, None)
+
+    def _replaced_in(self, pools: dict[str, model.Pool], renames: Renames) -> tuple[list[LiveChange], set[str]]:
+        """Return the backends that stay replaced, and the pools in which the file overrules a finished deployment."""
+        addresses: dict[str, set[Address]] = {}
+        for change in self._changes.values():
+            if change.replaced:
+                addresses.setdefault(renames.pools.get(change.pool, change.pool), set()).add(address_of(change.entry))
+        with_added = {renames.pools.get(one.pool, one.pool) for one in self._added.values() if not one.entry.backup}
+        replaced, rewritten = [], set()
+        for pool in sorted(addresses.keys() & pools.keys()):
+            regular = [entry for entry in pools[pool].backends if not entry.backup]
+            stopped = [_replaced(pool, entry) for entry in regular if address_of(entry) in addresses[pool]]
+            if pool in with_added or len(stopped) < len(regular):  # otherwise the pool would be empty
+                replaced += stopped
+            if regular and not stopped:
+                rewritten.add(pool)
+        return replaced, rewritten
 
     # ---- reloads
 
@@ -187,6 +263,7 @@ class LiveChanges:
         entries = {(pool.name, backend.name): backend for pool in file.pools for backend in pool.backends}
         pools = {pool.name: pool for pool in file.pools}
         ended: list[str] = []
+        replaced, rewritten = self._replaced_in(pools, renames)
         added = {}
         for key, one in self._added.items():
             pool = renames.pools.get(one.pool, one.pool)
@@ -194,25 +271,41 @@ class LiveChanges:
                 ended.append(f"{_named(key)}: the file now has this backend, so the added one ends")
             elif pool not in pools:
                 ended.append(f"{_named(key)}: this added backend ends with its pool")
-            elif unfit := _unfit(one.entry, pools[pool]):
+            elif one.deployed and (pool in rewritten or address_of(one.entry) in map(address_of, pools[pool].backends)):
+                ended.append(f"{_named(key)}: the backends of the file take the place of this deployed one")
+            elif unfit := why_unfit(one.entry, pools[pool]):
                 ended.append(f"{_named(key)}: this added backend ends: {unfit}")
             else:
-                added[pool, one.entry.name] = AddedBackend(pool=pool, entry=one.entry)
+                added[pool, one.entry.name] = msgspec.structs.replace(one, pool=pool)
                 entries[pool, one.entry.name] = one.entry
         changes, changes_ended = self._changes_for(pools, entries, renames, now)
-        return LiveChanges(changes, added.values()), ended + changes_ended
+        deployments = []
+        for pool, deployment in self.deployments.items():
+            if pool in pools and _may_continue(deployment, pools[pool]):
+                deployments.append(deployment)
+            else:
+                ended.append(f"pool {pool}: the file has changed the pool, so its unfinished deployment ends")
+        return LiveChanges(changes + replaced, added.values(), deployments), ended + changes_ended
+
+    def of_pools(self, pools: Collection[str]) -> "LiveChanges":
+        return LiveChanges(
+            (one for one in self._changes.values() if one.pool in pools),
+            (one for one in self._added.values() if one.pool in pools),
+            (one for one in self.deployments.values() if one.pool in pools),
+        )
 
     def carried_to_pools(self, part: model.Config, now: float) -> "tuple[LiveChanges, list[str]]":
         """Like `carried_to`, but the changes of other pools stay. Returns this object if all changes stay."""
         pools = {pool.name for pool in part.pools}
         changes, added = self._changes.values(), self._added.values()
-        own = LiveChanges((one for one in changes if one.pool in pools), (one for one in added if one.pool in pools))
+        own = self.of_pools(pools)
         kept, ended = own.carried_to(part, now=now)
-        if (kept._changes, kept._added) == (own._changes, own._added):
+        if (kept._changes, kept._added, kept.deployments) == (own._changes, own._added, own.deployments):
             return self, ended
         return LiveChanges(
             [*(one for one in changes if one.pool not in pools), *kept._changes.values()],
             [*(one for one in added if one.pool not in pools), *kept._added.values()],
+            [*(one for one in self.deployments.values() if one.pool not in pools), *kept.deployments.values()],
         ), ended
 
     def _changes_for(
@@ -224,9 +317,10 @@ class LiveChanges:
         added: dict[Address, list[_Key]] = {}
         for key in sorted(renames.added & entries.keys()):
             added.setdefault(address_of(entries[key]), []).append(key)
-        present = {key: change for key, change in self._changes.items() if change.expires is None}
+        changes = {key: change for key, change in self._changes.items() if not change.replaced}
+        present = {key: change for key, change in changes.items() if change.expires is None}
         kept = {key: change for key, change in present.items() if entries.get(key) == change.entry}
-        lost = [(key, change) for key, change in self._changes.items() if key not in kept]
+        lost = [(key, change) for key, change in changes.items() if key not in kept]
         ended = []
         for key, change in sorted(lost, key=lambda each: not each[1].drained):  # a drain wins over a weight
             if change.has_expired(now):
@@ -292,23 +386,36 @@ class LiveChanges:
                     f"{_named(now)}: the cluster knows only its old name, so this is now a setting of this balancer: "
                     f"{_described(changes[now])}"
                 )
-        return LiveChanges(changes.values(), self._added.values()), texts
+        return LiveChanges(changes.values(), self._added.values(), self.deployments.values()), texts
 
     def apply(self, file: model.Config) -> model.Config:
-        """Return `file` plus the added backends.
+        """Return `file` with the added backends and the deployments, and without the replaced backends.
 
         Skip an added backend if the file already has its name. O(backends).
         """
-        if not self._added:
-            return file
-        by_pool: dict[str, list[model.Backend]] = {}
+        by_pool: dict[str, list[model.Backend]] = {pool: [] for pool in self.deployments}
+        by_pool |= {change.pool: [] for change in self._changes.values() if change.replaced}
         for one in self._added.values():
             by_pool.setdefault(one.pool, []).append(one.entry)
-        pools = tuple(_extended(pool, by_pool.get(pool.name, [])) for pool in file.pools)
+        if not by_pool:
+            return file
+        pools = tuple(self._in_use(pool, by_pool[pool.name]) if pool.name in by_pool else pool for pool in file.pools)
         return msgspec.structs.replace(file, pools=pools)
+
+    def backends_of(self, pool: model.Pool) -> tuple[model.Backend, ...]:
+        """Like `apply`, for one pool of the file."""
+        return self._in_use(pool, [one.entry for one in self._added.values() if one.pool == pool.name]).backends
+
+    def _in_use(self, pool: model.Pool, added: list[model.Backend]) -> model.Pool:
+        changes = ((entry, self._changes.get((pool.name, entry.name))) for entry in _extended(pool, added).backends)
+        backends = tuple(entry for entry, change in changes if change is None or not change.replaced)
+        pool = msgspec.structs.replace(pool, backends=backends)
+        return self.deployments[pool.name].applied_to(pool) if pool.name in self.deployments else pool
 
     def words(self, now: float = 0.0) -> Iterator[str]:
         """Yield one line of text for each live change. The line describes the difference from the file."""
+        for pool, deployment in self.deployments.items():
+            yield f"pool {pool}: {deployment}"
         for key, one in self._added.items():
             entry = one.entry
             yield f"{_named(key)}: added, {address_text(entry.host, entry.port, entry.path)}, weight {entry.weight}"
@@ -321,7 +428,12 @@ class LiveChanges:
     # ---- the saved form
 
     def to_bytes(self) -> bytes:
-        saved = _Saved(version=VERSION, changes=tuple(self._changes.values()), added=tuple(self._added.values()))
+        saved = _Saved(
+            version=VERSION,
+            changes=tuple(self._changes.values()),
+            added=tuple(self._added.values()),
+            deployments=tuple(self.deployments.values()),
+        )
         return msgspec.json.encode(saved) + b"\n"
 
     @classmethod
@@ -333,7 +445,7 @@ class LiveChanges:
         entries = [*(change.entry for change in saved.changes), *(one.entry for one in saved.added)]
         if not all(0 <= entry.weight <= WEIGHT_MAX for entry in entries):
             raise UnreadableJsonError(f"a weight is not within 0 to {WEIGHT_MAX}")
-        return cls(saved.changes, saved.added)
+        return cls(saved.changes, saved.added, saved.deployments)
 
     def _entry(self, file: model.Config, pool: str, name: str) -> model.Backend:
         """Return the entry of a backend in the file, or else the entry of the added backend with this name."""
@@ -395,6 +507,9 @@ class Layers:
         source = self._here.source(pool, name)
         return "container" if source == "file" and pool.endswith(SUFFIX) else source
 
+    def deployment(self, pool: str) -> str:
+        return self._here.deployment(pool)
+
     def in_use(self, pool: str, entry: model.Backend) -> tuple[int, bool]:
         """Return the weight in use, and whether the backend is drained. A live change of this balancer is ignored if it
         was made for a configuration entry that differs from `entry`.
@@ -421,6 +536,15 @@ def _pool_of(file: model.Config, name: str) -> model.Pool:
     raise UnknownBackendError(name, None, [pool.name for pool in file.pools])
 
 
+def _replaced(pool: str, entry: model.Backend) -> LiveChange:
+    return LiveChange(pool=pool, entry=entry, drained=True, replaced=True)
+
+
+def _may_continue(deployment: Deployment, pool: model.Pool) -> bool:
+    is_unfit = any(why_unfit(entry, pool) for entry in deployment.new + deployment.old + deployment.kept)
+    return pool.backends == deployment.written and pool.backends_from is None and not is_unfit
+
+
 def _may_return(change: LiveChange, pool: model.Pool | None) -> bool:
     """Whether the backend came from a source that its pool still has."""
     if change.pool.endswith(SUFFIX):  # such a pool leaves with its last container
@@ -432,7 +556,7 @@ def _may_return(change: LiveChange, pool: model.Pool | None) -> bool:
     return pool.backends_from is not None and not change.written
 
 
-def _unfit(entry: model.Backend, pool: model.Pool) -> str:
+def why_unfit(entry: model.Backend, pool: model.Pool) -> str:
     """Return why `pool` cannot have this backend, or "". Backends of the file must meet the same conditions."""
     if entry.path and pool.host == "backend":
         return "a Unix socket has no host to send, and the pool's host is backend"
@@ -453,6 +577,8 @@ def _named(key: _Key) -> str:
 
 
 def _described(change: LiveChange) -> str:
+    if change.replaced:
+        return "replaced by a deployment"
     weight = [] if change.weight is None else [f"live weight {change.weight} instead of {change.entry.weight}"]
     drained = ["drained, but sessions stay"] if change.keep_sessions else ["drained"] if change.drained else []
     addresses = [f"{address_text(*address)} drained" for address in sorted(change.drained_addresses)]

@@ -73,7 +73,7 @@ def view_of(
         ),
         names=BackendNames(),
         warnings=list,
-        login_problems=list,
+        further_problems=list,
         automatic=cast(AutomaticCertificates, SimpleNamespace(warnings=list)),
         containers=cast(ContainerRoutes, None),
         sources=(),

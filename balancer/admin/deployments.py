@@ -1,0 +1,46 @@
+"""What `balancer deploy` and the daemon tell each other at /api/v1/pools/{pool}/deployment."""
+
+import shlex
+from collections.abc import Sequence
+from typing import Annotated, Literal
+
+import msgspec
+
+from balancer.admin.status import BackendStatus
+
+PATH = "/api/v1/pools/{pool}/deployment"
+
+Action = Literal["plan", "begin", "adopt", "look", "check", "shift", "end_tunnels", "finish", "undo"]
+
+
+class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """`owner` identifies the caller. After `begin` or `adopt`, the daemon refuses the orders of all other owners."""
+
+    action: Action
+    owner: Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
+    addresses: tuple[str, ...] = ()  # for plan and begin
+    percent: Annotated[int, msgspec.Meta(ge=0, le=100)] = 0  # for shift
+    move_sessions: bool = False  # for shift
+
+
+class Progress(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to every order. Backends appear by name."""
+
+    old: list[str]
+    new: list[str]
+    kept: list[str]
+    percent: int
+    is_http: bool
+    backends: dict[str, BackendStatus]
+    retries: int  # of the whole pool, since the start
+    in_flight: int  # at the old backends, including former addresses of their host names
+    failed: dict[str, str]  # the new backends that are ejected or unhealthy, with the evidence
+    unready: dict[str, str]  # after `check`: the new and kept backends that cannot serve, with the evidence
+    other_pools: list[str]  # after `plan` and `check`: those that still use an old server
+    differs: list[str]  # how the pool differs from the file
+    notes: list[str]
+
+
+def ways_to_end(pool: str, options: Sequence[str] = ()) -> str:
+    finish, undo = (shlex.join(["balancer", "deploy", pool, way, *options]) for way in ("--finish", "--undo"))
+    return f"To complete it: `{finish}`. To go back: `{undo}`."

@@ -1,0 +1,31 @@
+"""The output of `balancer deploy`: lines for people or JSON for scripts, and a line of progress on a terminal."""
+
+import json
+import os
+import shutil
+import sys
+
+import click
+
+from balancer.cli.terminal import printable
+
+
+class Output:
+    def __init__(self, *, as_json: bool) -> None:
+        self._as_json = as_json
+        self._erase = "\r\x1b[K" if sys.stdout.isatty() and not as_json else ""
+
+    def event(self, event: str, text: str, **facts: object) -> None:
+        line = json.dumps({"event": event, "text": text, **facts}) if self._as_json else printable(text)
+        self._write(f"{line}\n")
+
+    def progress(self, text: str) -> None:
+        if self._erase:
+            self._write(printable(text)[: shutil.get_terminal_size().columns - 1])
+
+    def _write(self, text: str) -> None:
+        try:
+            click.echo(self._erase + text, nl=False)
+        except OSError:  # a closed pipe or terminal must not stop a deployment halfway, nor change its exit status
+            with open(os.devnull, "wb") as nowhere:
+                os.dup2(nowhere.fileno(), sys.stdout.fileno())

@@ -1,0 +1,225 @@
+"""Carries out the orders of `balancer deploy`. The command drives and judges; the daemon never moves on by itself.
+
+Invariant: an order makes at most one edit of the live changes, which checks the owner and is saved as a whole.
+"""
+
+import asyncio
+from functools import partial
+
+from msgspec.structs import replace
+
+from balancer.admin.api import Paths, json_response
+from balancer.admin.change_requests import BadRequestError, decoded_body
+from balancer.admin.changes import NewBackend, RefusedChangeError
+from balancer.admin.deployments import PATH, Order, Progress, ways_to_end
+from balancer.admin.problem_kinds import DEPLOYMENT_ABANDONED, Problem
+from balancer.clock import monotonic
+from balancer.config.checks.role_advice import pools_of_tcp
+from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
+from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.admin.operator import Operator
+from balancer.daemon.health.health_checks import HealthChecks
+from balancer.daemon.health.standings import Standings
+from balancer.daemon.reloading.reload import Reloader
+from balancer.daemon.saved_state.applied_live_changes import AppliedLiveChanges
+from balancer.daemon.saved_state.deployment import Deployment, names_of
+from balancer.daemon.saved_state.deployment_plan import planned
+from balancer.daemon.saved_state.live_changes import LiveChanges
+from balancer.health.checks import Health
+from balancer.health.known_backend import State
+from balancer.telemetry import events, metrics
+from balancer.telemetry.logs import get_logger
+from balancer.transport.api.http_server import Request, Response
+
+log = get_logger()
+
+ABANDONED_AFTER = 15.0  # seconds without an order; a running command pauses for one probe at most
+_PROBE_TIMEOUT = 5.0
+_FAILED = (State.UNHEALTHY, State.EJECTED, State.HALF_OPEN)
+_ORDER_LIKE = '{"action": "begin", "owner": "job-17", "addresses": ["10.0.0.7:80"]}'
+
+
+class Deployments:
+    def __init__(
+        self,
+        live: AppliedLiveChanges,
+        operator: Operator,
+        view: AdminView,
+        *,
+        standings: Standings,
+        health: HealthChecks,
+        reloader: Reloader,
+    ) -> None:
+        self._live = live
+        self._operator = operator
+        self._view = view
+        self._standings = standings
+        self._health = health
+        self._reloader = reloader
+        self._ordered_at = dict.fromkeys(live.changes.deployments, monotonic())  # by pool
+        self.paths: Paths = {PATH: {"POST": self._answer}}
+
+    def problems(self) -> list[Problem]:
+        now = monotonic()
+        deployments = self._live.changes.deployments
+        self._ordered_at = {pool: self._ordered_at.get(pool, now) for pool in deployments}
+        return [
+            DEPLOYMENT_ABANDONED.problem(f"{each}, and no command drives it", pool=pool, remedy=ways_to_end(pool))
+            for pool, each in deployments.items()
+            if now > self._ordered_at[pool] + ABANDONED_AFTER
+        ]
+
+    async def _answer(self, request: Request, pool: str) -> Response:
+        order = decoded_body(request, Order, _ORDER_LIKE)
+        deployment = self._after(order, self._live.changes, self._live.written(pool))
+        if order.action != "plan":
+            self._ordered_at[pool] = monotonic()
+        if order.action == "end_tunnels":
+            for entry in deployment.old:
+                await self._operator.end_tunnels(pool, entry.name)
+        elif order.action not in ("plan", "look", "check"):
+            keeps_strategy = order.action in ("adopt", "shift")
+            await self._operator.edit(pool, partial(self._edited, order, pool), only_backends=keeps_strategy)
+            backends = names_of(deployment.new + deployment.kept)
+            log.info(events.DEPLOYMENT, pool=pool, action=order.action, percent=deployment.percent, backends=backends)
+        return json_response(await self._progress(order, deployment))
+
+    def _edited(self, order: Order, pool: str, live: LiveChanges, _file: Config) -> LiveChanges:
+        deployment = self._after(order, live, self._live.written(pool))  # again, because the edit has waited for a lock
+        if order.action == "finish":
+            return live.with_result_of(deployment)
+        return live.with_deployment(pool, None if order.action == "undo" else deployment)
+
+    def _after(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
+        """Return the deployment as `order` leaves it, or raise the reason against the order."""
+        if order.action in ("plan", "begin"):
+            return self._planned(order, live, pool)
+        deployment = live.deployments.get(pool.name)
+        if deployment is None:
+            raise BadRequestError(409, "not_owner", f"pool {pool.name} has no deployment under way")
+        if order.action == "adopt":
+            return replace(deployment, owner=order.owner)
+        if order.owner != deployment.owner:
+            raise BadRequestError(409, "not_owner", f"another command drives the deployment of pool {pool.name}")
+        if order.action == "finish" and deployment.percent < 100:
+            raise RefusedChangeError(f"{deployment}; shift it to 100 % first")
+        if order.action != "shift":
+            return deployment
+        if order.percent:
+            self._refuse_overruled(deployment)
+        has_cookies = pool.sticky is not None and pool.sticky.by == "cookie"
+        return replace(deployment, percent=order.percent, move_sessions=order.move_sessions or not has_cookies)
+
+    def _planned(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
+        try:
+            wanted = [NewBackend(address=address).entry() for address in order.addresses]
+        except ValueError as error:
+            raise BadRequestError(400, "bad_body", str(error)) from None
+        if not wanted:
+            raise BadRequestError(400, "bad_body", f"addresses are missing; a body looks like {_ORDER_LIKE}")
+        if pool.health_check is None and self._is_udp(pool):
+            raise RefusedChangeError("only a `health_check` shows whether a UDP server has started; give the pool one")
+        deployment = planned(live, pool, wanted, order.owner)
+        self._refuse_overruled(deployment)
+        return deployment
+
+    def _refuse_overruled(self, deployment: Deployment) -> None:
+        values, pool = self._live.values, deployment.pool
+        for entry, _, _ in deployment.settings():
+            stays_drained = "cluster" in values.drained_by(pool, entry.name) and entry not in deployment.old
+            if stays_drained or values.weight_by(pool, entry.name) == "cluster":
+                raise RefusedChangeError(f"{entry.name} has a weight or drain in the whole cluster; end that first")
+
+    # ---- what the command sees
+
+    async def _progress(self, order: Order, deployment: Deployment) -> Progress:
+        pool = self._live.written(deployment.pool)
+        old, new = names_of(deployment.old), names_of(deployment.new)
+        unready = await self._unready(pool, deployment) if order.action == "check" else {}
+        backends = {each.name: each for each in await self._view.backends_of(pool.name)}
+        retries = self._view.counted.series(metrics.RETRIES, pool.name)
+        at_former_addresses = self._operator.removed.work()
+        in_flight = sum(
+            backends[name].in_flight + at_former_addresses[pool.name, name] for name in backends.keys() & old
+        )
+        failed = {
+            name: f"{facts.state}: {facts.evidence}"
+            for name in new
+            if self._standings.has(pool.name, name)
+            for facts in self._standings.facts(pool.name, name)
+            if facts.state in _FAILED
+        }
+        return Progress(
+            old=old,
+            new=new,
+            kept=names_of(deployment.kept),
+            percent=deployment.percent,
+            is_http=self._is_http(pool),
+            backends=backends,
+            retries=round(sum(one.values[0] for some in retries for one in some)),
+            in_flight=in_flight,
+            failed=failed,
+            unready=unready,
+            other_pools=self._other_pools(pool.name, old) if order.action in ("plan", "check") else [],
+            differs=list(self._live.changes.of_pools({pool.name}).words()),
+            notes=self._notes(pool),
+        )
+
+    def _notes(self, pool: Pool) -> list[str]:
+        notes = []
+        if self._live.everywhere is not None:
+            notes.append("this applies to this balancer only; deploy at each of the cluster before you stop a server")
+        runtime_dir = self._view.config.runtime_dir
+        if runtime_dir is None or runtime_dir.startswith("/run/"):
+            notes.append(
+                "a reboot or a new container loses the result; update the file, or put `runtime_dir` on a disk"
+            )
+        if pool.health_check is None:
+            notes.append("the pool has no `health_check`, so a backend counts as ready as soon as it answers")
+        return notes
+
+    def _other_pools(self, pool: str, old: list[str]) -> list[str]:
+        every = self._view.backends()
+        addresses = {one.address for one in every if one.pool == pool and one.name in old}
+        shared = (one for one in every if one.pool != pool and one.address in addresses)
+        standings = self._standings
+        return sorted({one.pool for one in shared if standings.serves(one.slot) or standings.has_work(one.slot)})
+
+    async def _unready(self, pool: Pool, deployment: Deployment) -> dict[str, str]:
+        resolved = self._reloader.in_use.part([pool.name]).backends
+        old_names, names = names_of(deployment.old), names_of(deployment.new + deployment.kept)
+        old = {one.address: one.name for one in resolved if one.name in old_names}
+        targets = [one for one in resolved if one.name in names]
+        reasons = await asyncio.gather(*(self._why_unready(pool, one) for one in targets))
+        unready = dict.fromkeys(set(names) - {one.name for one in targets}, "its host name has no address")
+        unready |= {one.name: reason for one, reason in zip(targets, reasons, strict=True) if reason}
+        return unready | {one.name: f"it is the old server {old[one.address]}" for one in targets if one.address in old}
+
+    async def _why_unready(self, pool: Pool, backend: ResolvedBackend) -> str:
+        tracker = self._standings.checks().get(backend.slot)
+        if tracker is not None and not (tracker.state is Health.HEALTHY and tracker.last_passed):
+            last = self._standings.last_check(backend.slot)
+            return "its health checks have not passed yet" if last is None or last.ok else last.result
+        check = self._start_check(pool)
+        if check is None:
+            return ""
+        files = self._reloader.generation.files
+        result = await self._health.probe_once(replace(pool, health_check=check), backend, files)
+        return "" if result.passed else result.evidence
+
+    def _start_check(self, pool: Pool) -> HealthCheck | None:
+        """Return a probe, unless the pool's own checks show that the application has loaded. A connection does not:
+        gunicorn and Docker accept it earlier. And a check at a fixed port may reach the old version.
+        """
+        own = pool.health_check
+        if self._is_udp(pool) or (own is not None and own.type != "tcp" and own.port is None):
+            return None
+        if not self._is_http(pool) or pool.fastcgi is not None or pool.protocol == "http2":
+            return HealthCheck(type="tcp", timeout=_PROBE_TIMEOUT)
+        return HealthCheck(expect_status=((200, 499 if own is None else 599),), timeout=_PROBE_TIMEOUT)
+
+    def _is_udp(self, pool: Pool) -> bool:
+        return any(each.udp is not None and each.udp.pool == pool.name for each in self._view.config.listeners)
+
+    def _is_http(self, pool: Pool) -> bool:
+        return not self._is_udp(pool) and pool.name not in pools_of_tcp(self._view.config.listeners)

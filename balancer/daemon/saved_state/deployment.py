@@ -1,0 +1,65 @@
+"""A deployment under way: the backends that come, go and stay in a pool, and their weights at the present step.
+
+Invariant: a deployment overlays the other live changes, and edits none of them before it finishes. So deleting the
+record undoes it, and a release that does not know the record serves as before the deployment.
+"""
+
+from collections.abc import Iterator, Sequence
+from math import gcd
+
+import msgspec
+
+from balancer.admin.changes import WEIGHT_MAX
+from balancer.config.model import Backend, Pool, StrategyName
+
+# Shares are weights, so a strategy that ignores weights gives way to its weighted form. The `share` of a standing would
+# not do: workers lift it in an overload, and it is too coarse for 1 %.
+_WEIGHTED: dict[StrategyName, StrategyName] = {"round_robin": "weighted", "random": "weighted_random"}
+
+
+class Deployment(msgspec.Struct, frozen=True, kw_only=True):
+    pool: str
+    owner: str
+    written: tuple[Backend, ...]  # the pool's backends in the file; the deployment ends if they change
+    old: tuple[Backend, ...]
+    new: tuple[Backend, ...]
+    kept: tuple[Backend, ...]  # they served before, and belong to the deployed addresses too
+    weights: dict[str, int]  # by name, before shares apply; 0 for an old backend that was out of use
+    percent: int = 0  # the share of the new backends
+    move_sessions: bool = False
+
+    def __post_init__(self) -> None:
+        if self.weights.keys() != set(names_of(self.old + self.new + self.kept)):  # a damaged file
+            raise ValueError("the weights of a deployment do not match its backends")
+
+    def __str__(self) -> str:
+        return f"a deployment of {', '.join(names_of(self.new + self.kept))} is at {self.percent} %"
+
+    def applied_to(self, pool: Pool) -> Pool:
+        present = set(names_of(pool.backends))
+        further = tuple(entry for entry in self.new if entry.name not in present)
+        strategy = _WEIGHTED.get(pool.strategy, pool.strategy)
+        return msgspec.structs.replace(pool, strategy=strategy, backends=pool.backends + further)
+
+    def settings(self) -> Iterator[tuple[Backend, int, bool]]:
+        """Yield each backend that the deployment controls, its weight, and whether it is drained."""
+        weights = self._shared_weights() if 0 < self.percent < 100 else self.weights
+        for entries, drained in ((self.new, self.percent == 0), (self.kept, False), (self.old, self.percent == 100)):
+            for entry in entries:
+                if self.weights[entry.name]:
+                    yield entry, weights[entry.name], drained
+
+    def _shared_weights(self) -> dict[str, int]:
+        """Give the new backends `percent` of the whole weight, and keep the proportions on each side."""
+        new = {name: self.weights[name] for name in names_of(self.new)}
+        others = {name: self.weights[name] for name in names_of(self.old + self.kept)}
+        new_factor = self.percent * sum(others.values())
+        other_factor = (100 - self.percent) * sum(new.values())
+        exact = {name: weight * new_factor for name, weight in new.items()}
+        exact |= {name: weight * other_factor for name, weight in others.items()}
+        divisor = max(gcd(*exact.values()), max(exact.values()) / WEIGHT_MAX, 1)
+        return {name: max(round(weight / divisor), 1) for name, weight in exact.items()}
+
+
+def names_of(entries: Sequence[Backend]) -> list[str]:
+    return [entry.name for entry in entries]

@@ -1,0 +1,62 @@
+"""Decides which backends a deployment adds, replaces and keeps, or why a pool cannot have one."""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from balancer.admin.changes import RefusedChangeError
+from balancer.config.model import IGNORE_WEIGHTS, Backend, Pool
+from balancer.config.model.containers import SUFFIX
+from balancer.config.renames import address_of
+from balancer.daemon.saved_state.deployment import Deployment, names_of
+from balancer.daemon.saved_state.live_changes import Layers, LiveChanges, why_unfit
+
+
+def planned(live: LiveChanges, pool: Pool, wanted: Sequence[Backend], owner: str) -> Deployment:
+    """`pool` is as in the file. Raises RefusedChangeError."""
+    if reason := _why_not(pool):
+        raise RefusedChangeError(f"pool {pool.name} cannot be deployed: {reason}")
+    live.refuse_during_deployment(pool.name)
+    present = live.backends_of(pool)
+    serving = {}
+    for entry in present:
+        weight, drained = Layers(live).in_use(pool.name, entry)
+        if weight and not drained and not entry.backup:
+            serving[entry] = weight
+    limit = min((entry.max_connections for entry in serving if entry.max_connections), default=None)
+    usual_weight = max((entry.weight for entry in serving), default=0) or 1
+    known = {address_of(entry): entry for entry in (*pool.backends, *present, *serving)}
+    taken = set(names_of((*pool.backends, *present)))
+    targets = []
+    for address, given in {address_of(entry): entry for entry in wanted}.items():
+        entry = known.get(address) or replace(given, weight=usual_weight, max_connections=limit)
+        if entry.backup:
+            raise RefusedChangeError(f"{given.name} is a backup of this pool, and backups stay; leave it out")
+        if address not in known and entry.name in taken:
+            raise RefusedChangeError(f"a backend with another address has the name {entry.name}; rename it first")
+        if unfit := why_unfit(entry, pool):
+            raise RefusedChangeError(unfit)
+        targets.append(entry)
+    old = tuple(entry for entry in present if not entry.backup and entry not in targets)
+    new = tuple(entry for entry in targets if entry not in serving)
+    kept = tuple(entry for entry in targets if entry in serving)
+    weights = {entry.name: serving.get(entry, 0) for entry in old + kept}
+    weights |= {entry.name: entry.weight or 1 for entry in new}
+    by_address = pool.sticky is not None and pool.sticky.by == "address"
+    if pool.strategy in IGNORE_WEIGHTS and not by_address:
+        weights = {name: min(weight, 1) for name, weight in weights.items()}
+    return Deployment(pool=pool.name, owner=owner, written=pool.backends, old=old, new=new, kept=kept, weights=weights)
+
+
+def _why_not(pool: Pool) -> str:
+    if pool.name.endswith(SUFFIX):
+        return "its backends come from the labels of containers; start the new containers, then stop the old ones"
+    if pool.backends_from is not None and pool.backends_from.kubernetes is not None:
+        return "its backends come from Kubernetes; use `kubectl rollout`"
+    if pool.backends_from is not None:
+        return "its backends register themselves in the cluster; register the new ones, then drain the old ones"
+    if any(entry.service for entry in pool.backends):
+        return "its backends come from SRV records; change these"
+    if pool.health_check is not None and pool.health_check.role is not None:
+        return "the `role` of its health check decides which backend serves"
+    return ""

@@ -1,0 +1,84 @@
+"""The verdict on a new version, with the default times and the real ejection."""
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from balancer.cli.deploy_run import LOOK_EVERY
+from balancer.config.model import Backend, Pool, ResolvedBackend
+from balancer.health.canary import STEP_TIME, STEP_TIMEOUT, Canary, Verdict
+from balancer.health.comparison import Results
+from balancer.health.latency_outliers import AnswerTimes
+from balancer.health.pool_standings import PoolStandings
+
+NAMES = ("old1", "old2", "new1", "new2")  # by slot
+
+
+def is_rolled_back(seed: int, per_second: int, old_rate: float, new_rate: float) -> bool:
+    """Play `--steps 5,25,100` from two backends to two others. An ejected backend gets no requests."""
+    rng = Random(seed)
+    pool = PoolStandings("app", rng)
+    entries = tuple(Backend(name=name, host=name, port=80) for name in NAMES)
+    resolved = [ResolvedBackend(pool="app", name=n, host=n, address=(n, 80, ""), slot=s) for s, n in enumerate(NAMES)]
+    now = 1000.0
+    pool.configure(Pool(name="app", strategy="weighted", backends=entries), resolved, now, starting=True)
+    canary = Canary(Results(), servers=2)
+    for percent in (5, 25, 100):
+        canary.begin_step(percent)
+        for name in NAMES:
+            pool.set_weight(name, percent if "new" in name else 100 - percent, now)
+        for look in count(1):
+            now += LOOK_EVERY
+            new, old, successes = Results(), Results(), [0] * len(NAMES)
+            weights = [each.weight * each.eligible for each in pool.standings()]
+            for slot in rng.choices(range(len(NAMES)), weights, k=round(per_second * LOOK_EVERY)):
+                side, rate = (new, new_rate) if slot >= 2 else (old, old_rate)
+                fails = rng.random() < rate
+                side.add(1, fails)
+                if fails:
+                    pool.failed(slot, "status_500", successes[slot], now)
+                successes[slot] = 0 if fails else successes[slot] + 1
+            for slot, number in enumerate(successes):
+                if number:
+                    pool.succeeded(slot, number, AnswerTimes.alike(number, 0.01 * number), now)
+            pool.tick(now)
+            canary.add(new, old)
+            verdict = canary.verdict(look * LOOK_EVERY, is_out=not all(map(pool.is_up, NAMES[2:])))
+            if verdict is Verdict.WORSE:
+                return True
+            if verdict is not None:
+                break
+    return False
+
+
+@pytest.mark.parametrize(
+    ("runs", "per_second"), [(10, 50), *(pytest.param(200, rate, marks=pytest.mark.full) for rate in (4, 50, 400))]
+)
+def test_worse_versions_are_rolled_back_and_equal_ones_are_not(runs: int, per_second: int) -> None:
+    worse = sum(is_rolled_back(seed, per_second, 0.02, 0.10) for seed in range(runs))
+    equal = sum(is_rolled_back(seed, per_second, 0.02, 0.02) for seed in range(runs))
+    print(f"rolled back at {per_second} requests/s, of {runs} each: {worse} worse, {equal} equal")
+    assert worse >= 0.95 * runs
+    assert equal <= 0.02 * runs
+
+
+@pytest.mark.parametrize(
+    ("new", "old", "waiting", "verdict"),
+    [
+        ((300, 150), (900, 440), 0, Verdict.PASSED),  # a trouble of both
+        ((300, 300), (900, 540), 0, Verdict.WORSE),
+        ((10**6, 3000), (10**6, 1000), 0, Verdict.PASSED),  # proven, but too small
+        ((200, 10), (900, 18), 0, Verdict.UNDECIDED),  # suspicious
+        ((2, 9), (900, 0), 0, Verdict.WORSE),  # streams of an earlier step broke
+        ((0, 0), (900, 18), 5, Verdict.WORSE),
+        ((9, 0), (900, 18), 5, Verdict.UNDECIDED),
+        ((0, 0), (0, 0), 0, Verdict.UNDECIDED),
+        ((300, 300), (0, 0), 0, Verdict.UNDECIDED),
+    ],
+)
+def test_verdicts(new: tuple[int, int], old: tuple[int, int], waiting: int, verdict: Verdict) -> None:
+    canary = Canary(Results(), servers=2)
+    canary.add(Results(*new), Results(*old))
+    assert canary.verdict(STEP_TIME - 1) in (None, Verdict.WORSE)
+    assert canary.verdict(STEP_TIMEOUT, waiting=waiting) is verdict

@@ -1,0 +1,353 @@
+"""`balancer deploy` with its default times, against a virtual daemon. Time passes while the command sleeps."""
+
+import asyncio
+import json
+import signal
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from balancer.cli import deploy, deploy_run, running_daemon
+from balancer.config.model import STRATEGY_NAMES
+from balancer.transport.api.http_message import Request
+from tests.support.running.tiers import others_in_ci
+from tests.support.virtual.backends import HOLD, SILENT, Reply
+from tests.support.virtual.daemon import Call, VirtualDaemon, virtual_daemon
+
+BLUE, GREEN, RED, SPARE = (f"10.0.0.{number}:80" for number in range(1, 5))
+PATH = "/api/v1/pools/app/deployment"
+SHORT_STEPS = ("--steps", "5,25", "--step-time", "1", "--step-timeout", "1")
+
+
+class KilledError(Exception):
+    pass
+
+
+def file(backends: str = BLUE, keys: str = "") -> str:
+    return f"log: {{access: off}}\npools: {{app: {{backends: [{backends}], {keys}}}}}"
+
+
+class Terminal:
+    """Runs the command. Meanwhile clients send `rate` requests per second, and `meanwhile` runs at each pause."""
+
+    def __init__(self, virtual: VirtualDaemon, patch: pytest.MonkeyPatch) -> None:
+        self.virtual = virtual
+        self.rate = 4
+        self.calls: list[Call] = []
+        self.events: list[dict[str, Any]] = []
+        self.meanwhile: Callable[[], object] = bool
+        patch.setattr(deploy_run, "sleep", self._sleep)
+        patch.setattr(running_daemon, "asyncio", SimpleNamespace(run=virtual.run))
+        patch.setattr(running_daemon.RunningDaemon, "_exchange", self.exchange)
+
+    async def exchange(self, method: str, path: str, body: bytes, timeout: float = 0) -> Any:
+        headers = {"host": "localhost", "content-type": "application/json"}
+        return await self.virtual.components.admin_api(Request(method, path, "1.1", headers, body))
+
+    def _sleep(self, seconds: float) -> None:
+        self.calls += self.virtual.traffic(self.rate, seconds, "/client")
+        self.meanwhile()
+
+    def deploy(self, *words: str) -> int:
+        arguments = ["app", *words, "--json", "--admin", "unix:/virtual"]
+        result = CliRunner().invoke(deploy.command, arguments, catch_exceptions=False)
+        self.events = [json.loads(line) for line in result.stdout.splitlines()]
+        return result.exit_code
+
+    def at(self, percent: int, action: Callable[[], object]) -> None:
+        def once() -> None:
+            if f" {percent} %" in self.pool()["deployment"]:
+                self.meanwhile = bool
+                action()
+
+        self.meanwhile = once
+
+    def said(self, text: str) -> bool:
+        return any(text in event["text"] for event in self.events)
+
+    def verdicts(self) -> list[str]:
+        return [event["verdict"] for event in self.events if "verdict" in event]
+
+    def pool(self) -> Any:
+        return self.virtual.admin("/api/v1/pools")["pools"][0]
+
+    def addresses(self) -> list[str]:
+        return [each["address"] for each in self.pool()["backends"]]
+
+    def differs(self) -> Any:
+        return self.virtual.admin("/api/v1/config")["differs"]
+
+
+@pytest.fixture
+def terminal(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch) -> Terminal:
+    return Terminal(virtual, monkeypatch)
+
+
+def failing(rate: float, status: int, seed: int = 0) -> Callable[[object], Reply]:
+    rng = Random(seed)
+    return lambda _: Reply(status if rng.random() < rate else 200)
+
+
+def test_versions_alternate_and_leave_nothing_behind(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    backends = f"{{name: blue, address: {BLUE}, max_connections: 7}}, {{address: {SPARE}, backup: true}}"
+    virtual.start(file(backends, "health_check: /up"))
+    old = BLUE
+    for new in (GREEN, BLUE, GREEN, RED, BLUE):
+        virtual.backend(new).connects = "accept"
+        assert terminal.deploy(new) == 0
+        assert terminal.said("blue: replaced by a deployment") == (new != BLUE)
+        virtual.backend(old).crash()
+        virtual.reload(file(backends, "health_check: /up"))
+        virtual.advance(20)
+        assert {each["address"]: each["max_connections"] for each in terminal.pool()["backends"]} == {
+            new: 7,
+            SPARE: None,
+        }
+        assert virtual.admin("/api/v1/status")["problems"] == []
+        old = new
+    assert {call.status for call in terminal.calls} == {200}
+    assert not virtual.backend(SPARE).requests
+    assert (terminal.differs(), terminal.pool()["strategy"]) == ([], "round_robin")
+
+
+@pytest.mark.parametrize("strategy", others_in_ci(STRATEGY_NAMES))
+def test_every_strategy_gives_the_share(virtual: VirtualDaemon, strategy: str) -> None:
+    virtual.start(file(f"{BLUE}, {RED}", f"strategy: {strategy}"))
+    new = [f"10.0.1.{number}:80" for number in range(1, 6)]
+    virtual.admin(PATH, "POST", {"action": "begin", "owner": "a", "addresses": new})
+    virtual.admin(PATH, "POST", {"action": "shift", "owner": "a", "percent": 10})
+    for client in range(250):
+        virtual.ask(source=f"198.51.100.{client}")
+    assert sum(len(virtual.backend(each).requests) for each in new) == pytest.approx(25, abs=12)
+
+
+@pytest.mark.parametrize("keys", ["", "health_check: /up", "health_check: {type: tcp}"])
+@pytest.mark.parametrize("accepts", [False, True])
+def test_a_version_that_does_not_start_gets_no_request(
+    virtual: VirtualDaemon, terminal: Terminal, keys: str, accepts: bool
+) -> None:
+    virtual.start(file(keys=keys))
+    green = virtual.backend(GREEN)
+    green.connects = "accept" if accepts else "refuse"
+    green.check_reply = SILENT
+    assert terminal.deploy(GREEN, "--start-timeout", "10") == 1
+    assert terminal.said(f"not ready after 10 s: {GREEN}")
+    assert virtual.metric("balancer_backend_requests_total", backend=GREEN) == len(green.requests) == 0
+    assert terminal.differs() == []
+
+
+@pytest.mark.parametrize("fault", others_in_ci(["dies", "hidden errors", "errors", "hangs"], 2))
+def test_a_worse_version_is_rolled_back(virtual: VirtualDaemon, terminal: Terminal, fault: str) -> None:
+    virtual.start(file())
+    green = virtual.backend(GREEN)
+    green.reply = {"errors": failing(0.1, 500), "hidden errors": failing(0.1, 503)}.get(fault, SILENT)
+    if fault == "dies":
+        terminal.at(25, green.crash)
+    assert terminal.deploy(GREEN, "--steps", "25") == 1
+    assert terminal.verdicts() in (["worse"], ["undecided", "worse"])
+    assert (terminal.addresses(), terminal.differs()) == ([BLUE], [])
+    if fault == "hidden errors":
+        assert {call.status for call in terminal.calls} == {200}
+
+
+@pytest.mark.parametrize("after", [0, 0.7])
+def test_a_page_that_is_retried_and_broken_everywhere_blames_nobody(
+    virtual: VirtualDaemon, terminal: Terminal, after: float
+) -> None:
+    virtual.start(file())
+    for address in (BLUE, GREEN, RED, SPARE):
+        virtual.backend(address).reply = lambda asked: Reply(503, after=after) if asked.target == "/broken" else Reply()
+    terminal.rate = 20
+    pauses = count()
+    terminal.meanwhile = lambda: next(pauses) % 6 == 5 and virtual.begin("/broken")
+    assert terminal.deploy(GREEN, RED, SPARE, "--steps", "5", "--step-time", "10", "--step-timeout", "10") == 0, (
+        terminal.events
+    )
+
+
+def test_the_last_step_compares_with_earlier_traffic(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    terminal.rate = 20
+    terminal.at(100, lambda: setattr(virtual.backend(GREEN), "reply", failing(0.2, 500)))
+    assert terminal.deploy(GREEN, "--steps", "50") == 1
+    assert terminal.verdicts() == ["passed", "worse"]
+    assert terminal.said("seen 50 %")
+
+
+def test_too_little_traffic_is_said(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    assert terminal.deploy(GREEN, *SHORT_STEPS, "--require-verdict") == 1
+    assert terminal.deploy(GREEN, *SHORT_STEPS) == 0
+    assert terminal.verdicts() == ["undecided"] * 3
+    assert terminal.said("too little traffic")
+
+
+@pytest.mark.parametrize(("number", "percent"), [(signal.SIGINT, 5), (signal.SIGTERM, 100)])
+def test_a_signal_restores_weights_and_drains(
+    virtual: VirtualDaemon, terminal: Terminal, number: int, percent: int
+) -> None:
+    virtual.start(file(f"{BLUE}, {GREEN}, {RED}", "strategy: weighted"))
+    for name, change in ((BLUE, {"weight": 9}), (GREEN, {"state": "drain"}), (RED, {"state": "drain"})):
+        virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", change)
+    before = terminal.differs()
+    terminal.at(percent, lambda: signal.raise_signal(number))
+    assert terminal.deploy(GREEN, *SHORT_STEPS) == 1
+    assert terminal.differs() == before
+    assert [value for _, value in virtual.samples("balancer_backend_weight")] == [9, 0, 0]
+    assert not virtual.backend(RED).requests
+
+
+@pytest.mark.parametrize("percent", [0, 5, 25, 100])
+@pytest.mark.parametrize(("way", "result"), [("--finish", GREEN), ("--undo", BLUE)])
+def test_one_command_ends_a_killed_deployment_after_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, percent: int, way: str, result: str
+) -> None:
+    def kill() -> None:
+        raise KilledError
+
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file())
+        virtual.backend(GREEN).check_reply = Reply(200 if percent else 503)
+        terminal = Terminal(virtual, monkeypatch)
+        terminal.at(percent, kill)
+        with pytest.raises(KilledError):
+            terminal.deploy(GREEN, *SHORT_STEPS)
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(file())
+        terminal = Terminal(virtual, monkeypatch)
+        assert {call.status for call in virtual.traffic(1, 20)} == {200}
+        assert len(virtual.backend(GREEN).requests) == percent / 5
+        [problem] = virtual.admin("/api/v1/status")["problems"]
+        assert f"balancer deploy app {way}" in problem["remedy"]
+        assert terminal.deploy(RED) == 1
+        assert terminal.deploy(way) == 0
+        assert terminal.addresses() == [result]
+
+
+def test_only_one_of_two_deployments_begins(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    async def race() -> list[Any]:
+        orders = (json.dumps({"action": "begin", "owner": each, "addresses": [each]}) for each in (GREEN, RED))
+        return await asyncio.gather(*(terminal.exchange("POST", PATH, order.encode()) for order in orders))
+
+    virtual.start(file())
+    assert [answer.status for answer in virtual.run(race())] == [200, 409]
+    virtual.admin(f"/api/v1/pools/app/backends/{BLUE}", "PATCH", {"weight": 3}, error=409)
+    virtual.admin(PATH, "POST", {"action": "finish", "owner": GREEN}, error=409)
+
+
+@pytest.mark.parametrize(
+    ("event", "status", "addresses"),
+    [("adopt", 4, [BLUE, GREEN]), ("discard", 4, [BLUE]), ("backends", 4, [GREEN]), ("other key", 0, [GREEN])],
+)
+def test_changes_from_outside(
+    virtual: VirtualDaemon, terminal: Terminal, event: str, status: int, addresses: list[str]
+) -> None:
+    virtual.start(file())
+    actions: dict[str, Callable[[], object]] = {
+        "adopt": lambda: virtual.admin(PATH, "POST", {"action": "adopt", "owner": "other"}),
+        "discard": lambda: virtual.run(virtual.components.reloader.reload(discard_live=True)),
+        "backends": lambda: virtual.reload(file(GREEN)),
+        "other key": lambda: virtual.reload(file(keys="queue_max: 5")),
+    }
+    terminal.at(100, actions[event])
+    assert terminal.deploy(GREEN, *SHORT_STEPS) == status
+    assert terminal.addresses() == addresses
+    assert virtual.ask().status == 200
+
+
+@pytest.mark.parametrize(
+    ("backends", "addresses"),
+    [
+        (GREEN, [GREEN]),
+        (f"{{name: green, address: {GREEN}}}", [GREEN]),
+        (f"{{name: blue, address: {BLUE}, max_connections: 3}}", [GREEN]),
+        (f"{BLUE}, {RED}", [RED, GREEN]),
+        (RED, [RED]),
+    ],
+)
+def test_later_edits_of_the_file(
+    virtual: VirtualDaemon, terminal: Terminal, backends: str, addresses: list[str]
+) -> None:
+    virtual.start(file())
+    assert terminal.deploy(GREEN) == 0
+    virtual.reload(file(backends))
+    assert terminal.addresses() == addresses
+    assert bool(terminal.differs()) == (BLUE in backends)
+    assert virtual.ask().status == 200
+
+
+def test_a_file_with_only_replaced_backends_left_applies(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file(f"{BLUE}, {{address: {GREEN}, weight: 0}}"))
+    assert terminal.deploy(GREEN) == 0
+    assert (terminal.addresses(), virtual.ask().status) == ([GREEN], 200)
+    virtual.reload(file(BLUE))
+    assert (terminal.addresses(), virtual.ask().status) == ([BLUE], 200)
+
+
+def test_it_waits_for_sessions_and_requests(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file(keys="sticky: cookie"))
+    virtual.backend(BLUE).reply = Reply(after=20)
+    slow = virtual.begin()
+    assert terminal.deploy(GREEN, "--drain-timeout", "5") == 3
+    assert terminal.said("and sessions")
+    assert terminal.said("balancer deploy app --finish --admin unix:/virtual")
+    assert terminal.deploy("--finish", "--move-sessions") == 0
+    assert slow.status == 200
+
+
+def test_it_waits_for_tunnels_or_ends_them(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    virtual.backend(BLUE).reply = HOLD
+    upgrade = b"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+    client = virtual.connect()
+    client.send(b"GET / HTTP/1.1\r\nHost: a\r\n" + upgrade)
+    virtual.backend(BLUE).take().send(b"HTTP/1.1 101 Switching Protocols\r\n" + upgrade)
+    assert terminal.deploy(GREEN, "--drain-timeout", "5") == 3
+    assert not client.ended
+    assert terminal.deploy("--finish", "--end-tunnels", "--drain-timeout", "30") == 0
+
+
+@pytest.mark.parametrize("keys", ["", "health_check: /up"])
+def test_a_version_that_dies_during_the_drain_is_rolled_back(
+    virtual: VirtualDaemon, terminal: Terminal, keys: str
+) -> None:
+    virtual.start(file(keys=f"sticky: cookie, {keys}"))
+    terminal.at(100, virtual.backend(GREEN).crash)
+    assert terminal.deploy(GREEN, "--drain-timeout", "20") == 1
+    assert virtual.ask().status == 200
+
+
+def test_a_server_of_another_pool_cannot_be_stopped(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(f"pools: {{app: {{backends: [{BLUE}]}}, api: {{backends: [{BLUE}]}}}}")
+    assert terminal.deploy(GREEN) == 3
+    assert terminal.said("still use the old servers: api")
+    assert terminal.addresses() == [GREEN]
+
+
+def test_overlaps_names_and_sockets(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.names.update({"blue.test": ["10.0.0.1"], "green.test": ["10.0.0.2", "10.0.0.3"]})
+    virtual.start(file())
+    for address, reason in (("blue.test:80", "it is the old server"), ("typo.test:80", "has no address")):
+        assert terminal.deploy(address, "--start-timeout", "1") == 1
+        assert terminal.said(reason)
+    for addresses in ([BLUE], [BLUE, "green.test:80"], ["green.test:80"], ["unix:/run/app.sock"]):
+        assert terminal.deploy(*addresses, *addresses, *SHORT_STEPS) == 0
+        assert terminal.addresses() == addresses
+    assert {call.status for call in terminal.calls} == {200}
+
+
+def test_refusals_and_dry_runs_change_nothing(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file(f"{BLUE}, {{address: {SPARE}, backup: true}}"))
+    assert terminal.deploy(GREEN, "--dry-run") == 0
+    assert (terminal.events[0]["old"], terminal.events[0]["new"]) == ([BLUE], [GREEN])
+    for word in (SPARE, "10.0.0.2:99999", "--undo"):
+        assert terminal.deploy(word) == 1
+    for steps in ("", "0", "25,5", "101", "x"):
+        assert terminal.deploy(GREEN, "--steps", steps) == 2
+    assert virtual.events("live.deployment") == []
