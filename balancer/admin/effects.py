@@ -82,6 +82,7 @@ _RULES = (
     _Rule(_names(kinds.DESCRIPTORS_SHORT, kinds.CONNECTIONS_FULL), REQUESTS_FAIL, fits=_has(errors.CONNECTIONS)),
     _Rule(_names(kinds.NOT_SAVED), REQUESTS_FAIL, fits=_has(errors.UPLOAD_NOT_STORED)),
     _Rule(_names(kinds.INTERNAL_ERROR), REQUESTS_FAIL, fits=_has(errors.INTERNAL_ERROR)),
+    _Rule(_names(kinds.FUNCTION_DOWN), REQUESTS_FAIL, fits=lambda cause, e: e.text.startswith(f"{cause.reason}: ")),
     _Rule(_names(kinds.KUBERNETES_SERVICE), _names(kinds.POOL_EMPTY), _POOL),
     _Rule(_names(kinds.KUBERNETES_API), _names(kinds.POOL_EMPTY), fits=lambda cause, _: "not known yet" in cause.text),
     _Rule(POOL_FAILS, BACKEND_FAILS, _POOL, _same_symptom),

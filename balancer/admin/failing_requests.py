@@ -8,9 +8,12 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 
+from msgspec.structs import replace
+
 from balancer import errors
 from balancer.admin import problem_kinds
 from balancer.admin.causes import FULL, LIMITED, Symptom, cause_of, symptom_of
+from balancer.admin.effects import NAMES_MAX
 from balancer.admin.problem_kinds import Problem
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import LastMinute
@@ -32,10 +35,11 @@ _REFUSED_AS_FULL = (errors.QUEUE_TIMEOUT.reason, errors.POOL_FULL.reason)
 _OF_POOL_STATE = (errors.POOL_DOWN.reason, errors.POOL_EMPTY.reason)
 # `daemon.logins` reports the causes of these. Their counts would outlast a repair, and strangers can raise them.
 _OF_PROVIDERS = (errors.PROVIDER_UNAVAILABLE.reason, errors.LOGIN_FAILED.reason)
+_OF_FUNCTIONS = (errors.FUNCTION_FAILED.reason, errors.FUNCTION_TIMEOUT.reason, errors.FUNCTION_BUSY.reason)
 
 
 class _Counts:
-    """The counts of one pool in the last minute."""
+    """The counts of one pool or one function in the last minute."""
 
     def __init__(self) -> None:
         self.requests = Counter[str]()  # by route
@@ -46,7 +50,7 @@ class _Counts:
 
 class FailingRequests:
     """The requests and errors of the last minute. The caller must keep `counts`, `requests`, `without_http`
-    (listeners) and `adaptive_pools` (those that find their limit themselves) up to date.
+    (listeners), `functions` (by route) and `adaptive_pools` (those that find their limit themselves) up to date.
     """
 
     def __init__(self, counted: Aggregate, now: float, requests: LastMinute) -> None:
@@ -57,15 +61,17 @@ class FailingRequests:
         self._polls = LastMinute(counted, now, CANCELLED_POLLS)
         self.counts = (self._errors, self._retries, self._queued, self._polls)
         self.without_http: Collection[str] = ()
+        self.functions: Mapping[str, str] = {}
         self.adaptive_pools: Collection[str] = ()
 
     async def problems(self) -> list[Problem]:
         """Return the problems of all pools and routes. O(series)."""
         by_pool: dict[str, _Counts] = defaultdict(_Counts)
-        for place, _ in enumerate(self._collect(by_pool), start=1):
+        by_function: dict[str, _Counts] = defaultdict(_Counts)
+        for place, _ in enumerate(self._collect(by_pool, by_function), start=1):
             if place % _PER_TURN == 0:
                 await asyncio.sleep(0)
-        failures: list[Problem] = []
+        failures = [problem for label, counts in by_function.items() if (problem := _function_failure(label, counts))]
         delays: list[Problem] = []
         for place, (pool, counts) in enumerate(by_pool.items(), start=1):
             failures += _failures(pool, counts)
@@ -74,11 +80,13 @@ class FailingRequests:
                 await asyncio.sleep(0)
         return failures + delays
 
-    def _collect(self, by_pool: Mapping[str, _Counts]) -> Iterator[None]:
-        """Add up the counts of each pool. Yields after each series."""
+    def _collect(self, by_pool: Mapping[str, _Counts], by_function: Mapping[str, _Counts]) -> Iterator[None]:
+        """Add up the counts of each pool and function. Yields after each series."""
         for (route, pool, reason), cells in self._errors.each():
             if cells and reason in _REFUSED_AS_FULL and pool != NO_POOL:
                 by_pool[pool].refused += round(cells[0])
+            elif cells and reason in _OF_FUNCTIONS and route in self.functions:
+                by_function[self.functions[route]].errors[route][reason] += round(cells[0])
             elif cells and reason not in _OF_PROVIDERS:
                 by_pool[pool].errors[route][reason] += round(cells[0])
             yield
@@ -97,6 +105,8 @@ class FailingRequests:
         for (listener, route, pool), cells in self._requests.each():
             if cells:
                 by_pool[pool].requests[route] += round(sum(cells))
+                if route in self.functions:
+                    by_function[self.functions[route]].requests[route] += round(sum(cells))
                 if listener not in self.without_http:  # TCP and UDP have no status until a backend accepts them
                     by_pool[pool].given_up += round(cells[_NO_STATUS])
             yield
@@ -131,6 +141,18 @@ def _failures(pool: str, counts: _Counts) -> list[Problem]:
         is_local = of_all is not None and of_all.kind == some and any(each.kind != some for each in of_routes)
         found += of_routes if of_all is None or is_local else [of_all]
     return found
+
+
+def _function_failure(label: str, counts: _Counts) -> Problem | None:
+    """Return one problem for the routes that fail by themselves, or else for all routes with failures together."""
+    routes = sorted(route for route, reasons in counts.errors.items() if reasons.total())
+    routes = [route for route in routes if _failure(counts.errors[route], counts.requests[route], pool=None)] or routes
+    reasons = sum((counts.errors[route] for route in routes), Counter[str]())
+    problem = _failure(reasons, sum(counts.requests[route] for route in routes), pool=None)
+    if problem is None:
+        return None
+    details = (f"on {len(routes):,} routes, such as {', '.join(routes[:NAMES_MAX])}",) if routes[1:] else ()
+    return replace(problem, text=f"{label}: {problem.text}", route=routes[0], details=details)
 
 
 def _failure(reasons: Counter[str], requests: int, *, pool: str | None, route: str | None = None) -> Problem | None:

@@ -193,6 +193,12 @@ LOGIN_BROKEN = _kind(
     "4xx other than 401, 403, 407 and 429.",
     "Check `path` of `forward_auth`, and `tls` and `host` of its pool. The log of the login service has the reason.",
 )
+FUNCTION_DOWN = _kind(
+    "function_down",
+    "functions",
+    "The process of a Python function has failed, and a new one cannot import the file.",
+    "Repair what the import needs; the balancer keeps trying. If you change the code, reload.",
+)
 PROVIDER_UNUSABLE = _kind(
     "provider_unusable",
     "logins",

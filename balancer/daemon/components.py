@@ -216,7 +216,9 @@ class Components:
             self.standings,
             operator=self.operator,
             warnings=lambda: self._certificates.warnings() + self._replaced_files.problems + self.tokens.problems,
-            further_problems=lambda: self.providers.problems() + self._deployments.problems(),
+            further_problems=lambda: (
+                self.providers.problems() + self._deployments.problems() + self.functions.problems()
+            ),
             automatic=self._automatic,
             names=self._names,
             containers=self._containers,

@@ -181,6 +181,7 @@ class AdminView:
         """From now on, show this generation and the addresses of its backends. O(backends)."""
         self._needed = needed_pools(config)
         self.problem_view.configure(config)
+        self._failing.functions = {route.name: route.python.label for route in config.routes if route.python}
         self._failing.without_http = {listener.name for listener in config.listeners if not listener.is_http}
         self._by_pool, self._unresolved, self._slots, self._first_slots, self._addresses = {}, {}, {}, {}, {}
         self.traffic.use_addresses(self._addresses)

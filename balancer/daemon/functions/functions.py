@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+from balancer.admin.problem_kinds import FUNCTION_DOWN, Problem
 from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.config.model import Config, Function
@@ -39,6 +40,7 @@ class SupervisedFunction:
     def __init__(self, function: Function) -> None:
         self.function = function
         self.address = b""
+        self.start_error = ""  # while no replacement starts
         self._opened = ExitStack()
         self._sources: Sources = {}
         self._processes: set[FunctionProcess] = set()
@@ -84,6 +86,7 @@ class SupervisedFunction:
                     backoff.reset()
                 await asyncio.sleep(backoff.next_pause())
                 replacement = await self._replacement(listener)
+                self.start_error = ""
                 draining.create_task(self._drain(process))
                 process = replacement
 
@@ -93,6 +96,7 @@ class SupervisedFunction:
             try:
                 return await self._new_process(listener)
             except FunctionError as error:
+                self.start_error = str(error)
                 log.error(events.FUNCTION_FAILED, function=self.function.label, error=str(error))  # noqa: TRY400
             await asyncio.sleep(backoff.next_pause())
 
@@ -120,6 +124,13 @@ class Functions:
         if after_crash:
             for leftover in runtime.glob(f"{_PREFIX}*/socket"):
                 shutil.rmtree(leftover.parent, ignore_errors=True)
+
+    def problems(self) -> list[Problem]:
+        errors = {each.function.label: each.start_error.splitlines()[0] for each in self._in_use if each.start_error}
+        return [
+            FUNCTION_DOWN.problem(f"{label}: its process cannot start again: {error}", reason=label)
+            for label, error in errors.items()
+        ]
 
     async def propose(self, config: Config) -> tuple[dict[str, bytes], list[str]]:
         """Start the functions of `config`. Return their sockets by key, and all problems. `settle` must follow."""

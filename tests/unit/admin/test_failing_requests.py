@@ -65,6 +65,19 @@ def test_problems_caused_by_the_balancer_have_their_reason() -> None:
     ]
 
 
+def test_a_function_is_one_problem_and_its_good_requests_count() -> None:
+    traffic = Traffic()
+    traffic.failing.functions = dict.fromkeys("abc", "rules.py:check")
+    traffic.answered("a", "app", OK, 5000)
+    traffic.answered("a", "-", ERROR, 3, "function_failed")
+    assert traffic.found() == []
+    traffic.answered("b", "-", ERROR, 5, "function_failed")
+    traffic.answered("c", "-", ERROR, 4, "function_timeout")
+    [problem] = asyncio.run(traffic.failing.problems())
+    assert problem.text.startswith("rules.py:check: 9 of 9 requests failed")
+    assert (problem.route, problem.details) == ("b", ("on 2 routes, such as b, c",))
+
+
 def test_a_few_failed_requests_or_old_errors_are_not_reported_as_a_problem() -> None:
     traffic = Traffic()
     traffic.answered("quiet", "quiet", ERROR, REQUESTS_MIN - 1, metrics.ERROR_RESPONSE)
