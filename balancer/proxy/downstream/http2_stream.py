@@ -215,8 +215,8 @@ class Http2Stream(ClientSide):
             connection.send_soon()
         elif self._stalled_size >= 0:
             self._watch_until(now + self.listener.timeouts.send)
-        # Once the response has begun, the client does not have to finish its upload. A call may always be silent.
-        elif self._upload and not self._paused and not self.exchange.status and not self.exchange.is_stream():
+        # Once the response has begun, the client does not have to finish its upload.
+        elif self._upload and not self._paused and not self.exchange.status and not self._may_be_silent():
             if self.deadline != self._late_at and self._connection.may_have_unread:
                 # The connection has unread data, which may belong to this stream. So restart the timeout, but only
                 # once.
@@ -226,6 +226,10 @@ class Http2Stream(ClientSide):
             exchange = self.exchange
             log_refusal(self.server.refusals, self, exchange.head, BODY_TIMEOUT, "")
             exchange.fail(BODY_TIMEOUT)
+
+    def _may_be_silent(self) -> bool:
+        """A call may pause for any time, unless its body waits in memory for a function."""
+        return self.exchange.is_stream() and not self.exchange.holds_body()
 
     def drop(self, outcome: Outcome) -> None:
         self.bytes_out -= self._connection.session.queued(self.number)

@@ -1,6 +1,7 @@
 """The connections from one worker to one function, and the calls that wait for a connection.
 
 A connection carries one call at a time. A call keeps it even if the client leaves, so `concurrency` limits real work.
+Clients with waiting calls take turns.
 
 Invariant: no call runs twice. It is sent again only if the kernel reports that the process has not read it (EPIPE,
 ECONNRESET). Transports hide that difference, so this module uses plain sockets.
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from balancer.clock import monotonic
 from balancer.config.model import Function
 from balancer.errors import FUNCTION_BUSY, FUNCTION_FAILED, FUNCTION_TIMEOUT
-from balancer.proxy.exchange.held_body import BodyBudget
+from balancer.proxy.exchange.held_body import BUDGET, Budget
 from balancer.proxy.functions.messages import GO_ON, is_complete
 
 if TYPE_CHECKING:
@@ -25,49 +26,60 @@ SENDS_MAX: Final = 3  # of one call, which may meet an old connection and then a
 
 
 class Link:
-    """`_busy` and `_queue` have deadlines. All are equally far from their start, so one timer is enough."""
+    """`_busy` and `_queues` have deadlines. All are equally far from their start, so one timer is enough."""
 
     def __init__(self, function: Function, address: bytes) -> None:
-        self.bodies = BodyBudget()
+        self.bodies = Budget(BUDGET)
         self._address = address
         self._timeout = function.timeout
         self._concurrency = function.concurrency
         self._idle: list[_Connection] = []
         self._busy: dict[_Connection, float] = {}
-        self._queue: OrderedDict[Call, float] = OrderedDict()
+        self._queues: OrderedDict[str, dict[Call, float]] = OrderedDict()  # by client; none is empty
+        self._places = Budget(QUEUE_MAX)
         self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, call: "Call") -> None:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._timeout, self._expire)
-        if len(self._busy) < self._concurrency and not self._queue:
+        if len(self._busy) < self._concurrency and not self._queues:
             self._send(call)
-        elif len(self._queue) < QUEUE_MAX:
-            self._queue[call] = monotonic() + self._timeout
+        elif self._places.take(call.client, 1):
+            self._queues.setdefault(call.client, {})[call] = monotonic() + self._timeout
         else:
-            call.fail(FUNCTION_BUSY, f"{QUEUE_MAX:,} requests are already waiting")
+            call.fail(FUNCTION_BUSY, "too many requests are already waiting")
 
     def withdraw(self, call: "Call") -> None:
-        self._queue.pop(call, None)
+        queue = self._queues.get(call.client, {})
+        if queue.pop(call, None) is not None:
+            self._places.give_back(call.client, 1)
+            if not queue:
+                del self._queues[call.client]
+
+    def _queued(self) -> dict["Call", float]:
+        return {call: deadline for queue in self._queues.values() for call, deadline in queue.items()}
 
     def _send(self, call: "Call") -> None:
         try:
             connection = self._idle.pop() if self._idle else _Connection(self, self._address)
         except OSError as error:
-            call.fail(FUNCTION_FAILED, f"its process cannot be reached: {error.strerror}")
+            call.fail(FUNCTION_FAILED, f"its socket cannot be reached: {error.strerror}; a reload makes a new one")
             return
         self._busy[connection] = monotonic() + self._timeout
         connection.send(call)
 
     def _send_queued(self) -> None:
-        while self._queue and len(self._busy) < self._concurrency:
-            call, _ = self._queue.popitem(last=False)
+        while self._queues and len(self._busy) < self._concurrency:
+            client, queue = next(iter(self._queues.items()))
+            self._queues.move_to_end(client)
+            call = next(iter(queue))
+            self.withdraw(call)
             self._send(call)
 
     def release(self, connection: "_Connection") -> None:
         del self._busy[connection]
         self._idle.append(connection)
-        if self._queue:
+        if self._queues:
             self._send_queued()
 
     def lost(self, connection: "_Connection", problem: str, *, is_unread: bool = False) -> None:
@@ -94,12 +106,13 @@ class Link:
                     del self._busy[connection]
                     call.fail(FUNCTION_TIMEOUT, f"no result within {self._timeout:g} s")
             self._send_queued()
-            while self._queue and next(iter(self._queue.values())) < now:
-                call, _ = self._queue.popitem(last=False)
-                call.fail(FUNCTION_BUSY, f"no turn within {self._timeout:g} s")
+            for call, deadline in self._queued().items():
+                if deadline < now:
+                    self.withdraw(call)
+                    call.fail(FUNCTION_BUSY, f"no turn within {self._timeout:g} s")
         finally:
             self._timer = None
-            if deadlines := [*self._busy.values(), *self._queue.values()]:
+            if deadlines := [*self._busy.values(), *self._queued().values()]:
                 delay = max(min(deadlines) - now, 0.01)
                 self._timer = asyncio.get_running_loop().call_later(delay, self._expire)
 

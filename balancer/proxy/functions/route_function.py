@@ -18,6 +18,7 @@ from balancer.proxy.exchange.route_plan import Decided
 from balancer.proxy.functions import messages
 from balancer.proxy.functions.link import Link
 from balancer.proxy.upstream.pool_plan import Destination
+from balancer.routing.networks import client_identity
 from balancer.telemetry.request_record import FUNCTION, UPLOAD
 
 if TYPE_CHECKING:
@@ -52,10 +53,11 @@ class RouteFunction:
 class Call:
     """The call for one request, and the `Wait` of its exchange. `_exchange` is None when it waits no longer."""
 
-    __slots__ = ("_began", "_body", "_described", "_exchange", "_function", "_sends", "_user")
+    __slots__ = ("_began", "_body", "_described", "_exchange", "_function", "_sends", "_user", "client")
 
     def __init__(self, function: RouteFunction, exchange: "Exchange") -> None:
         client = exchange.client_address()
+        self.client = client_identity(client)
         self._function = function
         self._exchange: Exchange | None = exchange
         self._described = messages.describe(exchange.head, "" if client == UNKNOWN else client)
@@ -66,7 +68,8 @@ class Call:
 
     def collect_body(self, exchange: "Exchange", limit: int) -> None:
         # The call begins in a later turn, because the connection cannot take a refusal while it delivers the body.
-        self._body = HeldBody(self._function.link.bodies, partial(exchange.server.loop.call_soon, self._body_arrived))
+        on_complete = partial(exchange.server.loop.call_soon, self._body_arrived)
+        self._body = HeldBody(self._function.link.bodies, self.client, on_complete)
         exchange.hold_body(self._body, limit)
         exchange.wait_for(self)
 

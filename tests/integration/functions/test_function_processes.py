@@ -50,6 +50,8 @@ def test_an_unusable_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyP
 class Caller:
     """A call without an exchange. Its `result` is the body of the reply, or the reason of the failure."""
 
+    client = ""
+
     def __init__(self, to: link.Link, size: int = 0) -> None:
         self.result: asyncio.Future[bytes | str] = asyncio.Future()
         self._size = size

@@ -13,7 +13,7 @@ from balancer.daemon.workers.messages import Hello, Prepare
 from balancer.daemon.workers.worker_process import RefusedError, WorkerProcess
 from balancer.errors import FUNCTION_BUSY, ProtocolError
 from balancer.functions import Request
-from balancer.proxy.exchange.held_body import BUDGET, BodyBudget, HeldBody
+from balancer.proxy.exchange.held_body import SHARE, Budget, HeldBody
 from balancer.proxy.functions.link import QUEUE_MAX, Link
 
 VALID = "pool: a, python: {function: 'rules.py:check', pools: [b]}"
@@ -77,24 +77,33 @@ def test_an_older_worker_never_gets_the_key() -> None:
         asyncio.run(WorkerProcess.build(worker, Prepare(1, answer.config, ())))
 
 
-def test_a_full_queue_refuses() -> None:
+def test_a_client_cannot_fill_the_queue_and_clients_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection = Mock()
+    monkeypatch.setattr("balancer.proxy.functions.link._Connection", Mock(return_value=connection))
+
     async def fill() -> None:
-        link = Link(Function(file="rules.py", name="check", concurrency=0), b"")
+        link = Link(Function(file="rules.py", name="check", concurrency=1), b"")
         fail = Mock()
-        for _ in range(QUEUE_MAX + 1):
-            link.submit(Mock(fail=fail))
+        for client in "a" * (int(QUEUE_MAX * SHARE) + 2) + "bb":
+            link.submit(Mock(fail=fail, client=client))
         assert [call.args[0] for call in fail.call_args_list] == [FUNCTION_BUSY]
+        for _ in range(6):
+            link.release(connection)
+        assert "".join(call.args[0].client for call in connection.send.call_args_list) == "aababaa"
+        link.submit(Mock(fail=fail, client="a"))
+        assert fail.call_count == 1
 
     asyncio.run(fill())
 
 
-def test_bodies_share_a_budget() -> None:
-    budget = BodyBudget()
-    budget.take(BUDGET - 3)
-    first, second = HeldBody(budget, Mock()), HeldBody(budget, Mock())
-    first.add(b"ab", False)
+def test_the_bodies_of_a_client_leave_room_for_others() -> None:
+    budget = Budget(16)
+    first, second, other = (HeldBody(budget, client, Mock()) for client in "aab")
+    first.add(bytes(12), False)
     with pytest.raises(ProtocolError):
-        second.add(b"cd", False)
+        second.add(b"c", False)
+    other.add(b"xyz", True)
+    first.add(b"", True)
     first.release()
     second.add(b"cde", True)
     assert second.content == b"cde"
