@@ -72,7 +72,7 @@ class Reply:
 
     status: int
     body: str | bytes = b""
-    headers: Mapping[str, str | list[str]] = field(default_factory=dict)
+    headers: Mapping[str, str | int | list[str]] = field(default_factory=dict)
 
 
 @dataclass
@@ -83,4 +83,4 @@ class Decision:
     """
 
     pool: str | None = None
-    values: Mapping[str, str] = field(default_factory=dict)
+    values: Mapping[str, str | int] = field(default_factory=dict)

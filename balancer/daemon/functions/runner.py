@@ -24,11 +24,13 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Sequence
+import weakref
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
-from types import CodeType, ModuleType
+from types import CodeType, CoroutineType, ModuleType
 from typing import Any, cast
 
 CALL = struct.Struct("!III")
@@ -36,6 +38,9 @@ ANSWER = struct.Struct("!II")
 GO_ON = ANSWER.pack(0, 0)
 TICK = 0.5  # seconds between two heartbeats; a call is stuck if it outlasts its timeout by this time
 TRACEBACK_MAX = 2000  # characters
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+
+own_sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 
 
 class PinnedLoader(SourceFileLoader):
@@ -101,6 +106,17 @@ def pack(answer: dict[str, object], body: bytes = b"") -> bytes:
     return ANSWER.pack(len(text), len(body)) + text + body
 
 
+def as_texts(values: Mapping[str, object]) -> dict[str, object]:
+    """Write integers in decimal. The text of other types, such as None, would hide a mistake."""
+    texts = dict(values)
+    for name, value in texts.items():
+        if type(value) is int:
+            texts[name] = str(value)
+        elif not isinstance(value, (str, list, tuple)):
+            raise TypeError(f"the value of {name} is {reprlib.repr(value)}; give a string or an integer")
+    return texts
+
+
 def pack_error(error: BaseException) -> bytes:
     described = traceback.TracebackException.from_exception(error)
     described.stack[:] = [frame for frame in described.stack if frame.filename != __file__]
@@ -111,13 +127,17 @@ def pack_error(error: BaseException) -> bytes:
 class Server:
     """Serves one function. `running` has the start of each call, by its thread or its connection."""
 
-    def __init__(self, function: Callable[[Any], Any], types: ModuleType, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, function: Callable[[Any], Any], types: ModuleType, loop: asyncio.AbstractEventLoop, timeout: float
+    ) -> None:
         self.function = function
         self.loop = loop
         self.running: dict[object, float] = {}
         self.is_draining = False
         self._types = types
+        self._timeout = timeout
         self._is_async = any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
+        self._uses_loop = self._is_async
         self._connections: list[socket.socket] = []
 
     def take_request(self, buffer: bytearray) -> object:
@@ -139,13 +159,31 @@ class Server:
         if result is None:
             return GO_ON
         if isinstance(result, self._types.Decision):
-            return pack({"type": "Decision", "pool": result.pool, "values": dict(result.values)})
+            return pack({"type": "Decision", "pool": result.pool, "values": as_texts(result.values)})
         if isinstance(result, self._types.Reply):
             body = result.body.encode() if isinstance(result.body, str) else result.body
-            return pack({"type": "Reply", "status": result.status, "headers": dict(result.headers)}, body)
+            return pack({"type": "Reply", "status": result.status, "headers": as_texts(result.headers)}, body)
         raise TypeError(f"the function returned {reprlib.repr(result)}; return None, a Reply or a Decision")
 
-    def watch(self, control: socket.socket, listener: socket.socket, timeout: float) -> None:
+    async def awaited_answer(self, call: Callable[[], Any]) -> bytes:
+        try:
+            return self.pack_result(await call())
+        except BaseException as error:  # noqa: BLE001 - even sys.exit() fails only this request
+            return pack_error(error)
+
+    def _plain_answer(self, request: object) -> bytes:
+        result = self.function(request)
+        if not isinstance(result, CoroutineType):
+            return self.pack_result(result)
+        # A plain decorator hides an async function.
+        answer = asyncio.run_coroutine_threadsafe(self.awaited_answer(lambda: result), self.loop)
+        self._uses_loop = True
+        try:
+            return answer.result(self._timeout + TICK / 2)  # after the worker's timeout, and before it counts as stuck
+        finally:
+            answer.cancel()
+
+    def watch(self, control: socket.socket, listener: socket.socket) -> None:
         """Accept connections and send heartbeats, until the supervisor asks to drain."""
         selector = selectors.PollSelector()
         selector.register(control, selectors.EVENT_READ)
@@ -158,8 +196,8 @@ class Server:
             if now >= heartbeat_at:
                 heartbeat_at = now + TICK
                 self._connections = [each for each in self._connections if each.fileno() >= 0]
-                report(control, problem=self._stuck_call(now - timeout - TICK))
-                if self._is_async:  # a task in the background can block the loop, too
+                report(control, problem=self._stuck_call(now - self._timeout - TICK))
+                if self._uses_loop:  # a task in the background can block the loop, too
                     self.running.setdefault(self.loop, now)
                     self.loop.call_soon_threadsafe(self.running.pop, self.loop, None)
         # Calls that have arrived are still answered. Later ones get EPIPE, so workers send them to the replacement.
@@ -178,6 +216,7 @@ class Server:
 
     def _accept(self, listener: socket.socket) -> None:
         connection, _ = listener.accept()
+        own_sockets.add(connection)
         connection.setblocking(True)  # the user's code may have set a default timeout
         connection.send(b"")  # raises BrokenPipeError if the call has timed out in the backlog
         self._connections.append(connection)
@@ -198,7 +237,7 @@ class Server:
                     continue
                 self.running[thread] = time.monotonic()
                 try:
-                    answer = self.pack_result(self.function(request))
+                    answer = self._plain_answer(request)
                 except BaseException as error:  # noqa: BLE001 - even sys.exit() fails only this request
                     answer = pack_error(error)
                 del self.running[thread], request
@@ -239,10 +278,7 @@ class AsyncCalls(asyncio.BufferedProtocol):
     async def _answer(self, request: object) -> None:
         server = self._server
         server.running[self] = time.monotonic()
-        try:
-            answer = server.pack_result(await server.function(request))
-        except BaseException as error:  # noqa: BLE001 - even sys.exit() fails only this request
-            answer = pack_error(error)
+        answer = await server.awaited_answer(partial(server.function, request))
         del server.running[self]
         self._task = None
         self._transport.write(answer)
@@ -263,16 +299,35 @@ def import_problem(error: BaseException, file: Path, modules: PinnedModules) -> 
     return f"{place}: {type(error).__name__}: {error}"
 
 
+def ignore_signal(number: int, frame: object) -> None:
+    """Unlike SIG_IGN, a handler is not inherited by the programs that the function starts."""
+
+
+def become_child() -> None:
+    """After a fork, as in multiprocessing: obey `terminate()`, and do not hide the end of the parent from its peers."""
+    for each in own_sockets:
+        each.close()
+    for number in SIGNALS:
+        if signal.getsignal(number) is ignore_signal:
+            signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+
+
 def main() -> None:
     control, listener = (socket.socket(fileno=int(number)) for number in sys.argv[1:])
     control.set_inheritable(False)
     listener.set_inheritable(False)
     listener.setblocking(False)
     # A service manager may signal all processes, but workers need the function until they have finished.
-    # Unlike SIG_IGN, a handler is not inherited by the programs that the function starts.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-        signal.signal(number, lambda *_: None)
+    for number in SIGNALS:
+        signal.signal(number, ignore_signal)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    own_sockets.update((control, listener))
+    os.register_at_fork(
+        before=partial(signal.pthread_sigmask, signal.SIG_BLOCK, SIGNALS),  # or the child ignores an early signal
+        after_in_parent=partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, SIGNALS),
+        after_in_child=become_child,
+    )
     # Otherwise each call interrupts a worker on the same core, and both lose their CPU caches.
     with suppress(OSError):  # a sandbox may forbid it
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
@@ -294,8 +349,8 @@ def main() -> None:
         report(control, import_problem(error, file, modules))
         return
     report(control, sources=modules.sources)
-    server = Server(function, types, loop)
-    threading.Thread(target=server.watch, args=(control, listener, orders["timeout"]), daemon=True).start()
+    server = Server(function, types, loop, orders["timeout"])
+    threading.Thread(target=server.watch, args=(control, listener), daemon=True).start()
     loop.run_forever()
 
 

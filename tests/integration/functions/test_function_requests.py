@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
 
+import httpx
 import pytest
 
+from tests.support.clients.http2_talk import Http2Client
 from tests.support.daemons.daemon import is_alive
 from tests.support.daemons.reloads import by_request
 from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Talk, eventually, ok, request
@@ -18,7 +20,7 @@ from tests.support.daemons.scripted import PATIENCE, Message, Origin, Scene, Tal
 NONSENSE = [
     *("False", "{'pool': 'other'}", "1 / 0", "sys.exit(1)", "Reply(101)", "Reply('200')", "Reply(200, 5)"),
     *("Reply(200, bytes(2 << 20))", r"Reply(200, headers={'A': 'b\r\nC: d'})", "Reply(200, headers={'A B': 'c'})"),
-    *("Reply(200, headers={'Content-Length': '1'})", "Decision('unlisted')", "Decision(values={'a': 1})"),
+    *("Reply(200, headers={'Content-Length': '1'})", "Decision('unlisted')", "Decision(values={'a': None})"),
     *(r"Decision(values={'a': '\n'})", r"Decision(values={'a': '\ud800'})", "Decision(values={'a': 'x' * 40000})"),
 ]
 DEEDS = {
@@ -35,14 +37,25 @@ DEEDS = {
     "await": "asyncio.sleep(1e6)",
     "loop": "any(False for _ in itertools.count())",
     "hold the GIL": "ctypes.PyDLL(None).sleep(1000)",
+    "numbers": "Reply(429, headers={'Retry-After': 5}) if r.query else Decision(values={'tag': 7})",
+    "coroutine": "asyncio.sleep(0, Reply(201))",
+    "terminate": "(child := fork()).terminate() or child.join()",
+    "fork and exit": "fork() and os._exit(3)",
     "exit": "os._exit(3)",
 } | {text: text for text in NONSENSE}
 RULES = f"""
-import asyncio, ctypes, itertools, json, os, sys, time
+import asyncio, ctypes, itertools, json, multiprocessing, os, sys, time
 import neighbour
 from balancer.functions import Decision, Reply
 
 DEEDS = {{{", ".join(f"{name!r}: lambda r: {code}{chr(10)}" for name, code in DEEDS.items())}}}
+
+assert not os.path.exists("outage"), "no database"
+
+def fork():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(1000,))
+    child.start()
+    return child
 
 def hold(name):
     open(name, "x").close()
@@ -76,16 +89,19 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "limited": {"python": patient | {"body": "1MiB"}, "timeout": "200ms"},
         "plain": {"python": {"function": "rules.py:plain", "timeout": "500ms", "concurrency": 2}},
         "awaited": {"python": {"function": "rules.py:awaited", "timeout": "500ms"}},
+        "calls": {"python": patient | {"body": "1MiB"}, "pool": "calls"},
         "open": {},
     }
     listed = [{"name": name, "match": {"path_prefix": f"/{name}"}, "pool": "app", **routes[name]} for name in routes]
     pools: dict[str, Any] = {
         name: {"backends": [f"127.0.0.1:{origin.port}"], "host": name} for name in ("app", "other", "copies")
     }
+    pools["calls"] = pools["app"] | {"protocol": "http2"}
+    listeners = {"web": {"bind": "127.0.0.1:0"}, "hasty": {"bind": "127.0.0.2:0", "timeouts": {"body_idle": "100ms"}}}
     with Origin() as second:
         second.scripts, second.requests = origin.scripts, origin.requests
         pools["twice"] = {"backends": [f"127.0.0.1:{each.port}" for each in (origin, second)], "retry": {}}
-        settings = {"workers": 1, "listeners": {"web": {"bind": "127.0.0.1:0"}}, "pools": pools}
+        settings = {"workers": 1, "listeners": listeners, "pools": pools}
         scene = Scene({**settings, "routes": [*listed, {"name": "files", "files": "."}]}, folder)
         yield scene
         scene.close()
@@ -142,6 +158,21 @@ def test_a_reply_can_repeat_fields(scene: Scene) -> None:
     assert (got.status, got.field("location"), got.all("set-cookie")) == (302, "/in", ["a=1", "b=2"])
 
 
+def test_values_and_fields_can_be_integers(scene: Scene) -> None:
+    assert do(scene, "/usual", "numbers").field("x-decided") == "7"
+    assert do(scene, "/usual/never?reply", "numbers").field("retry-after") == "5"
+
+
+def test_a_plain_decorator_can_return_a_coroutine(scene: Scene) -> None:
+    assert do(scene, "/usual/never", "coroutine").status == 201
+
+
+def test_a_forked_child_obeys_signals_and_hides_no_crash(scene: Scene) -> None:
+    assert do(scene, "/usual", "terminate").status == 200
+    assert do(scene, "/usual/never", "fork and exit").status == 500
+    assert do(scene, "/usual").status == 200
+
+
 def test_no_kind_of_request_bypasses_the_function(scene: Scene) -> None:
     preflight = ("X-Do: refuse", "Origin: https://a.test", "Access-Control-Request-Method: PUT")
     assert scene.ask("web", "/usual/never", *preflight, method="OPTIONS").status == 403
@@ -188,6 +219,13 @@ def test_large_and_late_bodies_are_refused(scene: Scene) -> None:
             assert client.send(sent).response(interim=True).status == status
 
 
+@pytest.mark.parametrize("kind", ["text/plain", "application/grpc"])
+def test_a_stalled_body_times_out(scene: Scene, kind: str) -> None:
+    with Http2Client.connect(scene.daemon.address("hasty")) as client:
+        client.head(client.begin(f"/calls/never/{kind}", ("content-type", kind), method="POST", end=False))
+    assert scene.logged(target=f"/calls/never/{kind}")["reason"] == "body_timeout"
+
+
 def test_the_memory_for_bodies_returns(scene: Scene) -> None:
     """Together, these bodies exceed the budget."""
     sent = request("/body/never", "X-Do: refuse", method="POST", body=bytes(200 * 1024))
@@ -216,7 +254,7 @@ def test_nonsense_fails_only_its_request_and_is_explained(scene: Scene) -> None:
     assert pid_of(scene, "usual") == pid
     why = command(scene, "why", scene.logged(target="/usual/never/why")["id"])
     assert re.search(r'function_failed rules.py:plain: Traceback .*rules.py", line \d+.* ZeroDivisionError', why)
-    assert eventually(lambda: len(re.findall("route logged: [^:]* the Python function", command(scene, "status"))) == 1)
+    assert eventually(lambda: command(scene, "status").count("route logged: rules.py:plain: ") == 1)
     assert "rules.py:plain decides" in command(scene, "explain", "GET", scene.daemon.listening["web"][0] + "/usual")
 
 
@@ -265,6 +303,22 @@ def test_a_client_that_leaves_neither_causes_nor_hides_a_replacement(scene: Scen
     else:
         assert eventually(lambda: not is_alive(pid))
         assert "in hold" in scene.daemon.events("function.failed")[-1]["error"]
+
+
+def test_a_process_that_cannot_start_again_is_one_problem(scene: Scene) -> None:
+    def problems() -> list[str]:
+        found = httpx.get(f"{scene.daemon.admin}/api/v1/status", timeout=PATIENCE).json()["problems"]
+        return [each["text"].rpartition(": ")[2] for each in found if "rules.py:plain" in each["text"]]
+
+    for _ in range(10):
+        do(scene, "/logged/never", "1 / 0")
+    assert eventually(problems)
+    outage = scene.daemon.folder / "outage"
+    outage.touch()
+    do(scene, "/usual/never", "exit")
+    assert eventually(lambda: problems() == ["no database"])
+    outage.unlink()
+    assert eventually(lambda: "no database" not in problems())
 
 
 def test_only_an_accepted_reload_changes_the_code(scene: Scene) -> None:
