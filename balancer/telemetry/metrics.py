@@ -157,6 +157,13 @@ BACKEND_REQUESTS = _family(
     "pool",
     "backend",
 )
+BACKEND_RETRIES = _family(
+    "balancer_backend_retries_total",
+    Kind.CODES,
+    "The part of balancer_backend_requests_total that was not the first attempt of a request: retries and hedges.",
+    "pool",
+    "backend",
+)
 FAILED_ATTEMPTS = _family(
     "balancer_backend_failed_attempts_total",
     Kind.COUNTER,

@@ -19,7 +19,7 @@ class Choice:
     `is_trial` means that the result decides about the last backend. `last` is set if the datagram went there before.
     """
 
-    __slots__ = ("_client", "_context", "_failover", "_last", "_pool", "is_trial")
+    __slots__ = ("_client", "_context", "_failover", "_last", "_pool", "is_retry", "is_trial")
 
     def __init__(self, pool: PoolPlan, client: str, context: UpstreamContext, last: BackendState | None = None) -> None:
         self._pool = pool
@@ -27,7 +27,7 @@ class Choice:
         self._context = context
         self._last = last
         self._failover: Failover | None = None
-        self.is_trial = False
+        self.is_retry = self.is_trial = False
 
     def first(self, now: float) -> BackendState | Outcome:
         """Return the backend, or the reason why there is none."""
@@ -52,6 +52,7 @@ class Choice:
         if not isinstance(decision, Retry) or decision.backend is None:
             return None
         self._context.count_retry(self._pool.name, decision.reason)
+        self.is_retry = True
         return self._take(decision.backend)
 
     def answered(self) -> None:

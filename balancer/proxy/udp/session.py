@@ -170,7 +170,7 @@ class Session(Watched):
         return attempt
 
     def _expect_result(self, attempt: UdpAttempt, choice: Choice, now: float) -> None:
-        attempt.expect_result(now, is_trial=choice.is_trial)
+        attempt.expect_result(now, is_trial=choice.is_trial, is_retry=choice.is_retry)
         self.wake_by(now + (self.plan.retry_after if self.plan.has_queries else SETTLES))
 
     # From a backend.

@@ -180,11 +180,12 @@ class UdpAttempt(Reader):
 
     # The backend's health.
 
-    def expect_result(self, now: float, *, is_trial: bool) -> None:
+    def expect_result(self, now: float, *, is_trial: bool, is_retry: bool = False) -> None:
         self.withdraw(now)
         plan, account = self._plan, self._account
         self.is_open, self.started, self._is_untimed = True, now, False
         account.set_trial(is_trial)
+        account.set_retry(is_retry)
         if plan.has_queries:
             account.ask(METHOD, TARGET, b"", now)
         if plan.pool.times is not None and not plan.spreads:

@@ -35,6 +35,7 @@ class Account(Waiter):
     - `running`: the attempt is in flight.
     - `trial`: its result decides whether the backend is used again.
     - `excused`: its result says nothing about the backend.
+    - `is_retry`: its request has had an earlier attempt.
     - `keeps_place`: it has left, but keeps its place under `max_connections` for a resend to the same backend.
     """
 
@@ -48,6 +49,7 @@ class Account(Waiter):
         "_stopwatch",
         "_streams",
         "excused",
+        "is_retry",
         "keeps_place",
         "running",
         "trial",
@@ -59,7 +61,7 @@ class Account(Waiter):
     def __init__(self, reports: Reports) -> None:
         super().__init__()
         self._reports = reports
-        self.running = self.trial = self.excused = self.keeps_place = False
+        self.running = self.trial = self.excused = self.is_retry = self.keeps_place = False
         self._answering = False  # `backend.answering` counts this attempt
         self._answered_at = 0.0
         self._is_counted = False  # the response is a long one, which is already in the metrics
@@ -127,6 +129,9 @@ class Account(Waiter):
     def set_trial(self, trial: bool) -> None:
         self.trial = trial
 
+    def set_retry(self, is_retry: bool) -> None:
+        self.is_retry = is_retry
+
     def excuse(self) -> None:
         self.excused = True
 
@@ -190,6 +195,8 @@ class Account(Waiter):
         """Count the attempt in the metrics of its backend. The backend is still judged at the end."""
         self._is_counted = True
         self._backend.counters.count_stream(status, seconds, answered_at)
+        if self.is_retry:
+            self._backend.counters.count_retry(status)
         self.count_as_stream()
 
     def count_as_stream(self) -> None:
@@ -248,6 +255,8 @@ class Account(Waiter):
             counters.stream_ended(status)
         elif status or outcome is not OVERTAKEN:  # in the metrics, an overtaken attempt would look like an error
             counters.count(status, seconds)
+            if self.is_retry:
+                counters.count_retry(status)
         if status < 500 and outcome is COMPLETED:
             counters.succeeded_at = now
             return

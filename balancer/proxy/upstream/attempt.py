@@ -156,6 +156,7 @@ class Attempt(ResponseReceiver):
         self.number += 1
         account = self.account
         account.enter(pool.state, backend, now)
+        account.set_retry(self.number > 1)
         head = self.requester.head
         account.ask(head.method, head.target, request.fields, math.inf if self._may_stay_quiet() else now)
 

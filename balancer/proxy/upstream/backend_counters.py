@@ -68,6 +68,9 @@ class BackendCounters:
         if seconds != UNTIMED:
             observe(self.duration, seconds)
 
+    def count_retry(self, status: int) -> None:
+        count_status(self._registry.cells(metrics.BACKEND_RETRIES, *self._labels), status)
+
     def count_untimed(self) -> None:
         self.untimed += 1
 

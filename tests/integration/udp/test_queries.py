@@ -57,6 +57,7 @@ def test_queries_that_all_backends_ignore_eject_none(open_site):
     for _ in range(20):
         site.client().send(b"junk")
     assert eventually(lambda: site.scene.ended("udp", "first_byte_timeout") == 20)
+    assert eventually(lambda: site.scene.metric("balancer_backend_retries_total") > 0)
     assert len({site.client().way()[0] for _ in range(20)}) == 3
     assert not site.daemon.events("backend.ejected")
 
