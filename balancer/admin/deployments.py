@@ -32,7 +32,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     percent: int
     is_http: bool
     backends: dict[str, BackendStatus]
-    retries: int  # of the whole pool, since the start
+    first_attempts: dict[str, tuple[int, int]]  # since the start: all, and the failed ones
     in_flight: int  # at the old backends, including former addresses of their host names
     failed: dict[str, str]  # the new backends that are ejected or unhealthy, with the evidence
     unready: dict[str, str]  # after `check`: the new and kept backends that cannot serve, with the evidence

@@ -107,8 +107,8 @@ class Run:
         try:
             self._wait_until_ready(options.start_timeout)
             self._output.event("ready", "the new backends are ready")
-            servers = sum(len(each.addresses) for each in _named(self._seen, self._seen.new))
-            canary = Canary(_last_minute(self._seen), servers, options.step_time, options.step_timeout)
+            in_flight = sum(each.in_flight for each in self._seen.backends.values())
+            canary = Canary(_last_minute(self._seen), in_flight, options.step_time, options.step_timeout)
             for percent in options.steps:
                 if self._seen.new and percent >= self._seen.percent:
                     self._step(percent, canary)
@@ -137,13 +137,13 @@ class Run:
             seen = self._seen
             new = _attempts_between(before, seen, seen.new)
             old = _attempts_between(before, seen, seen.old + seen.kept)
-            canary.add(new, old, retries=max(seen.retries - before.retries, 0))
+            canary.add(new, old)
             before = seen
             at_new += new.requests
             at_all += new.requests + old.requests
             waiting = sum(each.in_flight for each in _named(seen, seen.new))
             verdict = canary.verdict(elapsed, is_out=bool(seen.failed), waiting=waiting if seen.is_http else 0)
-            evidence = f"failed attempts: new {_failed(canary.new)}, old {_failed(canary.old)}"
+            evidence = f"failed first attempts: new {_failed(canary.new)}, old {_failed(canary.old)}"
             evidence += f"; {waiting:,} in flight at the new backends" if waiting else ""
             if verdict is not None:
                 break
@@ -188,6 +188,8 @@ class Run:
         seen = self._seen
         for line in seen.differs:
             self._output.event("differs", f"differs from the file: {line}")
+        for note in seen.notes:
+            self._output.event("note", f"note: {note}")
         if other_pools:
             return self._end("old_in_use", f"deployed, but other pools still use the old servers: {other_pools}")
         return self._end("deployed", f"deployed; you can stop {', '.join(seen.old)}" if seen.old else "deployed")
@@ -242,22 +244,12 @@ def _named(seen: Progress, names: Sequence[str]) -> list[BackendStatus]:
     return [seen.backends[name] for name in names if name in seen.backends]
 
 
-def _totals(seen: Progress, name: str) -> Results:
-    backend = seen.backends.get(name)
-    if backend is None:  # a reload has ended the deployment, as the next order will show
-        return Results()
-    # An attempt whose client gave up counts too. Otherwise a version that hangs would never fail.
-    unanswered = backend.requests["none"] if seen.is_http else 0
-    failed = max(backend.failed_attempts or 0, backend.requests["5xx"] + unanswered)
-    return Results(sum(backend.requests.values()), failed)
-
-
 def _attempts_between(before: Progress, after: Progress, names: Sequence[str]) -> Results:
     attempts = Results()
     for name in names:
-        first, last = _totals(before, name), _totals(after, name)
-        if last.requests >= first.requests and last.failures >= first.failures:  # otherwise the daemon has restarted
-            attempts.add(last.requests - first.requests, last.failures - first.failures)
+        first, last = (Results(*each.first_attempts.get(name, (0, 0))) for each in (before, after))
+        if last.requests >= first.requests:  # otherwise the daemon has restarted
+            attempts.add(last.requests - first.requests, max(last.failures - first.failures, 0))
     return attempts
 
 

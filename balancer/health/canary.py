@@ -25,48 +25,27 @@ class Verdict(StrEnum):
 
 
 class Canary:
-    """The evidence of one deployment. `earlier` has attempts of the old version from before its start, and
-    `servers` is the number of new addresses.
+    """The evidence of one deployment. Before its start, the old version had the attempts `earlier`, and `in_flight`
+    requests at once.
     """
 
     def __init__(
-        self, earlier: Results, servers: int, step_time: float = STEP_TIME, step_timeout: float = STEP_TIMEOUT
+        self, earlier: Results, in_flight: int = 0, step_time: float = STEP_TIME, step_timeout: float = STEP_TIMEOUT
     ) -> None:
-        self._forget()
-        self._servers = servers
-        self._waiting = 0
+        self.new, self.old = Results(), Results()
+        self._usual_in_flight = in_flight
         self._all_old = earlier
         self._step_time = step_time
         self._step_timeout = max(step_time, step_timeout)
 
-    def _forget(self) -> None:
-        self._new = Results()
-        self.old = Results()
-        self._retries = 0
-        self._old_failures = 0  # `old` can also have earlier ones
-
-    @property
-    def new(self) -> Results:
-        """The new version's attempts, without those that may be retries of requests that failed everywhere.
-
-        Such a request visits every backend, whatever its weight. So a page that is broken in both versions would be a
-        much larger part of the smaller side's attempts.
-        """
-        failed_requests = max(self._new.failures + self._old_failures - self._retries, 0)
-        failed_requests += min(self._waiting, self._old_failures)  # these may still be on their way
-        excused = min(failed_requests * self._servers, self._retries, self._new.failures, self._new.requests)
-        return Results(self._new.requests - excused, self._new.failures - excused)
-
     def begin_step(self, percent: int) -> None:
         if self._passes():
-            self._forget()
+            self.new, self.old = Results(), Results()
         if percent == 100:
             self.old = Results(self._all_old.requests, self._all_old.failures)
 
-    def add(self, new: Results, old: Results, retries: int = 0) -> None:
-        self._retries += retries
-        self._old_failures += old.failures
-        self._new.add(new.requests, new.failures)
+    def add(self, new: Results, old: Results) -> None:
+        self.new.add(new.requests, new.failures)
         self.old.add(old.requests, old.failures)
         self._all_old.add(old.requests, old.failures)
 
@@ -75,15 +54,16 @@ class Canary:
 
         `is_out` means that one of them is ejected or unhealthy. That decides, because no more evidence will come.
         """
-        self._waiting = waiting
-        if is_out or _is_worse(self.new, self.old, _PROOF):
+        # Long polls fail early and succeed late. So until the timeout, those that still wait count as successes.
+        pending = waiting if elapsed < self._step_timeout else 0
+        if is_out or _is_worse(Results(self.new.requests + pending, self.new.failures), self.old, _PROOF):
             return Verdict.WORSE
         if elapsed >= self._step_time and self._passes():
             return Verdict.PASSED
         if elapsed < self._step_timeout:
             return None
         never_answered = self.new.requests == self.new.failures
-        lost = self.new.failures + waiting
+        lost = self.new.failures + max(waiting - self._usual_in_flight, 0)
         hangs = never_answered and _is_worse(Results(lost, lost), self.old, _PROOF)
         return Verdict.WORSE if hangs else Verdict.UNDECIDED
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import signal
 from collections.abc import Callable
-from itertools import count
+from itertools import count, cycle
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -171,6 +171,48 @@ def test_a_page_that_is_retried_and_broken_everywhere_blames_nobody(
     )
 
 
+def test_errors_of_the_old_version_excuse_no_hidden_failure(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    new = cycle([Reply()] * 9 + [Reply(503)])
+    virtual.backend(BLUE).reply = lambda asked: Reply(500 if asked.method == "POST" else 200)
+    for address in (GREEN, RED, SPARE):
+        virtual.backend(address).reply = lambda _: next(new)
+    terminal.rate = 18
+    terminal.meanwhile = lambda: virtual.begin(f"/{len(terminal.calls)}", method="POST")
+    terminal.deploy(GREEN, RED, SPARE, "--steps", "25", "--step-time", "9", "--step-timeout", "9", "--require-verdict")
+    [counts] = [event["new"] for event in terminal.events if "verdict" in event]
+    assert counts == pytest.approx({"attempts": 45, "failed": 4}, rel=0.25)
+
+
+def test_long_polls_do_not_count_as_hanging(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    virtual.backend(BLUE).reply = virtual.backend(GREEN).reply = Reply(after=15)
+    virtual.traffic(terminal.rate, 15, "/client")
+    assert terminal.deploy(GREEN, "--steps", "50", "--step-time", "7", "--step-timeout", "7") == 0
+
+
+@pytest.mark.parametrize("keys", ["", "health_check: /up"])
+def test_it_does_not_go_back_to_stopped_servers(virtual: VirtualDaemon, terminal: Terminal, keys: str) -> None:
+    def stop_and_interrupt() -> None:
+        virtual.backend(BLUE).crash()
+        signal.raise_signal(signal.SIGINT)
+
+    virtual.start(file(keys=f"sticky: cookie, {keys}"))
+    terminal.at(100, stop_and_interrupt)
+    assert terminal.deploy(GREEN) == terminal.deploy("--undo") == 4
+    assert terminal.said("no old server")
+    assert virtual.ask().status == 200
+    virtual.backend(GREEN).crash()
+    assert terminal.deploy("--undo") == 0, "otherwise nothing could end this deployment"
+
+
+def test_a_failing_start_page_names_the_remedy(virtual: VirtualDaemon, terminal: Terminal) -> None:
+    virtual.start(file())
+    virtual.backend(GREEN).check_reply = Reply(500)
+    assert terminal.deploy(GREEN, "--start-timeout", "0") == 1
+    assert terminal.said("for `GET /`; a `health_check` can")
+
+
 def test_the_last_step_compares_with_earlier_traffic(virtual: VirtualDaemon, terminal: Terminal) -> None:
     virtual.start(file())
     terminal.rate = 20
@@ -188,7 +230,7 @@ def test_too_little_traffic_is_said(virtual: VirtualDaemon, terminal: Terminal) 
     assert terminal.said("too little traffic")
 
 
-@pytest.mark.parametrize(("number", "percent"), [(signal.SIGINT, 5), (signal.SIGTERM, 100)])
+@pytest.mark.parametrize(("number", "percent"), [(signal.SIGINT, 5), (signal.SIGHUP, 25), (signal.SIGTERM, 100)])
 def test_a_signal_restores_weights_and_drains(
     virtual: VirtualDaemon, terminal: Terminal, number: int, percent: int
 ) -> None:

@@ -13,6 +13,7 @@ from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.changes import NewBackend, RefusedChangeError
 from balancer.admin.deployments import PATH, Order, Progress, ways_to_end
 from balancer.admin.problem_kinds import DEPLOYMENT_ABANDONED, Problem
+from balancer.admin.status import BackendStatus
 from balancer.clock import monotonic
 from balancer.config.checks.role_advice import pools_of_tcp
 from balancer.config.model import Config, HealthCheck, Pool, ResolvedBackend
@@ -35,6 +36,7 @@ log = get_logger()
 
 ABANDONED_AFTER = 15.0  # seconds without an order; a running command pauses for one probe at most
 _PROBE_TIMEOUT = 5.0
+_CONNECTS = HealthCheck(type="tcp", timeout=_PROBE_TIMEOUT)
 _FAILED = (State.UNHEALTHY, State.EJECTED, State.HALF_OPEN)
 _ORDER_LIKE = '{"action": "begin", "owner": "job-17", "addresses": ["10.0.0.7:80"]}'
 
@@ -74,6 +76,8 @@ class Deployments:
         deployment = self._after(order, self._live.changes, self._live.written(pool))
         if order.action != "plan":
             self._ordered_at[pool] = monotonic()
+        if order.action == "shift" and not order.percent and self._live.changes.deployments[pool].percent:
+            await self._refuse_outage(deployment)
         if order.action == "end_tunnels":
             for entry in deployment.old:
                 await self._operator.end_tunnels(pool, entry.name)
@@ -130,6 +134,20 @@ class Deployments:
             if stays_drained or values.weight_by(pool, entry.name) == "cluster":
                 raise RefusedChangeError(f"{entry.name} has a weight or drain in the whole cluster; end that first")
 
+    async def _refuse_outage(self, deployment: Deployment) -> None:
+        """Refuse to go back from running servers to stopped ones. Health checks would notice a stop too late."""
+        pool = self._live.written(deployment.pool)
+        former = [name for name in names_of(deployment.old + deployment.kept) if deployment.weights[name]]
+        if former and not await self._any_runs(pool, former) and await self._any_runs(pool, names_of(deployment.new)):
+            raise RefusedChangeError(f"cannot go back, because no old server answers: {', '.join(former)}")
+
+    async def _any_runs(self, pool: Pool, names: list[str]) -> bool:
+        checked = pool if self._is_udp(pool) and pool.health_check else replace(pool, health_check=_CONNECTS)
+        targets = [one for one in self._reloader.in_use.part([pool.name]).backends if one.name in names]
+        files = self._reloader.generation.files
+        results = await asyncio.gather(*(self._health.probe_once(checked, one, files) for one in targets))
+        return any(each.passed for each in results)
+
     # ---- what the command sees
 
     async def _progress(self, order: Order, deployment: Deployment) -> Progress:
@@ -137,7 +155,6 @@ class Deployments:
         old, new = names_of(deployment.old), names_of(deployment.new)
         unready = await self._unready(pool, deployment) if order.action == "check" else {}
         backends = {each.name: each for each in await self._view.backends_of(pool.name)}
-        retries = self._view.counted.series(metrics.RETRIES, pool.name)
         at_former_addresses = self._operator.removed.work()
         in_flight = sum(
             backends[name].in_flight + at_former_addresses[pool.name, name] for name in backends.keys() & old
@@ -156,25 +173,37 @@ class Deployments:
             percent=deployment.percent,
             is_http=self._is_http(pool),
             backends=backends,
-            retries=round(sum(one.values[0] for some in retries for one in some)),
+            first_attempts={name: self._first_attempts(pool, each) for name, each in backends.items()},
             in_flight=in_flight,
             failed=failed,
             unready=unready,
             other_pools=self._other_pools(pool.name, old) if order.action in ("plan", "check") else [],
             differs=list(self._live.changes.of_pools({pool.name}).words()),
-            notes=self._notes(pool),
+            notes=self._notes(pool, is_finished=order.action == "finish"),
         )
 
-    def _notes(self, pool: Pool) -> list[str]:
+    def _first_attempts(self, pool: Pool, backend: BackendStatus) -> tuple[int, int]:
+        """Retries and hedges ignore the shares: they would heap a page that fails everywhere on the smaller side."""
+        counts = self._view.counted.values(metrics.BACKEND_RETRIES, (pool.name, backend.name))
+        retries = dict(zip(metrics.CODES, map(round, counts), strict=True))
+        # An attempt whose client gave up counts too. Otherwise a version that hangs would never fail.
+        unanswered = backend.requests["none"] if self._is_http(pool) else 0
+        failed = max(backend.failed_attempts or 0, backend.requests["5xx"] + unanswered)
+        return sum(backend.requests.values()) - sum(retries.values()), failed - retries["5xx"] - retries["none"]
+
+    def _notes(self, pool: Pool, *, is_finished: bool) -> list[str]:
         notes = []
         if self._live.everywhere is not None:
             notes.append("this applies to this balancer only; deploy at each of the cluster before you stop a server")
         runtime_dir = self._view.config.runtime_dir
-        if runtime_dir is None or runtime_dir.startswith("/run/"):
+        is_volatile = runtime_dir is None or runtime_dir.startswith(("/run/", "/var/run/"))
+        equals_file = is_finished and not any(self._live.changes.of_pools({pool.name}).words())
+        if is_volatile and not equals_file:
             notes.append(
-                "a reboot or a new container loses the result; update the file, or put `runtime_dir` on a disk"
+                "after a reboot or in a new container, the file's backends apply again, even if they are stopped; "
+                "update the file, or put `runtime_dir` on a disk"
             )
-        if pool.health_check is None:
+        if pool.health_check is None and not is_finished:
             notes.append("the pool has no `health_check`, so a backend counts as ready as soon as it answers")
         return notes
 
@@ -205,7 +234,8 @@ class Deployments:
             return ""
         files = self._reloader.generation.files
         result = await self._health.probe_once(replace(pool, health_check=check), backend, files)
-        return "" if result.passed else result.evidence
+        remedy = "" if check is _CONNECTS else " (for `GET /`; a `health_check` can name another `path` or `host`)"
+        return "" if result.passed else result.evidence + remedy
 
     def _start_check(self, pool: Pool) -> HealthCheck | None:
         """Return a probe, unless the pool's own checks show that the application has loaded. A connection does not:
@@ -215,7 +245,7 @@ class Deployments:
         if self._is_udp(pool) or (own is not None and own.type != "tcp" and own.port is None):
             return None
         if not self._is_http(pool) or pool.fastcgi is not None or pool.protocol == "http2":
-            return HealthCheck(type="tcp", timeout=_PROBE_TIMEOUT)
+            return _CONNECTS
         return HealthCheck(expect_status=((200, 499 if own is None else 599),), timeout=_PROBE_TIMEOUT)
 
     def _is_udp(self, pool: Pool) -> bool:

@@ -157,6 +157,17 @@ def follows_an_operator(three: Three, origins: Origins) -> None:
         assert served(daemon, 40) == {"a": 30, "b": 10}
 
 
+def test_a_deployment_changes_one_balancer_and_says_so(three: Three, origins: Origins) -> None:
+    first, second, _ = three.daemons.values()
+    a, b = (f"127.0.0.1:{one.port}" for one in origins.origins.values())
+    assert "this balancer only" in done(first, "deploy", "web", b).partition("the traffic has moved")[2]
+    assert (set(served(first)), set(served(second))) == ({"b"}, {"a", "b"})
+    done(first, "deploy", "web", a, b)
+    change(second, "a", weight=3, cluster=True)
+    assert everywhere(three, weight=3), three.said()
+    assert "in the whole cluster; end that first" in command(first, "deploy", "web", b).stdout
+
+
 def test_a_change_at_one_balancer_applies_to_all_and_no_request_fails(three: Three, origins: Origins) -> None:
     follows_an_operator(three, origins)
     assert "weight of the file again" in done(three.daemons["n2"], "weight", "web", "a", "file", "--cluster")

@@ -23,7 +23,7 @@ def is_rolled_back(seed: int, per_second: int, old_rate: float, new_rate: float)
     resolved = [ResolvedBackend(pool="app", name=n, host=n, address=(n, 80, ""), slot=s) for s, n in enumerate(NAMES)]
     now = 1000.0
     pool.configure(Pool(name="app", strategy="weighted", backends=entries), resolved, now, starting=True)
-    canary = Canary(Results(), servers=2)
+    canary = Canary(Results())
     for percent in (5, 25, 100):
         canary.begin_step(percent)
         for name in NAMES:
@@ -78,7 +78,14 @@ def test_worse_versions_are_rolled_back_and_equal_ones_are_not(runs: int, per_se
     ],
 )
 def test_verdicts(new: tuple[int, int], old: tuple[int, int], waiting: int, verdict: Verdict) -> None:
-    canary = Canary(Results(), servers=2)
+    canary = Canary(Results())
     canary.add(Results(*new), Results(*old))
     assert canary.verdict(STEP_TIME - 1) in (None, Verdict.WORSE)
     assert canary.verdict(STEP_TIMEOUT, waiting=waiting) is verdict
+
+
+def test_early_failures_of_long_polls_prove_nothing() -> None:
+    canary = Canary(Results(), in_flight=900)
+    canary.add(Results(8, 8), Results(900, 90))
+    assert canary.verdict(10, waiting=72) is None
+    assert canary.verdict(10, waiting=0) is Verdict.WORSE
