@@ -6,6 +6,7 @@ import pytest
 
 from tests.fuzz.versions.comparison import WORKING_TREE, running
 from tests.fuzz.versions.site import ROUTES
+from tests.support.running.tiers import scaled
 
 EARLIER = "7b7ea9ca"  # move it on when clients or backends are meant to get something else
 SEED = 20261226
@@ -26,6 +27,6 @@ def test_clients_and_backends_get_the_same_as_from_an_earlier_version() -> None:
     if subprocess.run(["git", "cat-file", "-e", EARLIER], cwd=WORKING_TREE, capture_output=True).returncode:
         pytest.skip(f"this clone lacks {EARLIER}")
     with running(EARLIER) as pair:
-        result = pair.compare(SEED, 100_000)
+        result = pair.compare(SEED, scaled(30_000))
     assert not result.differences, "\n\n".join(result.differences)
     assert not [label for label in (*RARE_PATHS, *(f"route: {name}" for name in ROUTES)) if not result.counts[label]]

@@ -1,5 +1,6 @@
 """What the backends answer. A seed and the request determine a reply."""
 
+import re
 import struct
 from dataclasses import dataclass, field
 from random import Random
@@ -14,6 +15,8 @@ from tests.fuzz.versions.site import FILES, TEXT
 BEGIN_REQUEST, END_REQUEST, PARAMS, STDIN, STDOUT, STDERR = 1, 3, 4, 5, 6, 7  # the records of FastCGI
 
 _GRAMMAR = Grammar([], [])
+# `retry.when` cannot list these failures, so their retry would depend on what the worker remembers of the last seconds.
+_ABOVE_599 = re.compile(rb"(?<=HTTP/1\.[0-9] )[6-9](?=[0-9]{2})")
 _FRESHNESS = (
     *(b"max-age=3600",) * 3, *(b"max-age=0",) * 6, b"no-cache", b"max-age=0, must-revalidate", b"no-store", b"private",
     b"max-age=1, stale-while-revalidate=3600\r\nAge: 100", b"max-age=1\r\nAge: 100",
@@ -152,7 +155,8 @@ def _http(rng: Random, page: _Page, request: bytes) -> Reply:
         parts = [b"HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", page.body[:50]]
         labels = []
     elif chance > 0.85:
-        parts, labels = [_GRAMMAR.response(rng, upgrade=upgrade)], ["reply: of the fuzzer"]
+        parts = [_ABOVE_599.sub(b"5", _GRAMMAR.response(rng, upgrade=upgrade))]
+        labels = ["reply: of the fuzzer"]
     elif chance > 0.83:
         parts, labels = [one(rng, _BAD_HEADS)], ["reply: invalid head"]
     else:

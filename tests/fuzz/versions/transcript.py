@@ -15,6 +15,7 @@ _date = re.compile(rb"[MTWFS][a-z]{2}, [0-9]{2} [A-Z][a-z]{2} [0-9]{4} [0-9:]{8}
 _request_id = re.compile(rb"[^0-9a-z][0-9a-f]{28}(?![0-9a-z])")
 _span_id = re.compile(rb"-(?!c{16})[0-9a-f]{16}-0")  # the span of the clients stays
 _seconds = re.compile(rb"(\n[Aa]ge: |ttl=)-?[0-9]+")
+_encoded_length = re.compile(rb"(\r\nVary: Accept-Encoding\r\nContent-Length: )[0-9]+")
 
 
 class ComparisonError(AssertionError):
@@ -45,7 +46,9 @@ class Transcript:
 
 
 def plain(text: bytes) -> bytes:
-    """`text` without ids, ages and today's dates."""
+    """`text` without ids, ages, today's dates, and lengths that depend on the library for compression."""
+    if b"\r\nContent-Encoding: " in text:
+        text = _encoded_length.sub(rb"\1-", text)
     text = _request_id.sub(lambda found: found[0][:1] + b"-", text)
     text = _seconds.sub(rb"\1-", _span_id.sub(b"-span-0", text))
     return _date.sub(lambda found: _unless_today(found[0]), text)
