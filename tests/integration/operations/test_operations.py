@@ -50,6 +50,7 @@ mkdir "$HOME/upper" && mount -t tmpfs tmpfs "$HOME/upper" && mkdir "$HOME/upper/
 mount -t overlay overlay -o "lowerdir=/etc,upperdir=$HOME/upper/etc,workdir=$HOME/upper/work" /etc &&
 mount -t tmpfs tmpfs /opt && mkdir -p /etc/systemd/system && mount --bind "$UNITS" /etc/systemd/system
 """
+INTERPRETED = "export BALANCER_COMPILE=no\n"  # each compilation takes minutes, and the release files test it
 
 
 @pytest.mark.full
@@ -73,13 +74,13 @@ def test_a_balancer_is_installed_upgraded_and_restarted_by_the_commands_of_the_p
     path = f"{programs}:/usr/sbin:/usr/bin:/sbin:/bin"  # Python of the system: an account has to reach it
 
     with RealSystemd(MACHINE) as systemd:
-        systemd.shell(block("From a clone", "sh"), clone, path)
+        systemd.shell(INTERPRETED + block("From a clone", "sh"), clone, path)
         assert get(("127.0.0.1", port), "/") == (200, b"hello")
         before = systemd.shell("/opt/balancer/bin/balancer --version", clone, path)
         with SteadyLoad(("127.0.0.1", port), clients=4) as load:
             with (clone / "balancer" / "clock.py").open("a") as file:
                 file.write("\n# another version\n")
-            said = systemd.shell(block("Upgrading", "sh"), clone, path)
+            said = systemd.shell(INTERPRETED + block("Upgrading", "sh"), clone, path)
             assert before.split()[2] in said.splitlines()[-1], "it names both versions"
             load.go_on(20)
             systemd.shell("systemctl restart balancer", clone, path)
