@@ -19,11 +19,16 @@ _HOME = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 """The folder that contains this package."""
 
 
+def interpreter() -> list[str]:
+    """Return the words that run a script with our Python, without its folder in sys.path."""
+    return [sys.executable, "-P"]
+
+
 def command(module: str, *arguments: str) -> list[str]:
     """Return the command line that runs a module of this package in a new process. Start the process with the
     environment that `environ` returns.
     """
-    return [sys.executable, "-P", os.path.join(_HOME, "balancer", "python_process.py"), module, *arguments]
+    return [*interpreter(), os.path.join(_HOME, "balancer", "python_process.py"), module, *arguments]
 
 
 def environ() -> dict[str, str]:

@@ -12,7 +12,6 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -83,7 +82,7 @@ class FunctionProcess:
 
     def _spawn(self, control: int, listener: int) -> None:
         interpreter = self._function.interpreter
-        python = [sys.executable, "-P"] if interpreter is None else [interpreter, "-I"]
+        python = python_process.interpreter() if interpreter is None else [interpreter, "-I"]
         lifeline, our_end = os.pipe()
         self._opened.callback(os.close, lifeline)
         self._opened.callback(os.close, our_end)
