@@ -49,7 +49,7 @@ pytestmark = [
 ]
 
 PATIENCE = 120.0  # seconds; a busy machine must not lose a request
-RELEASE = "8382e31d"  # the commit of release 0.1.0
+RELEASE = "ff1f140d"  # not 0.1.0, whose workers end without waiting for TLS handshakes
 BODY = b"b" * 512
 EACH = 2  # clients of each kind
 HOUR, DAY = 3600, 86400

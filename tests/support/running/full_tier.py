@@ -14,6 +14,7 @@ from xdist.workermanage import WorkerController
 
 ALONE = (
     "tests/fuzz/test_endings.py",
+    "tests/integration/balancing/test_shares.py",
     "tests/integration/cache/test_cache_crowds.py",
     "tests/integration/coordination/test_duties.py",
     "tests/integration/coordination/test_patroni.py::test_the_primary_stays_while_all_members_restart",
