@@ -16,6 +16,7 @@ ALONE = (
     "tests/fuzz/test_endings.py",
     "tests/integration/balancing/test_shares.py",
     "tests/integration/cache/test_cache_crowds.py",
+    "tests/integration/coordination/test_cluster_upgrade.py::test_daemons_of_release_0_1",
     "tests/integration/coordination/test_duties.py",
     "tests/integration/coordination/test_patroni.py::test_the_primary_stays_while_all_members_restart",
     "tests/integration/coordination/test_registered_backends.py",
