@@ -18,6 +18,7 @@ MEMORY_BYTES = 64 * 1024  # bytes of a body that stay in memory; most forms fit,
 PIECE_BYTES = 256 * 1024  # bytes per read from the disk; the event loop reads the same amount from a socket
 # This share of a disk stays free, because other programs need room as well, and clients decide how much they send.
 FREE_SHARE = 0.05
+FREE_BYTES_MAX = 1024**3  # the share alone would refuse uploads while a disk of 4 TB has 200 GB free
 
 # This module has its own thread pool, so a hanging disk cannot block the default pool, which reloads need. The threads
 # start when they are needed.
@@ -27,6 +28,12 @@ _threads = ThreadPoolExecutor(4, "request-bodies")
 def folder() -> str:
     """Return the folder for the temporary files: TMPDIR, or /var/tmp, which is on a disk even if /tmp is in memory."""
     return os.environ.get("TMPDIR") or "/var/tmp"
+
+
+def _usable_bytes(descriptor: int) -> float:
+    disk = os.fstatvfs(descriptor)
+    reserve = min(disk.f_blocks * disk.f_frsize * FREE_SHARE, FREE_BYTES_MAX)
+    return disk.f_bavail * disk.f_frsize - reserve
 
 
 class _TemporaryFile:
@@ -45,8 +52,7 @@ class _TemporaryFile:
                 return
             if self._file is None:
                 self._file = tempfile.TemporaryFile(buffering=0, dir=folder())  # noqa: SIM115
-            disk = os.fstatvfs(self._file.fileno())
-            if disk.f_bavail * disk.f_frsize < disk.f_blocks * disk.f_frsize * FREE_SHARE + len(data):
+            if len(data) > _usable_bytes(self._file.fileno()):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             view = memoryview(data)
             while view:

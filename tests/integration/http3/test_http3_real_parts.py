@@ -44,6 +44,7 @@ def test_php_gets_an_upload(daemon: Daemon, fields: list[tuple[bytes, bytes]]) -
     body = pattern(300_000)
     with connect(daemon) as client:
         response = client.request("/index.php", "POST", fields, body)
+    assert response.status == 200, daemon.stderr
     assert response.body.decode() == f"HTTP/3.0 on 443 {hashlib.sha256(body).hexdigest()}"
 
 
