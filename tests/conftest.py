@@ -32,6 +32,7 @@ from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_eng
 from tests.support.real_parts.programs import require_program as _require_program
 from tests.support.running import tiers
 from tests.support.running.full_tier import LoadsLast, MachineLock
+from tests.support.running.large_files import LargeFileCleanup
 from tests.support.running.lean_xdist import LinearScheduling, ResultsOnly, shows_only_results
 from tests.support.running.record import Record
 
@@ -170,6 +171,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(MachineLock(Path(config.option.basetemp).parent))
     if is_worker and shows_only_results(config):
         config.pluginmanager.register(ResultsOnly(config))
+    if not tiers.RUN.is_default:
+        config.pluginmanager.register(LargeFileCleanup())
     if config.option.record:  # a worker's reports also reach the main process
         config.pluginmanager.register(Record(config.option.record.absolute(), writes=not is_worker))
 
