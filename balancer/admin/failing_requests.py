@@ -104,9 +104,12 @@ class FailingRequests:
             yield
         for (listener, route, pool), cells in self._requests.each():
             if cells:
-                by_pool[pool].requests[route] += round(sum(cells))
+                requests = round(sum(cells))
+                by_pool[pool].requests[route] += requests
+                if pool != NO_POOL:  # failures before the pool, as at a login, are a share of the whole route
+                    by_pool[NO_POOL].requests[route] += requests
                 if route in self.functions:
-                    by_function[self.functions[route]].requests[route] += round(sum(cells))
+                    by_function[self.functions[route]].requests[route] += requests
                 if listener not in self.without_http:  # TCP and UDP have no status until a backend accepts them
                     by_pool[pool].given_up += round(cells[_NO_STATUS])
             yield

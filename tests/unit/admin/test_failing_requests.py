@@ -65,6 +65,17 @@ def test_problems_caused_by_the_balancer_have_their_reason() -> None:
     ]
 
 
+def test_failed_logins_are_a_share_of_all_requests_of_their_route() -> None:
+    traffic = Traffic()
+    traffic.answered("a", "app", OK, 900)
+    traffic.answered("a", "-", ERROR, 3, "auth_timeout")
+    assert traffic.found() == []
+    traffic.answered("a", "-", ERROR, 97, "auth_timeout")
+    [(kind, _, route, text)] = traffic.found()
+    assert (kind, route) == ("some_requests_fail", "a")
+    assert text.startswith("100 of 1,000 requests failed")
+
+
 def test_a_function_is_one_problem_and_its_good_requests_count() -> None:
     traffic = Traffic()
     traffic.failing.functions = dict.fromkeys("abc", "rules.py:check")
