@@ -2,7 +2,8 @@
  *
  * Functions take the versions of structures, so later releases of libngtcp2.so.16 understand these layouts.
  */
-enum { NGTCP2_PKT_INFO_V1 = 1, NGTCP2_TRANSPORT_PARAMS_V1 = 1, NGTCP2_SETTINGS_V2 = 2, NGTCP2_CALLBACKS_V1 = 1 };
+enum { NGTCP2_PKT_INFO_V1 = 1, NGTCP2_TRANSPORT_PARAMS_V1 = 1, NGTCP2_SETTINGS_V2 = 2, NGTCP2_CALLBACKS_V1 = 1,
+       NGTCP2_CONN_INFO_V1 = 1 };
 enum { NGTCP2_ERR_STREAM_DATA_BLOCKED = -208, NGTCP2_ERR_CRYPTO = -213, NGTCP2_ERR_STREAM_SHUT_WR = -219,
        NGTCP2_ERR_DRAINING = -224, NGTCP2_ERR_WRITE_MORE = -230, NGTCP2_ERR_RETRY = -231, NGTCP2_ERR_DROP_CONN = -232,
        NGTCP2_ERR_VERSION_NEGOTIATION = -235, NGTCP2_ERR_HANDSHAKE_TIMEOUT = -236, NGTCP2_ERR_IDLE_CLOSE = -238,
@@ -136,6 +137,10 @@ typedef struct {
 } ngtcp2_ccerr;
 
 typedef struct {
+    uint64_t latest_rtt, min_rtt, smoothed_rtt, rttvar, cwnd, ssthresh, bytes_in_flight;
+} ngtcp2_conn_info;
+
+typedef struct {
     void *get_conn, *user_data;
 } ngtcp2_crypto_conn_ref;
 
@@ -171,6 +176,7 @@ typedef struct {
     F(void, ngtcp2_conn_set_tls_native_handle, (ngtcp2_conn *, void *)) \
     F(void, ngtcp2_conn_set_tls_alert, (ngtcp2_conn *, uint8_t)) \
     F(uint8_t, ngtcp2_conn_get_tls_alert, (ngtcp2_conn *)) \
+    F(void, ngtcp2_conn_get_conn_info_versioned, (ngtcp2_conn *, int, ngtcp2_conn_info *)) \
     F(size_t, ngtcp2_conn_get_send_quantum, (ngtcp2_conn *)) \
     F(size_t, ngtcp2_conn_get_path_max_tx_udp_payload_size, (ngtcp2_conn *)) \
     F(const ngtcp2_path *, ngtcp2_conn_get_path, (ngtcp2_conn *)) \

@@ -6,6 +6,8 @@ enum { PRESSURE = 256 << 20, PRESSED_IN_FLIGHT = 256 << 10 };
  * A lost GOAWAY is repeated meanwhile. */
 #define LINGER SECOND
 enum { PARTS = 32 };
+enum { BURST_PACKETS = 10 };      /* the initial window, which RFC 9002 section 7.7 allows as a burst */
+#define BURST_TIME (SECOND / 250) /* a longer burst could overflow the queue of a slow link */
 
 typedef struct { /* what nghttp3 wants to send next; `id` is -1 if there is nothing */
     int64_t id;
@@ -79,15 +81,25 @@ static size_t write_packet(Connection *self, Ends *ends, uint8_t *packet) {
     return 0;
 }
 
+/* The packets for one system call. BBR's quantum lasts only 1 ms, which is two packets at the speed of most clients.
+ * Pacing keeps the rate, because it waits longer after a larger batch. */
+static size_t batch_limit(Connection *self, size_t packet_size) {
+    ngtcp2_conn_info info;
+    ngtcp2_conn_get_conn_info_versioned(self->quic, NGTCP2_CONN_INFO_V1, &info);
+    size_t burst = info.cwnd / packet_size * BURST_TIME / Py_MAX(info.min_rtt, 1);
+    size_t quantum = ngtcp2_conn_get_send_quantum(self->quic) / packet_size;
+    return Py_MAX(Py_MIN(quantum, BATCH), Py_MIN(burst, BURST_PACKETS));
+}
+
 /* Sends as many packets as pacing allows at once. If more may be ready, the connection gets another turn. */
 static void write_batch(Connection *self) {
     Udp *udp = &self->server->udp;
     size_t usual = ngtcp2_conn_get_path_max_tx_udp_payload_size(self->quic);
-    size_t most = ngtcp2_conn_get_send_quantum(self->quic) / usual, count = 0, size;
+    size_t most = batch_limit(self, usual), count = 0, size;
     Ends ends = self->ends;
     while ((size = write_packet(self, &ends, batch_end(udp))) > 0) {
         add_packet(udp, &ends, size, usual);
-        if (++count >= Py_MIN(most, BATCH) || udp->out.blocked) {
+        if (++count >= most || udp->out.blocked) {
             wake(self);
             break;
         }
