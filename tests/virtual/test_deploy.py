@@ -3,7 +3,7 @@
 import asyncio
 import json
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import count, cycle
 from pathlib import Path
 from random import Random
@@ -230,6 +230,15 @@ def test_too_little_traffic_is_said(virtual: VirtualDaemon, terminal: Terminal) 
     assert terminal.said("too little traffic")
 
 
+@pytest.fixture
+def without_nohup() -> Iterator[None]:
+    """The command leaves an ignored SIGHUP ignored, and the tests may run under `nohup`."""
+    before = signal.signal(signal.SIGHUP, lambda *_: None)
+    yield
+    signal.signal(signal.SIGHUP, before)
+
+
+@pytest.mark.usefixtures("without_nohup")
 @pytest.mark.parametrize(("number", "percent"), [(signal.SIGINT, 5), (signal.SIGHUP, 25), (signal.SIGTERM, 100)])
 def test_a_signal_restores_weights_and_drains(
     virtual: VirtualDaemon, terminal: Terminal, number: int, percent: int
