@@ -24,8 +24,9 @@ class LargeFileCleanup:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Function, nextitem: pytest.Item | None) -> Iterator[None]:
-        if "tmp_path" in item.funcargs:
-            self._folders.append(item.funcargs["tmp_path"])
+        tmp_path = item.funcargs.get("tmp_path")
+        if isinstance(tmp_path, Path):
+            self._folders.append(tmp_path)
         yield
         if nextitem is not None and nextitem.path == item.path:
             return
