@@ -47,10 +47,13 @@ class Request:
     """A copy of the client's request. Changing it has no effect.
 
     - `host` and `path` are normalised as for routing. `query` is not decoded, and has no question mark.
-    - `headers` ignores the case of names. The values of a repeated field are joined.
+    - `headers` ignores the case of names. The values of a repeated field are joined. Fields that the balancer or a
+      login sets never have a client's value.
     - `client` is the address of the client, or "" if it has none.
     - `user` is None unless a login of the route has verified the name.
     - `body` is empty unless the route has `python.body`.
+    - `target` has the path and the query as the client sent them.
+    - `values` has what `python.values` of the route names, such as verified claims.
     """
 
     method: str = "GET"
@@ -61,6 +64,9 @@ class Request:
     client: str = ""
     user: str | None = None
     body: bytes = b""
+    scheme: str = "http"
+    target: str = "/"
+    values: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.headers = _Headers(self.headers)

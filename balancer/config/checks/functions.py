@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 
 from balancer.config.checks.claims import uses_of
+from balancer.config.checks.headers import values
+from balancer.config.checks.match import captures
 from balancer.config.checks.unknown_pool import no_such_pool
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
@@ -14,6 +16,10 @@ from balancer.errors import Problem
 def check_functions(file: File, source: Source) -> Iterator[Problem]:
     for index, route in enumerate(file.routes):
         yield from _pools(route, ("routes", index, "python", "pools"), file, source)
+        if route.python is not None:
+            groups = captures(route.match, file.conditions)
+            for name, text in route.python.values.items():
+                yield from values(text, ("routes", index, "python", "values", name), source, groups)
     if not source.damaged(("routes",)):
         yield from _values(file, source)
 
@@ -40,6 +46,8 @@ def _values(file: File, source: Source) -> Iterator[Problem]:
         if path[0] in ("rate_limits", "conditions") or path[2:3] in (("match",), ("forward_auth",)):
             message = "uses a value of a function, which runs only after conditions, logins and rate limits"
             yield source.problem(path, f"{message}; decide in the function instead")
+        elif path[0] == "routes" and path[2:3] == ("python",):
+            yield source.problem(path, "uses a result of the function as its input; remove it")
         elif not has_function and path[0] != "maps":
             message = "uses a value of a function, which is always empty without `python`; add that key to the route"
             yield source.problem(path, message, warning=True)

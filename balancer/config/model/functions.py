@@ -13,6 +13,7 @@ class Function(Struct, frozen=True, kw_only=True):
     concurrency: int = 32
     body: int | None = None  # the largest body; None means that the function gets none
     pools: tuple[str, ...] = ()
+    values: dict[str, str] = {}  # texts with values of the request, by their names in `Request.values`
 
     @property
     def label(self) -> str:

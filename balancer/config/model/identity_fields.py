@@ -44,8 +44,10 @@ def fields_by_pool(config: Config) -> dict[str, set[str]]:
 
 
 def receiving_pools(listener: Listener, route: Route) -> list[str]:
+    """A function counts as a pool, because it believes the same fields."""
     service = route.forward_auth or listener.forward_auth
-    return [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
+    pools = [*route.answering_pools, *(mirror.pool for mirror in route.mirror), *(service.pools if service else ())]
+    return pools if route.python is None else [*pools, f"{route.python.file}:{route.python.name}"]
 
 
 def _fields(listener: Listener, route: Route, usual: Sequence[str]) -> Iterator[str]:

@@ -4,7 +4,17 @@ from typing import Annotated, ClassVar
 
 from balancer.config import model
 from balancer.config.schema.base import Base, OneOrMany, key, same
-from balancer.config.schema.fields import FilePath, Reference, duration, file_path, integer, located, of, size_or_off
+from balancer.config.schema.fields import (
+    FilePath,
+    Reference,
+    Text,
+    duration,
+    file_path,
+    integer,
+    located,
+    of,
+    size_or_off,
+)
 from balancer.config.schema.scalars import shown
 
 
@@ -25,6 +35,11 @@ class Function(Base):
     )
     pools: Annotated[list[Reference], OneOrMany()] = key(
         list, description="Pools among which the function may choose. Empty: the action of the route always applies."
+    )
+    values: dict[Text, Text] = key(
+        dict,
+        description="What the function gets as `request.values`: names, and texts with values of the request, such as "
+        "{claim.groups} or {tls.subject}. Empty: nothing.",
     )
     body: Annotated[int | None, size_or_off("1B", "16MiB")] = key(
         "off",

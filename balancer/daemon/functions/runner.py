@@ -153,7 +153,10 @@ class Server:
         user = buffer[user_at:body_at].decode(errors="surrogateescape") if user_size else None
         body = bytes(buffer[body_at:]) if body_size else b""
         buffer.clear()
-        return self._types.Request(method, host, path, query, lines, client, user, body)
+        request_line = lines.partition("\r")[0] or "  "  # an older worker sends none
+        scheme, target, encoded = request_line.split(" ", 2)
+        values = json.loads(encoded.encode("latin-1")) if encoded else {}
+        return self._types.Request(method, host, path, query, lines, client, user, body, scheme, target, values)
 
     def pack_result(self, result: Any) -> bytes:
         if result is None:

@@ -380,11 +380,14 @@ class Exchange(BaseExchange):
         """Combine `edits` with the changes from gates. Without `edits`, only fill in the request's values."""
         varying = self.edits.varying
         if edits is not None:
-            for change in self._changes:
-                edits = change(edits)
-            self.edits = edits
+            self.edits = self.with_gate_changes(edits)
         elif varying is not None:
             self.edits = varying.for_request(self.values())
+
+    def with_gate_changes(self, edits: "RouteEdits") -> "RouteEdits":
+        for change in self._changes:
+            edits = change(edits)
+        return edits
 
     def replace_edits(self, edits: "RouteEdits") -> None:
         """Use these header changes. They already contain the changes that gates have requested."""

@@ -13,7 +13,8 @@ from typing import Annotated, Final
 import msgspec
 
 from balancer.config.model import UNEDITABLE_FIELDS
-from balancer.protocols.http1.message import TOKEN, RequestHead
+from balancer.protocols.http1.message import TOKEN
+from balancer.routing.values import RequestValues
 
 CALL: Final = struct.Struct("!III")
 ANSWER: Final = struct.Struct("!II")
@@ -65,10 +66,13 @@ def _checked(name: str, value: str) -> bytes:
     return value.encode()
 
 
-def describe(head: RequestHead, client: str) -> bytes:
+def describe(request: RequestValues, values: dict[str, str], lines: bytes) -> bytes:
     """Return the first part of a call. Raises ProtocolError if the path cannot be normalised."""
+    head = request.head
     path = b"*" if head.target == b"*" else head.path
-    return b"\n".join((head.method, head.host, path, head.query, client.encode(), head.raw[head.line_end : -4]))
+    # An older process skips all that stands before the CRLF of the first field line.
+    last = b"%b %b %b%b" % (request.view.scheme, head.target, msgspec.json.encode(values) if values else b"", lines)
+    return b"\n".join((head.method, head.host, path, head.query, request.get("client"), last))
 
 
 def pack_call(described: bytes, user: bytes, body: bytes) -> bytes:

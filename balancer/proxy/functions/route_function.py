@@ -11,12 +11,12 @@ from weakref import WeakValueDictionary
 from balancer.clock import monotonic
 from balancer.config.model import Function
 from balancer.errors import FUNCTION_FAILED, Outcome
-from balancer.protocols.http1.client_view import UNKNOWN
 from balancer.proxy.exchange import local_replies
 from balancer.proxy.exchange.held_body import HeldBody
 from balancer.proxy.exchange.route_plan import Decided
 from balancer.proxy.functions import messages
 from balancer.proxy.functions.link import Link
+from balancer.proxy.functions.request_view import RequestView
 from balancer.proxy.upstream.pool_plan import Destination
 from balancer.routing.networks import client_identity
 from balancer.telemetry.request_record import FUNCTION, UPLOAD
@@ -33,7 +33,10 @@ _links: Final[WeakValueDictionary[bytes, Link]] = WeakValueDictionary()  # route
 class RouteFunction:
     """`destinations` are the pools that the function may choose."""
 
-    def __init__(self, settings: Function, address: bytes, destinations: Mapping[str, Destination]) -> None:
+    def __init__(
+        self, settings: Function, address: bytes, destinations: Mapping[str, Destination], view: RequestView
+    ) -> None:
+        self.view = view
         self.settings = settings
         self.destinations = destinations
         self.link = _links.setdefault(address, Link(settings, address))
@@ -56,11 +59,10 @@ class Call:
     __slots__ = ("_began", "_body", "_described", "_exchange", "_function", "_sends", "_user", "client")
 
     def __init__(self, function: RouteFunction, exchange: "Exchange") -> None:
-        client = exchange.client_address()
-        self.client = client_identity(client)
+        self.client = client_identity(exchange.client_address())
         self._function = function
         self._exchange: Exchange | None = exchange
-        self._described = messages.describe(exchange.head, "" if client == UNKNOWN else client)
+        self._described = function.view.describe(exchange)
         self._user = exchange.user or b""
         self._body: HeldBody | None = None
         self._began = monotonic()

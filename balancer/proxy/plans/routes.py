@@ -18,6 +18,7 @@ from balancer.proxy.exchange.route_plan import Gate, ResponseFilter, RoutePlan
 from balancer.proxy.exchange.session_fields import SessionFields
 from balancer.proxy.files.folder import Folder
 from balancer.proxy.files.internal_files import InternalFiles
+from balancer.proxy.functions.request_view import RequestView
 from balancer.proxy.functions.route_function import RouteFunction
 from balancer.proxy.gates.route_gates import has_hidden_login
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
@@ -129,7 +130,8 @@ class RoutePlanner:
         only_forwards = plan.destination is not None and plan.answer is None and plan.handler is None
         if route.python is not None and for_preflight is None:
             choices = {name: to(name) for name in route.python.pools}
-            plan.ask_function = RouteFunction(route.python, function_socket, choices).ask
+            view = RequestView(listener, route, groups.names)
+            plan.ask_function = RouteFunction(route.python, function_socket, choices, view).ask
             only_forwards = False
         if route.mirror and plan.answer is None:
             plan.mirrors = [MirrorPlan(each, self._pools[each.pool], route.name, registry) for each in route.mirror]

@@ -136,6 +136,7 @@ def test_the_function_sees_the_normalised_request_and_only_a_verified_user(scene
     fields = ("X-Do: show", "A: 1", "a: 2", alice)
     seen = json.loads(scene.ask("web", "/x/../login/%61;p?q=%20", *fields, method="PUT", body=body.encode()).body)
     assert seen.pop("headers")["a"] == "1, 2"
+    assert [seen.pop(name) for name in ("scheme", "target", "values")] == ["http", "/x/../login/%61;p?q=%20", {}]
     assert list(seen.values()) == ["PUT", "a", "/login/a", "q=%20", "127.0.0.1", "alice", body]
     for route in ("/usual", "/office"):
         assert json.loads(do(scene, route, "show", alice).body)["user"] is None

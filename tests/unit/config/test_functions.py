@@ -51,6 +51,7 @@ def test_the_pools_of_a_function_count_as_used() -> None:
         ("pool: a, python: {function: 'rules.py:check', interpreter: python9}", "there is no file"),
         (VALID.replace("[b]", "[c]"), "there is no pool"),
         (VALID.replace("pool: a", "redirect: /x"), "needs the action pool or split"),
+        (VALID.replace("[b]", "[b], values: {a: '{python.a}'}"), "as its input"),
         (VALID + ", match: {values: {'{python.x}': y}}", "runs only after conditions"),
     ],
 )

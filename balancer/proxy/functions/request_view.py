@@ -1,0 +1,85 @@
+"""What a function sees of a request: the header fields of the backend, and those that are only hidden from it.
+
+Invariant: a function never sees a client's value in a field that the balancer or a login sets.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from balancer.config import model
+from balancer.config.model.value_names import is_known, needed_values
+from balancer.protocols.http1.field_lines import field_names, has_field
+from balancer.protocols.http1.forwarding import remaining_lines, replace_host
+from balancer.proxy.functions import messages
+from balancer.routing.edits import RouteEdits
+from balancer.routing.host_edits import with_hosts
+from balancer.routing.values import RequestValues, Text, unescaped
+
+if TYPE_CHECKING:
+    from balancer.proxy.exchange.exchange import Exchange
+
+# These end at the balancer, but a function needs them to recognise a WebSocket or an upload.
+_OF_CONNECTION: Final = field_names(model.UNEDITABLE_FIELDS)
+
+
+class RequestView:
+    """The view of one route. `captures` are the groups of its `path_regex`."""
+
+    def __init__(self, listener: model.Listener, route: model.Route, captures: Sequence[str]) -> None:
+        assert route.python is not None
+        known = partial(is_known, captures=captures)
+        self._texts = {name: Text(text, unescaped, known=known) for name, text in route.python.values.items()}
+        self._edits = with_hosts(listener.hosts, route.match.hosts, partial(_visible_edits, listener, route, captures))
+
+    def describe(self, exchange: "Exchange") -> bytes:
+        """Return the first part of a call. Raises ProtocolError."""
+        request = exchange.values()
+        if request.user is None:
+            request.log_in(b"", None)  # otherwise {user} is a name that the client claims
+        values = {name: text.fill(request).decode(errors="replace") for name, text in self._texts.items()}
+        return messages.describe(request, values, self._field_lines(exchange, request))
+
+    def _field_lines(self, exchange: "Exchange", request: RequestValues) -> bytes:
+        head = exchange.head
+        lines = remaining_lines(head.raw, head.line_end, head.cuts)
+        for start, end in head.cuts:
+            if has_field(head.raw[start:end], _OF_CONNECTION):
+                lines += head.raw[start:end]
+        if head.rare.host_from_target:
+            lines = replace_host(lines, head.host_field)
+        ours = exchange.proxy_fields()
+        edits = self._edits if self._edits.varying is None else self._edits.varying.for_request(request)
+        edit = exchange.with_gate_changes(edits).edit_request
+        if edit is not None:
+            lines, ours = edit(lines, ours)
+        return lines + ours
+
+
+def _visible_edits(
+    listener: model.Listener, route: model.Route, captures: Sequence[str], host: model.RouteHeaders | None
+) -> RouteEdits:
+    steps = [headers.request for headers in (listener.headers, host, route.headers) if headers is not None]
+    written = {_spelling(name) for step in steps for name in (*step.set, *step.add, *step.default)}
+    written.discard("host")  # it stays the host that has selected the route
+    visible = []
+    for step in steps:
+        edits = model.HeaderEdits(
+            remove=tuple(name for name in (*step.remove, *step.set) if _spelling(name) in written),
+            set=_known_before_call(step.set, listener),
+            add=_known_before_call(step.add, listener),
+            default=_known_before_call(step.default, listener),
+        )
+        visible.append(model.RouteHeaders(request=edits))
+    return RouteEdits.of(*visible, captures=captures)
+
+
+def _spelling(name: str) -> str:
+    return name.lower().replace("_", "-")
+
+
+def _known_before_call(fields: dict[str, str], listener: model.Listener) -> dict[str, str]:
+    def needs_result(text: str) -> bool:
+        return any(name.startswith("python.") for name in needed_values(text, listener.maps))
+
+    return {name: text for name, text in fields.items() if name.lower() != "host" and not needs_result(text)}
