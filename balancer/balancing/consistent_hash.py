@@ -5,9 +5,9 @@ and its weight. The backend with the lowest number is picked. So a change of the
 removed backends, and keys that go to new backends or to backends with more weight. All workers, all balancers and all
 versions of Python compute the same numbers.
 
-With `spreads`, a busy backend is skipped, and the request goes to the next-best backend for its key. A backend is busy
-if it has more than its share of the requests in flight (Mirrokni, Thorup and Zadimoghaddam: Consistent Hashing with
-Bounded Loads).
+By default, load moves no key. With a `balance_factor`, a busy backend is skipped, and the request goes to the next-best
+backend for its key. A backend is busy if it has that percentage of its share of the requests in flight (Mirrokni,
+Thorup and Zadimoghaddam: Consistent Hashing with Bounded Loads).
 """
 
 import math
@@ -23,8 +23,6 @@ from balancer.errors import Outcome
 if TYPE_CHECKING:
     from random import Random
 
-MOST_OF_SHARE = 1.25
-"""A backend takes at most this multiple of its share of the requests in flight. A lower value moves more keys."""
 FEW = 8
 """A backend with fewer than this many requests in flight is never busy, even if it has more than its share. So a
 popular key stays at one backend while there is little traffic. Common application servers can handle at least this many
@@ -43,12 +41,18 @@ def _place(identity: bytes) -> float:
     return int.from_bytes(blake2b(identity, digest_size=8).digest(), "big") / 2**64
 
 
+class TunnelKey(bytes):
+    """The key of a tunnel. Load never moves it, because a tunnel would stay at the wrong backend for hours."""
+
+    __slots__ = ()
+
+
 class ConsistentHash:
     """The strategy object. A pick is O(1) for a known key, and O(n) otherwise. While the chosen backend is busy,
     counting the requests in flight adds O(n * workers).
     """
 
-    __slots__ = ("_backends", "_known", "_loads", "_places", "_reader", "_scale", "_weights", "_whole", "spreads")
+    __slots__ = ("_backends", "_factor", "_known", "_loads", "_places", "_reader", "_scale", "_weights", "_whole")
 
     name: ClassVar[str] = "consistent_hash"
     description: ClassVar[str] = "the shares are parts of all keys"
@@ -60,9 +64,9 @@ class ConsistentHash:
     def create(loads: LoadTable, rng: "Random") -> "ConsistentHash":
         return ConsistentHash(loads)
 
-    def __init__(self, loads: LoadTable, *, spreads: bool = True) -> None:
+    def __init__(self, loads: LoadTable, *, balance_factor: int | None = None) -> None:
         self._loads = loads
-        self.spreads = spreads
+        self._factor = math.inf if balance_factor is None else balance_factor / 100
         self._backends: list[BackendState] = []
         self._known: dict[int, BackendState] = {}  # the first choice for some keys
         self._places: list[float] = []
@@ -70,6 +74,14 @@ class ConsistentHash:
         self._whole = 0  # the sum of the weights
         self._scale = 1.0  # the pool multiplies weights by this number while a backend starts slowly
         self._reader = LoadReader(loads, ())
+
+    @property
+    def spreads(self) -> bool:
+        return self._factor < math.inf
+
+    def pins(self, key: bytes | None) -> bool:
+        """Whether `key` stays at its backend under any load."""
+        return not self.spreads or isinstance(key, TunnelKey)
 
     def rebuild(self, eligible: Sequence[BackendState], weights: Sequence[int]) -> None:
         # The order breaks ties between equal numbers, so it must not depend on the order in the file.
@@ -101,12 +113,12 @@ class ConsistentHash:
             if len(self._known) >= KNOWN_MAX:
                 self._known.clear()
             self._known[number] = first
-        if first not in exclude and not (self.spreads and self._is_busy(first)):
+        if first not in exclude and (self.pins(key) or not self._is_busy(first)):
             return first
         times = self._times(number)
         order = [backends[place] for place in sorted(range(len(times)), key=times.__getitem__)]
         left = [backend for backend in order if backend not in exclude]
-        if not self.spreads or not left:
+        if self.pins(key) or not left:
             return left[0] if left else None
         return next((backend for backend in left if not self._is_busy(backend)), left[0])
 
@@ -138,7 +150,7 @@ class ConsistentHash:
         total = sum(sum(counts(reading)) for reading in (reader.own(), *reader.others()))
         weight = 1 if self._weights is None else self._weights[self._backends.index(backend)]
         whole = len(self._backends) if self._weights is None else self._whole
-        return load >= MOST_OF_SHARE * (total + 1) * weight / whole
+        return load >= self._factor * (total + 1) * weight / whole
 
     def started(self, backend: BackendState, now: float) -> None:
         """Does nothing, because the table of loads has all counts."""

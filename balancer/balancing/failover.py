@@ -110,14 +110,13 @@ class Queue(Protocol):
 class PoolPolicy:
     """A pool with the settings that decide about its attempts. `budget` and `queue` survive a reload."""
 
-    __slots__ = ("avoids_failures", "budget", "by_address", "has_affinity", "queue", "restart_wait", "retry", "state")
+    __slots__ = ("avoids_failures", "budget", "has_affinity", "queue", "restart_wait", "retry", "state")
 
     def __init__(self, pool: model.Pool, state: PoolState) -> None:
         self.state = state
         self.retry = None if pool.retry is None else RetryRule(pool.retry)
         self.avoids_failures = pool.outlier_detection is not None and pool.outlier_detection.mode == "enforce"
         self.has_affinity = pool.sticky is not None or pool.strategy == "consistent_hash"
-        self.by_address = pool.sticky is not None and pool.sticky.by == "address"
         has_roles = pool.health_check is not None and pool.health_check.role is not None
         self.restart_wait = 0.0 if self.retry is None or has_roles else self.retry.wait
         self.budget: RetryBudget | None = None
@@ -354,7 +353,8 @@ class Failover:
             # backup stays there, so that it does not move twice.
             if home.reserve or home.keeps_sessions or (home.weight > 0 and state.is_in_use(home)):
                 return home
-        if not self._pool.by_address or request.key is None:
+        strategy = state.strategy
+        if request.key is None or not isinstance(strategy, ConsistentHash) or not strategy.pins(request.key):
             return None
         backend = self._for_trial(now, request.key)
         return backend or state.strategy.pick(now=now, key=request.key, exclude=NONE, rng=self._rng)
@@ -362,7 +362,7 @@ class Failover:
     def _for_trial(self, now: float, client: bytes | None = None) -> BackendState | None:
         """Return a backend that needs a trial, if this request is suitable.
 
-        With `sticky: address`, the trial must come from a `client` that belongs to the backend, because other clients
+        With a strict hash, the trial must come from a `client` that belongs to the backend, because other clients
         have their sessions elsewhere.
         """
         state = self._state

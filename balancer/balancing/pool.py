@@ -68,13 +68,15 @@ def make_strategy(name: StrategyName, loads: LoadTable, rng: "Random") -> Strate
 
 def strategy_of(pool: model.Pool, loads: LoadTable, rng: "Random") -> Strategy:
     """Create the strategy of a pool. With `sticky: address`, the address of a client alone determines its backend."""
-    if _by_address(pool):
-        return ConsistentHash(loads, spreads=False)
+    if _by_address(pool) or pool.strategy == "consistent_hash":
+        return ConsistentHash(loads, balance_factor=pool.hash_balance_factor)
     return make_strategy(pool.strategy, loads, rng)
 
 
 def same_strategy(before: model.Pool, after: model.Pool) -> bool:
     """Whether two configurations of a pool have the same strategy. If so, the strategy object stays in use."""
+    if before.hash_balance_factor != after.hash_balance_factor:
+        return False
     return (before.strategy, _by_address(before)) == (after.strategy, _by_address(after))
 
 

@@ -87,7 +87,7 @@ def test_backends_get_the_promised_shares_of_requests(requests: int, workers: in
                 crowd.enter(state)
                 served = crowd.send(requests, at_once)
                 for name, share in promised(strategy, state).items():
-                    allowed = slack(strategy, state, share, requests, at_once)
+                    allowed = slack(strategy, state, share, requests)
                     if share:
                         allowed += workers / requests  # the last round of picks in a worker may be incomplete
                     assert abs(served[name] / requests - share) <= allowed, (at_once, state, served)

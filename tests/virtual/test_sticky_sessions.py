@@ -149,6 +149,40 @@ def test_all_requests_with_the_same_value_go_to_one_backend(virtual: VirtualDaem
     assert set(found) == set(site.answers(16, "/no-id")) == set("abcd")
 
 
+def backends_of_one_value(site: Site, *fields: str) -> int:
+    """Return the number of backends that get 20 simultaneous requests with one value."""
+    site.answer_with(Reply(after=0.1))
+    for backend in site.backends:
+        backend.requests.clear()
+    calls = [site.virtual.begin("/?id=room", *fields, worker=number % 2) for number in range(20)]
+    assert {call.wait().status for call in calls} == {200}
+    return sum(bool(backend.requests) for backend in site.backends)
+
+
+def test_load_moves_a_value_only_with_a_balance_factor_and_never_a_tunnel(virtual: VirtualDaemon) -> None:
+    site = start(virtual, BY_ID)
+    assert backends_of_one_value(site) == 1
+    site.reload(4, f"{BY_ID}, hash_balance_factor: 125", workers=2)
+    assert backends_of_one_value(site) == 3
+    assert backends_of_one_value(site, "Connection: upgrade", "Upgrade: websocket") == 1
+
+
+def test_a_value_waits_for_its_full_backend(virtual: VirtualDaemon) -> None:
+    assert backends_of_one_value(start(virtual, BY_ID, each="max_connections: 2")) == 1
+
+
+def test_the_trial_of_an_ejected_backend_takes_no_value_of_another(virtual: VirtualDaemon) -> None:
+    site = start(virtual, BY_ID)
+    targets = {site.ask(f"/?id={number}"): f"/?id={number}" for number in range(16)}
+    site.backends[0].crash()
+    site.ask_until(lambda: site.up() == "bcd", target=targets["a"])
+    site.repair(site.backends[0])
+    virtual.advance(60)
+    assert site.answers(8, targets["b"]) == {"b": 8}
+    site.ask_until(lambda: site.up() == "abcd", target=targets["a"])
+    assert site.answers(4, targets["a"]) == {"a": 4}
+
+
 # ---- drains
 
 

@@ -56,9 +56,13 @@ def _hash_by(pool: Pool, place: Path, source: Source) -> Iterator[Problem]:
         else:
             message = f"has no effect {why}; remove one of the two"
         yield source.problem((*place, "strategy"), message, warning=True)
+    hashes = pool.strategy == "consistent_hash" and not by_address
+    if pool.hash_balance_factor is not None and not hashes and not source.damaged((*place, "strategy")):
+        message = "needs strategy: consistent_hash, without sticky: address; write that, or remove this key"
+        yield source.problem((*place, "hash_balance_factor"), message)
     if not source.given(spot) or source.damaged(spot):
         return
-    if pool.strategy != "consistent_hash" or by_address:
+    if not hashes:
         yield source.problem(spot, "only the strategy consistent_hash uses it; write strategy: consistent_hash")
         return
     if any(named(pool.hash_by)):

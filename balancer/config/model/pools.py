@@ -115,6 +115,7 @@ class Pool(Struct, frozen=True, kw_only=True):
     name: str
     strategy: StrategyName = "round_robin"
     hash_by: str = "{client}"
+    hash_balance_factor: int | None = None  # a percentage; None means off
     sticky: Sticky | None = None  # None means off
     protocol: Literal["http1", "http2"] = "http1"
     http2: PoolHttp2 = PoolHttp2()

@@ -272,6 +272,12 @@ class Pool(Base):
         "{header.X-User}. Requests with the same text go to the same backend. {client}: the address of the client, as "
         "other balancers do. Of an IPv6 address, only the first 64 bits count, because clients change the others.",
     )
+    hash_balance_factor: Annotated[int | None, integer_or_off(100, 10_000)] = key(
+        "off",
+        description="Bound on the load of a backend with consistent_hash, in percent of its share of the requests in "
+        "flight, such as 125 for caches. Further requests go to another backend, but tunnels never do. off: load "
+        "moves no request, because the users of one document or room must meet at one backend.",
+    )
     sticky: Annotated[Sticky | None, OrOff()] = key(
         "off",
         description="Send all requests of a client to the same backend: cookie, address, off or a section. off: "

@@ -116,7 +116,9 @@ class PoolBackends:
             return self._of_key("{client}", request, "sticky: the address of the client decides")
         home, text = None, STRATEGIES[pool.strategy].description
         if pool.strategy == "consistent_hash":
-            home, text = self._of_key(pool.hash_by, request, f"{pool.hash_by} decides, unless its backend is very busy")
+            is_strict = pool.hash_balance_factor is None or request.head.rare.upgrade
+            unless = "" if is_strict else ", unless its backend is very busy"
+            home, text = self._of_key(pool.hash_by, request, f"{pool.hash_by} decides{unless}")
         if pool.sticky is None:
             return home, text
         if self._running is not None:

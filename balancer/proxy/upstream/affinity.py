@@ -3,13 +3,13 @@ an `Affinity`, so other pools have no extra cost.
 
 - With `sticky: cookie`, the cookie names the backend (`session_cookies`).
 - With `sticky: address`, the strategy finds the backend by the client's address.
-- The strategy `consistent_hash` gets the text of `hash_by` as its key. The key does not fix the backend: under load,
-  the strategy may choose different backends for the same key.
+- The strategy `consistent_hash` gets the text of `hash_by` as its key.
 """
 
 from collections.abc import Callable
 from typing import Final
 
+from balancer.balancing.consistent_hash import TunnelKey
 from balancer.balancing.pool import PoolState
 from balancer.config import model
 from balancer.config.model.value_names import is_known
@@ -35,16 +35,19 @@ class Affinity:
         text = _CLIENT if by_address else pool.hash_by if pool.strategy == "consistent_hash" else ""
         self._text = Text(text, unescaped, known=is_known, getter_of=key_getter) if text else None
 
-    def key(self, values: Callable[[], RequestValues]) -> bytes | None:
+    def key(self, values: Callable[[], RequestValues], *, is_tunnel: bool) -> bytes | None:
         """Return the key for the strategy. None means that the strategy needs no key, or that the request has none."""
         if self._text is None:
             return None
         try:
-            return self._text.fill(values()) or None
+            key = self._text.fill(values())
         # The path is invalid. Routing did not notice this, because no route checks the path. Let the backend decide how
         # to answer.
         except ProtocolError:
             return None
+        if not key:
+            return None
+        return TunnelKey(key) if is_tunnel else key
 
 
 def affinity_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Registry) -> Affinity | None:

@@ -138,7 +138,7 @@ class Picker:
         homes: list[BackendState] = []
         if affinity is not None and affinity.cookies is not None:
             homes = [home for _, home in affinity.cookies.find(head)]
-        key = None if affinity is None else affinity.key(requester.values)
+        key = None if affinity is None else affinity.key(requester.values, is_tunnel=self._asks_for_tunnel())
         if pool.times is not None:
             key = self.stream_key(pool, monotonic())
         return Request(
@@ -159,9 +159,13 @@ class Picker:
         is_stream = self._asks_for_stream() or pool.state.limiter.knows_stream(head.method, head.target, now)
         return OPENS_STREAM if is_stream else None
 
+    def _asks_for_tunnel(self) -> bool:
+        request = self._replay.request
+        return request is not None and (request.is_tcp or bool(request.upgrade))
+
     def _asks_for_stream(self) -> bool:
         request = self._replay.request
-        return request is not None and (request.is_tcp or request.upgrade or asks_for_events(request.fields))
+        return request is not None and (self._asks_for_tunnel() or asks_for_events(request.fields))
 
     def _login_backend(self, pool: PoolPlan) -> BackendState | None:
         """An unfinished login continues at its backend, even if that backend gets no new requests."""

@@ -84,7 +84,7 @@ def differences(pool: Pool, state: State, served: Counter[str], at_once: int, wo
     found, shares = [], []
     for name, share in promised(pool[1], state).items():
         measured = served[name] / requests
-        allowed = slack(pool[1], state, share, requests, at_once) + (uneven / requests if share else 0.0)
+        allowed = slack(pool[1], state, share, requests) + (uneven / requests if share else 0.0)
         shares.append(f"{name} {100 * measured:6.2f} ({100 * share:5.2f})")
         if abs(measured - share) > allowed:
             found.append(f"{pool_name(pool)}, {at_once} at once: {name} got {measured:.3f}, promised is {share:.3f}")

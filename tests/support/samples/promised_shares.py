@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from balancer.balancing.consistent_hash import FEW
-
 STRATEGIES: dict[str, dict[str, Any]] = {
     "round_robin": {"strategy": "round_robin"},
     "random": {"strategy": "random"},
@@ -25,8 +23,6 @@ _BY_CHANCE = ("random", "weighted_random", "consistent_hash", "sticky_address")
 """These draw a backend for each request, or compute it from an address or a value."""
 
 _EXACT = 0.01
-_PASSED_ON = 0.03
-"""With `consistent_hash`, busy backends pass on requests. This changes the shares by up to 3 % of all requests."""
 
 STARTING = 0.1
 """A backend begins its slow start with this part of its weight."""
@@ -68,8 +64,8 @@ def promised(strategy: str, state: State) -> dict[str, float]:
     return {name: weight / sum(weights.values()) for name, weight in weights.items()}
 
 
-def slack(strategy: str, state: State, share: float, requests: int, at_once: int) -> float:
-    """Return how far a measured share may be off, if so many requests were sent with so many at once.
+def slack(strategy: str, state: State, share: float, requests: int) -> float:
+    """Return how far a measured share may be off, if so many requests were sent.
 
     By chance, a share is off by less than five standard deviations of the binomial distribution. Strategies without
     weights also draw how many requests a starting backend gets.
@@ -78,5 +74,4 @@ def slack(strategy: str, state: State, share: float, requests: int, at_once: int
         return 0.0
     draws = strategy in _BY_CHANCE or (state.starting and strategy in _WITHOUT_WEIGHTS)
     chance = 5 * (share * (1 - share) / requests) ** 0.5 if draws else 0.0
-    passed_on = _PASSED_ON if strategy == "consistent_hash" and at_once > FEW else 0.0
-    return _EXACT + chance + passed_on
+    return _EXACT + chance

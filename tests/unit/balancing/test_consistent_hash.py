@@ -8,7 +8,7 @@ import pytest
 
 from balancer.balancing import consistent_hash
 from balancer.balancing.backend import Address, BackendState, LoadTable
-from balancer.balancing.consistent_hash import FEW, MOST_OF_SHARE, ConsistentHash
+from balancer.balancing.consistent_hash import FEW, ConsistentHash, TunnelKey
 from tests.support.samples.backends import make_backends, make_loads
 
 
@@ -66,7 +66,7 @@ def test_each_key_of_an_excluded_backend_moves_to_its_own_second_choice() -> Non
 def test_a_popular_key_does_not_push_any_backend_above_its_share(weights: list[int]) -> None:
     backends = make_backends(weights)
     loads = LoadTable([0] * 5, [[0] * 5])
-    strategy = ConsistentHash(loads)
+    strategy = ConsistentHash(loads, balance_factor=125)
     strategy.rebuild(backends, weights)
     for number in range(1, 501):
         chosen = pick(strategy, b"popular")
@@ -76,7 +76,7 @@ def test_a_popular_key_does_not_push_any_backend_above_its_share(weights: list[i
         elif number == 9:
             assert loads.total(chosen.slot) == 1, "the first backend is busy"
     for backend in backends:
-        assert loads.total(backend.slot) <= MOST_OF_SHARE * 500 * backend.weight / sum(weights) + 1
+        assert loads.total(backend.slot) <= 1.25 * 500 * backend.weight / sum(weights) + 1
 
 
 def test_keys_keep_their_backends_when_workers_start_after_the_pool_was_built() -> None:
@@ -86,7 +86,7 @@ def test_keys_keep_their_backends_when_workers_start_after_the_pool_was_built() 
     rows = [[0] * 3 for _ in range(4)]
     workers = []
     for own in rows:
-        strategy = ConsistentHash(LoadTable(own))
+        strategy = ConsistentHash(LoadTable(own), balance_factor=125)
         strategy.rebuild(backends, weights)
         workers.append((own, strategy))
     for own, strategy in workers:
@@ -109,7 +109,7 @@ def test_keys_keep_their_backends_when_workers_start_after_the_pool_was_built() 
 def test_sessions_stay_at_a_busy_backend() -> None:
     backends = make_backends([1, 1])
     loads = LoadTable([1000, 1000])
-    strategy = ConsistentHash(loads, spreads=False)
+    strategy = ConsistentHash(loads)
     strategy.rebuild(backends, [1, 1])
     home = pick(strategy, b"client")
     loads.own[home.slot] = 10**6
@@ -119,7 +119,7 @@ def test_sessions_stay_at_a_busy_backend() -> None:
 def test_keys_are_placed_by_the_first_eight_bytes_of_the_hash_of_each_backend_name() -> None:
     """Balancers of all versions must agree for any names, also about the order of the second choices."""
     backends = make_backends([1] * 26)
-    strategy = ConsistentHash(make_loads(26), spreads=False)
+    strategy = ConsistentHash(make_loads(26))
     strategy.rebuild(backends, [1] * 26)
     places = {each: int.from_bytes(blake2b(each.identity, digest_size=8).digest()) / 2**64 for each in backends}
     for key in (b"user %d" % number for number in range(50)):
@@ -132,7 +132,7 @@ def test_keys_are_placed_by_the_first_eight_bytes_of_the_hash_of_each_backend_na
 def test_a_key_moves_to_another_backend_if_its_own_would_exceed_its_share(elsewhere: int, stays: bool) -> None:
     """With the next request, 16 are in flight at two backends. Then each backend may have 1.25 * 8 of them."""
     backends, loads = make_backends([1, 1]), make_loads(2)
-    strategy = ConsistentHash(loads)
+    strategy = ConsistentHash(loads, balance_factor=125)
     strategy.rebuild(backends, [1, 1])
     home = pick(strategy, b"key")
     loads.own[home.slot], loads.own[1 - home.slot] = 10, elsewhere
@@ -141,7 +141,7 @@ def test_a_key_moves_to_another_backend_if_its_own_would_exceed_its_share(elsewh
 
 def test_a_session_stays_at_its_backend_under_any_load() -> None:
     backends, loads = make_backends([1] * 3), make_loads(3)
-    strategy = ConsistentHash(loads, spreads=False)
+    strategy = ConsistentHash(loads)
     strategy.rebuild(backends, [1] * 3)
     home = pick(strategy, b"client")
     second = pick(strategy, b"client", home)
@@ -149,6 +149,18 @@ def test_a_session_stays_at_its_backend_under_any_load() -> None:
     assert pick(strategy, b"client") is home
     assert pick(strategy, b"client", home) is second
     assert strategy.pick(now=0.0, key=b"client", exclude=backends, rng=Random(1)) is None
+
+
+def test_the_bound_moves_no_tunnel_from_its_first_or_second_choice() -> None:
+    backends, loads = make_backends([1] * 3), make_loads(3)
+    strategy = ConsistentHash(loads, balance_factor=125)
+    strategy.rebuild(backends, [1] * 3)
+    home = pick(strategy, b"room")
+    second = pick(strategy, b"room", home)
+    loads.own[home.slot] = loads.own[second.slot] = 100 * FEW
+    assert pick(strategy, b"room") not in (home, second)
+    assert pick(strategy, TunnelKey(b"room")) is home
+    assert pick(strategy, TunnelKey(b"room"), home) is second
 
 
 def test_clients_cannot_fill_the_memory_with_keys(monkeypatch: pytest.MonkeyPatch) -> None:

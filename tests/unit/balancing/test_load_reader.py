@@ -7,8 +7,8 @@ import pytest
 
 from balancer.balancing.backend import LoadTable
 from balancer.balancing.load_reader import LoadReader, counts
-from balancer.balancing.pool import PoolState, make_strategy
-from balancer.config.model import StrategyName
+from balancer.balancing.pool import PoolState, strategy_of
+from balancer.config.model import Pool, StrategyName
 from tests.support.samples.backends import make_backends
 
 
@@ -40,7 +40,8 @@ def test_workers_that_start_after_a_pool_was_built_count_in_its_picks(name: Stra
         other = [rng.randrange(12) for _ in range(count)]
         if not late:
             loads.others = [other]
-        pool = PoolState("p", make_strategy(name, loads, Random(1)), backends, loads)
+        settings = Pool(name="p", strategy=name, hash_balance_factor=125)
+        pool = PoolState("p", strategy_of(settings, loads, Random(1)), backends, loads)
         loads.others = [other]
         picked = []
         for number in range(4 * count):

@@ -144,7 +144,7 @@ def test_a_silent_backend_keeps_its_sessions() -> None:
     """With long polling, many requests wait for an answer, and each belongs to its server."""
     backends = make_backends([1, 1])
     loads = make_loads(2)
-    pool = PoolState("p", ConsistentHash(loads, spreads=False), backends, loads)
+    pool = PoolState("p", ConsistentHash(loads), backends, loads)
     backends[0].silent = True
     pool.rebuild()
     assert pool.eligible == tuple(backends)
@@ -250,7 +250,8 @@ def test_an_overload_suspends_all_protections_and_ends_a_slow_start(name: Strate
     assert {each: each.portion for each in pool.eligible} == dict.fromkeys(backends[:5], 1.0)
     assert pool.doubtful == {ejected}
     pool.hold_back({silent}, overloaded=False)
-    assert {each: each.portion for each in pool.eligible} == {good: 1.0, slow: 0.1, starting: 1.0}
+    keeps_keys = {silent: 1.0} if name == "consistent_hash" else {}
+    assert {each: each.portion for each in pool.eligible} == {good: 1.0, slow: 0.1, starting: 1.0, **keeps_keys}
 
 
 def test_a_backend_starts_slowly_again_after_an_overload_has_ended_one_start() -> None:

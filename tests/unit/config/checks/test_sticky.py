@@ -43,6 +43,8 @@ def test_valid_settings_cause_no_problem(value: str) -> None:
         ("sticky: address, strategy: random", "has no effect with sticky: address"),
         ("sticky: address, strategy: adaptive", "write adaptive_concurrency: true instead"),
         ("sticky: address, strategy: adaptive, adaptive_concurrency: true", "has no effect with sticky: address"),
+        ("hash_balance_factor: 125", "needs strategy: consistent_hash"),
+        ("strategy: consistent_hash, hash_balance_factor: 25", "100"),
         ("hash_by: '{path}'", "write strategy: consistent_hash"),
         ("strategy: consistent_hash, hash_by: uri", "is the same for all requests"),
         ("strategy: consistent_hash, hash_by: $request_uri", "write {target}"),
