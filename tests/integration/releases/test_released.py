@@ -8,6 +8,7 @@ import http.client
 import inspect
 import json
 import pkgutil
+import shutil
 import tarfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -30,7 +31,7 @@ from tests.support.daemons.queries import PATIENCE, get
 from tests.support.network.ports import free_ports
 
 RELEASED = sorted(path for path in (Path(__file__).parents[2] / "released").iterdir() if path.is_dir())
-LAST = "ff1f140"  # each store needs a daemon, so the default tests use only the stores of this release
+LAST = "de44315"  # each store needs a daemon, so the default tests use only the stores of this release
 # A store of Raft is in the folder of its release, and a store of Paxos in the subfolder `paxos`.
 STORES = [
     pytest.param(folder, engine, id=f"{release.name}-{engine}", marks=() if release.name == LAST else pytest.mark.ci)
@@ -167,6 +168,20 @@ def test_a_new_release_keeps_stored_keys_nodes_users_and_live_changes(
             assert kv(client, "/v3/auth/enable", {}) is not None
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "secret-of-ann"})["token"]
             assert kv(client, "/v3/auth/authenticate", {"name": "ann", "password": "another"}) is None
+
+
+def test_a_new_release_keeps_a_finished_deployment(tmp_path: Path) -> None:
+    [folder] = [release / "deployment" for release in RELEASED if release.name == "de44315"]
+    shutil.copytree(folder / "run", tmp_path / "run")
+    (tmp_path / "run").chmod(0o700)
+    configuration = {
+        "listeners": {"web": {"bind": "127.0.0.1:0"}},
+        "routes": [{"name": "all", "pool": "web"}],
+        "pools": {"web": {"backends": ["127.0.0.1:23531"]}},
+    }
+    with Daemon(configuration, tmp_path) as daemon:
+        [pool] = json.loads(get(daemon.admin_address, "/api/v1/pools")[1])["pools"]
+        assert [one["name"] for one in pool["backends"] if one["state"] != "drained"] == ["127.0.0.1:23532"]
 
 
 def check_nodes(address: str, expected: dict[str, list[Any]]) -> None:
