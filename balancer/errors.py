@@ -633,13 +633,14 @@ FUNCTION_REFUSED = _row(
 )
 FUNCTION_FAILED = _row(
     "function_failed", _I, Phase.ROUTE, 500, proxy_status="proxy_internal_error",
-    cause="the Python function of the route raises an exception, crashes or returns an invalid result",
+    cause="the Python function of the route is down, raises an exception, crashes or returns an invalid result",
     remedy="`balancer why` has the traceback. Correct the function, and reload.",
 )
 FUNCTION_TIMEOUT = _row(
     "function_timeout", _I, Phase.ROUTE, 504, proxy_status="proxy_internal_error",
     cause="the Python function of the route does not return in time",
-    remedy="Look for the event `function.failed` in the log. If the function needs this time, raise `python.timeout`.",
+    remedy="If the function computes, lower `python.concurrency`, because its calls share one core. If it waits, "
+    "`function.failed` or `function.printed` in the log shows where; raise `python.timeout` if it needs this time.",
 )
 FUNCTION_BUSY = _row(
     "function_busy", _I, Phase.ROUTE, 503, proxy_status="proxy_internal_error",

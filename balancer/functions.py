@@ -5,10 +5,16 @@ Invariant: this module needs only the standard library of Python 3.9, because th
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 __all__ = ["Decision", "Reply", "Request"]
+
+_SET_FIELD = 'return Decision(values={"name": ...}), and use "{python.name}" in `headers.request.set` of the route'
+_SET_PATH = 'return Decision(values={"name": ...}), and use "{python.name}" in `rewrite.to` of the route'
+_INSTEAD = {"path": _SET_PATH, "query": _SET_PATH, "target": _SET_PATH, "headers": _SET_FIELD, "host": _SET_FIELD}
 
 
 class _Headers(Mapping[str, str]):
@@ -32,6 +38,12 @@ class _Headers(Mapping[str, str]):
     def __getitem__(self, name: str) -> str:
         return self._parsed()[name.lower()]
 
+    def __setitem__(self, name: str, value: str) -> None:
+        raise TypeError(f"request.headers cannot be changed; {_SET_FIELD}")
+
+    def __delitem__(self, name: str) -> None:
+        raise TypeError("request.headers cannot be changed; use `headers.request.remove` of the route")
+
     def __iter__(self) -> Iterator[str]:
         return iter(self._parsed())
 
@@ -42,9 +54,15 @@ class _Headers(Mapping[str, str]):
         return repr(self._parsed())
 
 
+class _Values(dict[str, str]):
+    def __missing__(self, name: str) -> str:
+        example = 'values: {groups: "{claim.groups}"}'
+        raise KeyError(f"{name} is not in `python.values` of the route; add it there, as in {example}")
+
+
 @dataclass
 class Request:
-    """A copy of the client's request. Changing it has no effect.
+    """The client's request. It cannot be changed.
 
     - `host` and `path` are normalised as for routing. `query` is not decoded, and has no question mark.
     - `headers` ignores the case of names. The values of a repeated field are joined. Fields that the balancer or a
@@ -69,7 +87,15 @@ class Request:
     values: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.headers = _Headers(self.headers)
+        vars(self).update(headers=_Headers(self.headers), values=_Values(self.values))
+
+    def __setattr__(self, name: str, value: object) -> None:
+        """Unlike `frozen`, this gives advice, and lets a decorator add attributes of its own."""
+        attributes = self.__dict__
+        if name in attributes and name in self.__dataclass_fields__:
+            advice = _INSTEAD.get(name, "use a variable, or dataclasses.replace(request, ...) for a copy")
+            raise AttributeError(f"request.{name} cannot be changed; {advice}")
+        attributes[name] = value
 
 
 @dataclass
@@ -79,6 +105,17 @@ class Reply:
     status: int
     body: str | bytes = b""
     headers: Mapping[str, str | int | list[str]] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        _expect("the status", self.status, (int,), 'give a number first, as in Reply(403, "text")')
+        _expect("the body", self.body, (str, bytes, bytearray, memoryview), "give a str or bytes, as from json.dumps()")
+        headers: Any = self.headers
+        if not hasattr(headers, "keys"):  # pairs, as in WSGI
+            repeated: dict[str, list[str]] = {}
+            for name, value in headers or ():
+                values = value if isinstance(value, (list, tuple)) else [value]
+                repeated.setdefault(name, []).extend(str(each) if type(each) is int else each for each in values)
+            self.headers = repeated
 
 
 @dataclass
@@ -90,3 +127,14 @@ class Decision:
 
     pool: str | None = None
     values: Mapping[str, str | int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        _expect("the pool", self.pool, (str, type(None)), "give its name as a str, or write Decision(values={...})")
+        for name, value in dict(self.values).items():
+            _expect(f"the value of {name}", value, (str, int), "give a string or an integer")
+
+
+def _expect(what: str, value: object, types: tuple[type, ...], advice: str) -> None:
+    """An error at the creation has the user's line in its traceback."""
+    if not isinstance(value, types):
+        raise TypeError(f"{what} is {reprlib.repr(value)}; {advice}")

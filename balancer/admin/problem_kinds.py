@@ -196,7 +196,7 @@ LOGIN_BROKEN = _kind(
 FUNCTION_DOWN = _kind(
     "function_down",
     "functions",
-    "The process of a Python function has failed, and a new one cannot import the file.",
+    "The file of a Python function cannot be imported, at the start or after its process has failed.",
     "Repair what the import needs; the balancer keeps trying. If you change the code, reload.",
 )
 PROVIDER_UNUSABLE = _kind(

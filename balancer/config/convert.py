@@ -105,7 +105,7 @@ def _action(route: Route, base: str) -> model.Action:
 def _rewrite(rewrite: Rewrite | None, path_regex: str | None) -> model.Rewrite | None:
     if rewrite is None:
         return None
-    of_route = rewrite.regex is None and any(named(rewrite.to or ""))
+    of_route = rewrite.regex is None and any(not name.startswith("python.") for name in named(rewrite.to or ""))
     regex = path_regex if of_route else rewrite.regex
     return same(rewrite, model.Rewrite, strip_prefix=rewrite.strip_prefix or "", regex=regex, must_match=of_route)
 

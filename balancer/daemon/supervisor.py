@@ -167,7 +167,8 @@ class Supervisor:
         return OK
 
     async def _start(self) -> None:
-        await self._reloader.start(self._config, self._files, self._workers.slots)
+        is_upgrade = self._predecessor is not None
+        await self._reloader.start(self._config, self._files, self._workers.slots, is_upgrade=is_upgrade)
         self._watching = asyncio.create_task(self._components.run(self._is_sole_daemon))
         if self._predecessor is None:
             self._start_member()

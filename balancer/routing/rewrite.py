@@ -2,8 +2,9 @@
 
 import functools
 import re
+from collections.abc import Mapping
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from balancer.config.model import Rewrite
 from balancer.config.model.value_names import PLACEHOLDER
@@ -25,6 +26,12 @@ PREFIXES_REMEMBERED: Final = 1024
 _DOT_SEGMENT: Final = re.compile(rb"(?:/|%2F|%5C)\.\.?(?:/|%2F|%5C|;|%3B|\Z)").search
 _CUT_ESCAPE: Final = re.compile(rb"%.?\Z").search
 _SLASHES: Final = re.compile(rb"//+")
+_LONE_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_LEAVES_FOLDER: Final = re.compile(rb"[/\\]\.\.?(?:[/\\;?#]|\Z)|[\x00-\x1f]").search  # in a decoded path
+_OF_FUNCTION: Final = "python."
+
+Values = Mapping[str, bytes] | None
+"""What the function of the route has returned."""
 
 
 class Rewriter:
@@ -43,17 +50,17 @@ class Rewriter:
             self._below = prefix + b"/"
             self._new_below = replacement + b"/"
 
-    def target(self, target: bytes) -> bytes:
+    def target(self, target: bytes, values: Values = None) -> bytes:
         """Return the path and the query for the backend. Raises ProtocolError."""
         if self._below:
             target = rewrite_target(self._rewrite, target, strict=self._strict)
-        return target if self._new_path is None else self._new_path.target(target)
+        return target if self._new_path is None else self._new_path.target(target, values)
 
-    def target_of(self, head: RequestHead) -> bytes:
+    def target_of(self, head: RequestHead, values: Values = None) -> bytes:
         """Like `target`, and quick for a path that is already normalised."""
         target = head.target
         if not self._below or self._new_path is not None or not target.startswith(self._below):
-            return self.target(target)
+            return self.target(target, values)
         path = head.path
         is_normal = target.startswith(path) and (len(target) == len(path) or target[len(path)] == ord("?"))
         if not is_normal or readable_otherwise(path):
@@ -62,13 +69,13 @@ class Rewriter:
 
 
 class _NewPath:
-    """Fills the groups of a pattern into a new path.
+    """Fills the groups of a pattern, and the values of a function, into a new path.
 
-    Invariant: a group adds text only at its own place. It cannot add a dot segment, an escape, parameters of a segment,
+    Invariant: each adds text only at its own place. It cannot add a dot segment, an escape, parameters of a segment,
     a query, or a parameter of the query. Groups come from the normalised path, which has only visible ASCII characters.
     """
 
-    __slots__ = ("_keeps_query", "_match", "_must_match", "_path", "_query", "_sees_parameters")
+    __slots__ = ("_has_values", "_keeps_query", "_match", "_must_match", "_path", "_query", "_sees_parameters")
 
     def __init__(self, regex: str | None, to: str, must_match: bool) -> None:
         self._match = Groups(".*" if regex is None else regex, always=True).match
@@ -77,8 +84,9 @@ class _NewPath:
         self._keeps_query = not to.endswith("?")
         path, _, query = to.removesuffix("?").partition("?")
         self._path, self._query = _pieces(path), _pieces(query)
+        self._has_values = any(name.startswith(_OF_FUNCTION) for _, name in self._path + self._query)
 
-    def target(self, target: bytes) -> bytes:
+    def target(self, target: bytes, values: Values) -> bytes:
         raw, own_query = split_query(target)
         if not raw.startswith(b"/"):
             return target  # the target `*` of OPTIONS
@@ -89,10 +97,16 @@ class _NewPath:
                 raise ProtocolError(BAD_REQUEST, "the path matches path_regex only with its parameters")
             return target
         path = query = b""
-        for text, name in self._path:
-            path += text + self._checked(groups.get(name, b""))
+        if self._has_values:
+            path = self._path_with_values(groups, values)
+        else:
+            for text, name in self._path:
+                path += text + self._checked(groups.get(name, b""))
         for text, name in self._query:
-            query += text + _for_query(self._checked(groups.get(name, b"")))
+            if name.startswith(_OF_FUNCTION):
+                query += text + quote(_value(name, values), safe="/:@,").encode("ascii")
+            else:
+                query += text + _for_query(self._checked(groups.get(name, b"")))
         if not path.startswith(b"/"):
             path = b"/" + path
         if b"//" in path:
@@ -102,11 +116,44 @@ class _NewPath:
         query = b"&".join([part for part in (query, own_query if self._keeps_query else b"") if part])
         return path + (b"?" + query if query else b"")
 
+    def _path_with_values(self, groups: Mapping[str, bytes], values: Values) -> bytes:
+        path = b""
+        empty_at = []
+        for text, name in self._path:
+            path += text
+            if not name.startswith(_OF_FUNCTION):
+                path += self._checked(groups.get(name, b""))
+                continue
+            value = _value(name, values)
+            if path.endswith(b"/") and not _decoded(value).strip(b"/\\"):
+                empty_at.append(len(path))
+            else:
+                # Escapes stay, because `request.path` has them.
+                path += quote(_LONE_PERCENT.sub(b"%25", value), safe="%/:@,!$&'()*+=").encode("ascii")
+        # Without its segment, /tenants/{python.id}/{1} would let the client choose the tenant.
+        if any(path[at : at + 1] == b"/" for at in empty_at):
+            raise ProtocolError(BAD_REQUEST, "a value of the function leaves a segment of the rewritten path empty")
+        if _LEAVES_FOLDER(b"/" + _decoded(path)) is not None:
+            raise ProtocolError(BAD_REQUEST, "the rewritten path has a segment . or .., or a control character")
+        return path
+
     def _checked(self, group: bytes) -> bytes:
         is_cut = b"%" in group and _CUT_ESCAPE(group) is not None
         if is_cut or (b";" in group and not self._sees_parameters):
             raise ProtocolError(BAD_REQUEST, "a group for the rewritten path has a parameter or half an escape")
         return group
+
+
+def _value(name: str, values: Values) -> bytes:
+    value = None if values is None else values.get(name.removeprefix(_OF_FUNCTION))
+    if value is None:
+        raise ProtocolError(BAD_REQUEST, f"the rewritten path lacks the value {name}")
+    return value
+
+
+def _decoded(path: bytes) -> bytes:
+    """Decode twice, as a backend behind a further proxy does."""
+    return unquote_to_bytes(unquote_to_bytes(path))
 
 
 def _for_query(group: bytes) -> bytes:

@@ -513,13 +513,13 @@ SCRIPT_REPORTED_ERRORS = _event(
 FUNCTION_STARTED = _event("function.started", "A process has imported the function of a route.", "function", "pid")
 FUNCTION_FAILED = _event(
     "function.failed",
-    "The process of a function has ended, is stuck, or could not be started again. Another process follows.",
+    "The process of a function has ended, is stuck, could not be started, or did not exit in time.",
     *("function", "error"),
 )
 FUNCTION_PRINTED = _event(
     "function.printed",
-    "The process of a function wrote to its standard output or error. Equal texts are logged once a minute, and at "
-    "most 600 texts; `unlogged` counts the others.",
+    "The process of a function wrote a line or a record of `logging`, or a call raised an exception. Each level has "
+    "at most 6,000 events a minute; `unlogged` counts the others.",
     *("function", "text", "unlogged"),
 )
 UPLOAD_NOT_STORED = _event(

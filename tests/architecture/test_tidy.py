@@ -39,9 +39,10 @@ BLIND_EXCEPTS: set[str] = {  # each a root: of a task, a thread or a process, wh
     "balancer/daemon/sources/kubernetes/slice_watch.py::SliceWatch.run",  # likewise for Kubernetes
     "balancer/daemon/starting/startup.py::supervise",
     # A user's code may raise anything. The worker or the supervisor gets the error.
-    "balancer/daemon/functions/runner.py::Server.awaited_answer",
-    "balancer/daemon/functions/runner.py::Server._serve_plain",
-    "balancer/daemon/functions/runner.py::main",
+    "balancer/daemon/functions/program/server.py::Server.awaited_answer",
+    "balancer/daemon/functions/program/server.py::Server._serve_plain",
+    "balancer/daemon/functions/program/main.py::main",
+    "balancer/daemon/functions/program/streams.py::prepare.emit",
     # The request then gets 500, as for an error that one of its tasks raises.
     "balancer/proxy/exchange/base_exchange.py::BaseExchange._await_gate",
     "balancer/proxy/exchange/base_exchange.py::BaseExchange._pass",

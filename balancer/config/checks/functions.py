@@ -48,6 +48,6 @@ def _values(file: File, source: Source) -> Iterator[Problem]:
             yield source.problem(path, f"{message}; decide in the function instead")
         elif path[0] == "routes" and path[2:3] == ("python",):
             yield source.problem(path, "uses a result of the function as its input; remove it")
-        elif not has_function and path[0] != "maps":
+        elif not has_function and path[0] != "maps" and path[2:3] != ("rewrite",):
             message = "uses a value of a function, which is always empty without `python`; add that key to the route"
             yield source.problem(path, message, warning=True)

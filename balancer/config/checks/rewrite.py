@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 
 from balancer.config.checks.match import check_path_regex
 from balancer.config.checks.unreachable_routes import below_prefix
-from balancer.config.model.value_names import named
+from balancer.config.model.value_names import function_values, named
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.path_pattern import Groups, PatternError
 from balancer.config.schema.routes import Rewrite, Route
@@ -29,6 +29,11 @@ def check_rewrite(route: Route, place: Path, source: Source, groups: Collection[
             warning=True,
         )
     yield from _new_path(rewrite, place, source, groups)
+    if function_values(rewrite.to):
+        if route.python is None:
+            yield source.problem((*place, "to"), "uses a value of a function; add `python` to the route")
+        elif route.files is not None:  # its caches know only the client's path
+            yield source.problem((*place, "to"), "a function cannot choose a path for `files`; use a pool")
 
 
 def _new_path(rewrite: Rewrite, place: Path, source: Source, groups: Collection[str]) -> Iterator[Problem]:
@@ -45,5 +50,5 @@ def _new_path(rewrite: Rewrite, place: Path, source: Source, groups: Collection[
     known = ", ".join(f"{{{name}}}" for name in groups)
     advice = f"its groups are {known}" if groups else "write a group such as (.*) in `regex` or in match.path_regex"
     for name in named(rewrite.to or ""):
-        if name not in groups:
+        if name not in groups and not name.startswith("python."):
             yield source.problem((*place, "to"), f"{{{name}}} is no group of the pattern; {advice}")

@@ -56,6 +56,11 @@ def named(text: str) -> Iterator[str]:
     return (found["name"] for found in PLACEHOLDER.finditer(text) if not found["literal"])
 
 
+def function_values(text: str | None) -> list[str]:
+    """Return each NAME of `{python.NAME}` in `text`."""
+    return [name.removeprefix("python.") for name in named(text or "") if name.startswith("python.")]
+
+
 def needs_login(text: str, maps: Mapping[str, LookupTable]) -> bool:
     """Whether `text` contains the user or a claim, also through lookup tables."""
     return any(name == "user" or name.startswith("claim.") for name in needed_values(text, maps))

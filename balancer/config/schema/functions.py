@@ -38,7 +38,7 @@ class Function(Base):
     )
     values: dict[Text, Text] = key(
         dict,
-        description="What the function gets as `request.values`: names, and texts with values of the request, such as "
+        description="The `values` of the function's request: names, and texts with values of the request, such as "
         "{claim.groups} or {tls.subject}. Empty: nothing.",
     )
     body: Annotated[int | None, size_or_off("1B", "16MiB")] = key(

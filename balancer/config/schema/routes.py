@@ -181,8 +181,9 @@ class Rewrite(Base):
     )
     to: Annotated[str, of("path", _new_target)] | None = key(
         None,
-        description="New path, with groups such as {1} and {name}. If it has a query, the client's query follows, "
-        "unless it ends with a question mark. Unset: only the prefix changes.",
+        description="New path, with groups such as {1} and {name}, and values of the route's function such as "
+        "{python.name}. If it has a query, the client's query follows, unless it ends with a question mark. "
+        "Unset: only the prefix changes.",
         example="/users/{1}/profile",
     )
 

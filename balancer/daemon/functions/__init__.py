@@ -2,5 +2,6 @@
 
 - `functions` decides which functions run for which generation, and replaces their processes.
 - `process` is the supervisor's side of one process.
-- `runner` is the program of that process. No other code imports a user's file.
+- `output` logs what that process prints.
+- `runner` starts `program` in that process. No other code imports a user's file.
 """

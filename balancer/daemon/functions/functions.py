@@ -1,7 +1,8 @@
 """Starts the functions of each configuration that is read, keeps them running, and ends those of old generations.
 
 Each reload starts new processes at new sockets. So a request meets the code that belongs to its configuration. The
-supervisor owns the listening sockets, so calls wait in the backlog while a process is replaced.
+supervisor owns the listening sockets, so calls wait in the backlog while a process is replaced. After a failed import,
+calls are refused at once until another import succeeds.
 
 Invariant: the supervisor accepts no connection at these sockets, and so never sees a request.
 """
@@ -12,14 +13,16 @@ import shutil
 import socket
 import tempfile
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from importlib.util import decode_source
 from pathlib import Path
+from typing import NamedTuple
 
 from balancer.admin.problem_kinds import FUNCTION_DOWN, Problem
 from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.config.model import Config, Function
-from balancer.daemon.functions.process import FunctionError, FunctionProcess, Sources
+from balancer.daemon.functions.process import FunctionError, FunctionProcess, NeedsLoopError, Sources
 from balancer.daemon.workers.messages import Prepare
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -30,6 +33,7 @@ log = get_logger()
 RETIRED_SECONDS = 3600
 RETIRED_MAX = 4
 STABLE_AFTER = 10.0  # seconds of life after which a process is replaced without backoff
+COLD_START_WAIT = 1.0  # seconds for which other routes wait for an import; calls then wait in the backlog
 _PREFIX = "python-"
 _FOLDER_MAX = 80  # bytes; the path of a socket has at most 107
 
@@ -37,45 +41,65 @@ _FOLDER_MAX = 80  # bytes; the path of a socket has at most 107
 class SupervisedFunction:
     """One version of one function: its socket, and the processes that serve it one after the other."""
 
+    _listener: socket.socket
+
     def __init__(self, function: Function) -> None:
         self.function = function
         self.address = b""
-        self.start_error = ""  # while no replacement starts
+        self.start_error = ""  # while no process starts
         self._opened = ExitStack()
         self._sources: Sources = {}
+        self._in_loop = False
         self._processes: set[FunctionProcess] = set()
         self._supervising: asyncio.Task[None] | None = None
+        self._tried = asyncio.Event()
 
-    async def start(self, runtime: Path) -> str:
-        """Return why the function cannot run, or ""."""
+    async def start(self, runtime: Path, *, may_fail: bool = False) -> str:
+        """Return why the function cannot run, or "". With `may_fail`, a failed or slow import goes on unawaited."""
         try:
             # Only our user can enter this folder, whatever the mode of the runtime folder is.
             folder = tempfile.mkdtemp(prefix=_PREFIX, dir=runtime if len(bytes(runtime)) <= _FOLDER_MAX else None)
             self._opened.callback(shutil.rmtree, folder, ignore_errors=True)
             self.address = os.fsencode(os.path.abspath(f"{folder}/socket"))
-            listener = self._opened.enter_context(socket.socket(socket.AF_UNIX))
-            listener.bind(self.address)
-            listener.listen(socket.SOMAXCONN)
-            process = await self._new_process(listener)
+            self._listener = self._opened.enter_context(socket.socket(socket.AF_UNIX))
+            self._listener.bind(self.address)
+            self._listener.listen(socket.SOMAXCONN)
+            process = None if may_fail else await self._new_process()
         except OSError as error:
             return f"{self.function.label}: its socket cannot be opened: {error}"
         except FunctionError as error:
             return str(error)
-        self._supervising = asyncio.create_task(self._supervise(listener, process))
+        self._supervising = asyncio.create_task(self._supervise(process))
+        if may_fail:
+            self.start_error = "the import has not finished yet"
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._tried.wait(), COLD_START_WAIT)
         return ""
 
-    async def _new_process(self, listener: socket.socket) -> FunctionProcess:
+    def is_unchanged(self) -> bool:
+        """Whether the disk has the user's modules as they were imported. This blocks."""
+        try:
+            return all(decode_source(Path(path).read_bytes()) == text for path, text in self._sources.values())
+        except (OSError, SyntaxError, ValueError):
+            return False
+
+    async def _new_process(self) -> FunctionProcess:
         process = FunctionProcess(self.function)
         self._processes.add(process)
         try:
-            self._sources = await process.start(listener, self._sources)
-        except FunctionError:
+            self._sources = await process.start(self._listener, self._sources, in_loop=self._in_loop)
+        except FunctionError as error:
             await process.end()
             self._processes.remove(process)
-            raise
+            if not isinstance(error, NeedsLoopError):
+                raise
+            # A running loop is only the second choice, because `asyncio.run` and Django's queries refuse it.
+            self._in_loop = True
+            return await self._new_process()
         return process
 
-    async def _supervise(self, listener: socket.socket, process: FunctionProcess) -> None:
+    async def _supervise(self, process: FunctionProcess | None) -> None:
+        process = process or await self._start_persistently()
         backoff = Backoff(0.01, 0.5)  # short, or a client that can crash the function could keep its route down
         async with asyncio.TaskGroup() as draining:
             while True:
@@ -85,20 +109,35 @@ class SupervisedFunction:
                 if monotonic() - began > STABLE_AFTER:
                     backoff.reset()
                 await asyncio.sleep(backoff.next_pause())
-                replacement = await self._replacement(listener)
-                self.start_error = ""
+                replacement = await self._start_persistently()
                 draining.create_task(self._drain(process))
                 process = replacement
 
-    async def _replacement(self, listener: socket.socket) -> FunctionProcess:
-        backoff = Backoff(0.5, 10.0)
+    async def _start_persistently(self) -> FunctionProcess:
+        backoff = Backoff(0.5, 4.0)
         while True:
             try:
-                return await self._new_process(listener)
+                process = await self._new_process()
+                self.start_error = ""
+                return process
             except FunctionError as error:
+                if str(error) != self.start_error:
+                    log.error(events.FUNCTION_FAILED, function=self.function.label, error=str(error))  # noqa: TRY400
                 self.start_error = str(error)
-                log.error(events.FUNCTION_FAILED, function=self.function.label, error=str(error))  # noqa: TRY400
+            finally:
+                self._tried.set()
+            if all(each.has_ended for each in self._processes):
+                self._refuse_calls()
             await asyncio.sleep(backoff.next_pause())
+
+    def _refuse_calls(self) -> None:
+        """Swap the socket for one that does not listen yet. The next process that has imported the file listens."""
+        path = self.address[:-1]
+        # After an error, the old socket stays, and calls fail at their timeout instead.
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as refusing:
+            refusing.bind(path)
+            os.replace(path, self.address)
+            os.dup2(refusing.fileno(), self._listener.fileno(), inheritable=False)
 
     async def _drain(self, process: FunctionProcess) -> None:
         await process.drain()
@@ -109,6 +148,14 @@ class SupervisedFunction:
             self._supervising.cancel()
         self._opened.close()
         await asyncio.gather(*(process.end() for process in self._processes))
+
+
+class Proposal(NamedTuple):
+    """`sockets` are by the key of the function. `problems` refuse the configuration."""
+
+    sockets: dict[str, bytes]
+    problems: list[str]
+    warnings: list[str]
 
 
 class Functions:
@@ -128,34 +175,41 @@ class Functions:
     def problems(self) -> list[Problem]:
         errors = {each.function.label: each.start_error.splitlines()[0] for each in self._in_use if each.start_error}
         return [
-            FUNCTION_DOWN.problem(f"{label}: its process cannot start again: {error}", reason=label)
+            FUNCTION_DOWN.problem(f"{label}: its process cannot start: {error}", reason=label)
             for label, error in errors.items()
         ]
 
-    async def propose(self, config: Config) -> tuple[dict[str, bytes], list[str]]:
-        """Start the functions of `config`. Return their sockets by key, and all problems. `settle` must follow."""
+    async def propose(self, config: Config, *, may_fail: bool = False) -> Proposal:
+        """Start the functions of `config`. `may_fail` is for a cold start. `settle` must follow."""
         wanted = {route.python.key: route.python for route in config.routes if route.python is not None}
         self._proposed = [SupervisedFunction(function) for function in wanted.values()]
-        problems = await asyncio.gather(*(each.start(self._runtime) for each in self._proposed))
-        sockets = {each.function.key: each.address for each in self._proposed}
-        return sockets, sorted(set(problems) - {""})
+        problems = await asyncio.gather(*(each.start(self._runtime, may_fail=may_fail) for each in self._proposed))
+        in_use = {each.function.key: each for each in self._in_use}
+        proposal = Proposal({}, [], [])
+        for new, problem in zip(self._proposed, problems, strict=True):
+            key = new.function.key
+            old = in_use.get(key)
+            if not problem:
+                proposal.sockets[key] = new.address
+            elif old is not None and await asyncio.to_thread(old.is_unchanged):
+                proposal.sockets[key] = old.address
+                state = "stays down" if old.start_error else "keeps its old process"
+                proposal.warnings.append(f"warning: function {new.function.label} {state}: {problem}")
+            elif problem not in proposal.problems:
+                proposal.problems.append(problem)
+        return proposal
 
     async def settle(self, in_use: Prepare) -> None:
         """Keep the functions that the generation `in_use` names."""
-
-        def is_named(functions: list[SupervisedFunction]) -> bool:
-            return any(in_use.files.get(each.function.key) == each.address for each in functions)
-
-        if self._in_use and not is_named(self._in_use):
-            self._retired.append(self._in_use)
-            task = asyncio.create_task(self._retire(self._in_use, in_use.generation))
+        known = (*self._in_use, *self._proposed)
+        named = [each for each in known if in_use.files.get(each.function.key) == each.address]
+        if replaced := [each for each in self._in_use if each not in named]:
+            self._retired.append(replaced)
+            task = asyncio.create_task(self._retire(replaced, in_use.generation))
             self._retiring.add(task)
             task.add_done_callback(self._retiring.discard)
-            self._in_use = []
-        if is_named(self._proposed):
-            self._in_use = self._proposed
-        else:
-            await _end(self._proposed)
+        self._in_use = named
+        await _end([each for each in self._proposed if each not in named])
         self._proposed = []
 
     async def _retire(self, functions: list[SupervisedFunction], successor: int) -> None:

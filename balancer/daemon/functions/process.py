@@ -1,7 +1,7 @@
 """One process of a function, as the supervisor sees it.
 
 The control socket carries lines of JSON. The supervisor sends the orders, and later an empty line that asks to drain.
-The process sends a `Report` after the import, and then as a heartbeat.
+The end of its data asks to exit. The process sends a `Report` after the import, and then as a heartbeat.
 
 Invariant: the process never has root's saved user id, which exec removes. Its process group ends with the supervisor.
 """
@@ -9,6 +9,7 @@ Invariant: the process never has root's saved user id, which exec removes. Its p
 import asyncio
 import fcntl
 import os
+import pwd
 import signal
 import socket
 import subprocess
@@ -18,20 +19,18 @@ from pathlib import Path
 import msgspec
 
 from balancer import python_process
-from balancer.clock import monotonic
 from balancer.config.model import Function
+from balancer.daemon.functions.output import Output
 from balancer.daemon.workers.worker_process import describe_end, until_ended
 from balancer.errors import BalancerError
 from balancer.telemetry import events
-from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
 IMPORT_TIMEOUT = 30.0  # seconds; large libraries need several, and a reload waits meanwhile
 SILENCE = 2  # seconds without a heartbeat, in addition to the timeout: a healthy call may hold the GIL
-OUTPUTS_PER_MINUTE = 600
-_OUTPUT_MAX = 2000  # bytes in one event
+EXIT_GRACE = 5.0  # seconds for threads and `atexit`; a stop waits meanwhile, and `docker stop` allows 10
 _REPORT_MAX = 32 << 20  # bytes; the first report has the source of the user's modules
 _RUNNER = str(Path(__file__).resolve().with_name("runner.py"))
 
@@ -43,9 +42,14 @@ class FunctionError(BalancerError):
     """The process of a function did not start, has ended, or does not answer."""
 
 
+class NeedsLoopError(FunctionError):
+    """The file creates an asyncio client or task at its import, and no event loop was running."""
+
+
 class Report(msgspec.Struct, frozen=True):
     problem: str = ""
     sources: Sources = {}
+    needs_loop: bool = False
 
 
 class FunctionProcess:
@@ -58,13 +62,19 @@ class FunctionProcess:
     def __init__(self, function: Function) -> None:
         self._function = function
         self._opened = ExitStack()
-        self._outputs = LineLimit(OUTPUTS_PER_MINUTE)
+        self._is_responsive = False
+        self._ending: asyncio.Task[None] | None = None
         self._exit: asyncio.Task[int] | None = None
 
-    async def start(self, listener: socket.socket, sources: Sources) -> Sources:
+    @property
+    def has_ended(self) -> bool:
+        return self._exit is None or self._exit.done()
+
+    async def start(self, listener: socket.socket, sources: Sources, *, in_loop: bool = False) -> Sources:
         """Return what the process has imported. Raises FunctionError."""
         function = self._function
         orders = {"file": function.file, "name": function.name, "timeout": function.timeout, "sources": sources}
+        orders.update(concurrency=function.concurrency, in_loop=in_loop)
         try:
             ours, theirs = socket.socketpair()
             with theirs:
@@ -75,6 +85,9 @@ class FunctionProcess:
             report = await self._report(IMPORT_TIMEOUT)
         except (OSError, FunctionError) as error:
             raise FunctionError(f"{function.file} was not imported: {error}") from error
+        self._is_responsive = True
+        if report.needs_loop and not in_loop:
+            raise NeedsLoopError(report.problem)
         if report.problem:
             raise FunctionError(report.problem)
         log.info(events.FUNCTION_STARTED, function=function.label, pid=self._process.pid)
@@ -88,7 +101,7 @@ class FunctionProcess:
         self._opened.callback(os.close, our_end)
         self._process = subprocess.Popen(
             [*python, _RUNNER, str(control), str(listener)],
-            env=python_process.environ(),
+            env=_environ(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -103,19 +116,7 @@ class FunctionProcess:
         self._exit = asyncio.create_task(until_ended(self._process))
         assert self._process.stdout is not None
         output = self._opened.enter_context(self._process.stdout).fileno()
-        loop = asyncio.get_running_loop()
-        loop.add_reader(output, self._log_output, output)
-        self._opened.callback(loop.remove_reader, output)
-
-    def _log_output(self, descriptor: int) -> None:
-        data = os.read(descriptor, 1 << 16)
-        if not data:
-            asyncio.get_running_loop().remove_reader(descriptor)
-            return
-        text = data[:_OUTPUT_MAX].decode(errors="replace").rstrip()
-        unlogged = self._outputs.admit(text, monotonic()) if text else None
-        if unlogged is not None:
-            log.info(events.FUNCTION_PRINTED, function=self._function.label, text=text, unlogged=unlogged)
+        self._opened.callback(Output(self._function.label, output).close)
 
     async def _report(self, patience: float) -> Report:
         assert self._exit is not None
@@ -137,17 +138,42 @@ class FunctionProcess:
                 if report.problem:
                     return report.problem
         except FunctionError as error:
+            self._is_responsive = False
             await self.end()
             return str(error)
 
     async def drain(self) -> None:
         """Leave new calls to the replacement, and wait until all others are answered or have timed out."""
-        if self._exit is not None and not self._orders.is_closing():
+        if self._exit is not None and self._ending is None and not self._orders.is_closing():
             self._orders.write(b"\n")
             await asyncio.wait([self._exit], timeout=self._function.timeout + 1)
         await self.end()
 
     async def end(self) -> None:
-        self._opened.close()
+        """Let the process exit, and kill it after EXIT_GRACE. One that reads no orders is killed at once."""
+        if self._ending is None:
+            self._ending = asyncio.create_task(self._end())
+        await asyncio.shield(self._ending)  # a stop cancels its callers, and must not shorten the grace
+
+    async def _end(self) -> None:
+        with self._opened:
+            if self._exit is not None and self._is_responsive:
+                if not self._orders.is_closing():
+                    self._orders.write_eof()
+                await asyncio.wait([self._exit], timeout=EXIT_GRACE)
+                if not self._exit.done():
+                    error = f"its process did not exit within {EXIT_GRACE:g} s, and was killed"
+                    log.error(events.FUNCTION_FAILED, function=self._function.label, error=error)
         if self._exit is not None:
             await asyncio.wait([self._exit], timeout=1)  # a process that waits for a disk ends only later
+
+
+def _environ() -> dict[str, str]:
+    """After a change of the user, the variables still describe root. A service of systemd may have no HOME at all."""
+    environ = python_process.environ()
+    user, _, starter = os.getresuid()
+    if user != starter or "HOME" not in environ:
+        with suppress(KeyError):  # a container can run with an id that has no account
+            account = pwd.getpwuid(user)
+            environ.update(HOME=account.pw_dir, USER=account.pw_name, LOGNAME=account.pw_name)
+    return environ

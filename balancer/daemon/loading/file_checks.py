@@ -1,6 +1,5 @@
 """Checks the files that a configuration needs: whether they exist, can be read, and have the expected content."""
 
-import ast
 import os
 import pathlib
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.config.reading.source import Path
 from balancer.daemon.loading.acme_checks import check_acme_files
 from balancer.daemon.loading.folder_checks import check_folders
+from balancer.daemon.loading.function_checks import check_function_files
 from balancer.daemon.loading.login_files import check_login_files
 from balancer.daemon.loading.page_checks import check_pages
 from balancer.daemon.loading.password_files import check_passwords
@@ -29,12 +29,16 @@ _PATH_MAX: Final = 4096  # bytes, the limit of Linux
 _FIRST_ERROR: Final = 400
 
 
-def check_named_files(loaded: Loaded) -> list[Problem]:
+def check_named_files(loaded: Loaded, *, is_start: bool = False) -> list[Problem]:
     """Return one problem for each unusable file or folder. This covers certificates, keys, authorities, error pages,
     password files, tokens and log files. If the library for HTTP/2 is missing, also return a warning for a listener
     that offers HTTP/2, and an error for each pool that needs it.
+
+    With `is_start`, a broken function is only a warning, because it must not keep the other routes down.
     """
-    return [loaded.source.problem(path, message, warning=warning) for path, message, warning in _findings(loaded)]
+    findings = list(_findings(loaded))
+    findings += [(path, message, warning or is_start) for path, message, warning in check_function_files(loaded)]
+    return [loaded.source.problem(path, message, warning=warning) for path, message, warning in findings]
 
 
 def _findings(loaded: Loaded) -> Iterator[Finding]:
@@ -53,7 +57,6 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
     yield from check_acme_files(config, wall())
     yield from _tokens(config.admin)
     yield from _kubeconfigs(config)
-    yield from _functions(loaded)
     for pool in config.pools:
         if pool.sticky is not None and pool.sticky.secret_file is not None:
             yield from _word(("pools", pool.name, "sticky", "secret_file"), pool.sticky.secret_file, "secret")
@@ -71,27 +74,6 @@ def _findings(loaded: Loaded) -> Iterator[Finding]:
         impossible = "" if path in NO_FILES else probe(path, _no_log_file)
         if impossible:
             yield log_key(place, loaded), impossible, False
-
-
-def _functions(loaded: Loaded) -> Iterator[Finding]:
-    """This process may be root, so it runs neither the file nor its interpreter."""
-    for route in loaded.config.routes:
-        function = route.python
-        if function is None:
-            continue
-        place = (*loaded.routes[route.name], "python")
-        if unreadable := unreadable_because(function.file):
-            yield place, unreadable, False
-        elif function.interpreter is None:  # another Python may know another syntax
-            try:
-                ast.parse(pathlib.Path(function.file).read_bytes(), function.file)
-            except SyntaxError as error:
-                yield place, f"{function.file}:{error.lineno or 1}: {type(error).__name__}: {error.msg}", False
-            except (ValueError, RecursionError, MemoryError) as error:
-                yield place, f"{function.file} cannot be parsed: {error}", False
-        elif not os.path.isfile(function.interpreter):
-            message = f"there is no file {function.interpreter}; write a path such as /srv/app/.venv/bin/python"
-            yield (*place, "interpreter"), message, False
 
 
 def _kubeconfigs(config: model.Config) -> Iterator[Finding]:

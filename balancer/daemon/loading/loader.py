@@ -124,7 +124,7 @@ class Loader:
             root_again = os.geteuid() != os.getuid()
             return subprocess.Popen(
                 self._command,
-                env=python_process.environ() | {RUNS_FUNCTIONS: "1"},
+                env=python_process.environ() | {RUNS_FUNCTIONS: "2"},
                 stdin=channel,
                 stdout=channel,
                 stderr=errors,

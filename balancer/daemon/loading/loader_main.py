@@ -15,6 +15,8 @@ from typing import BinaryIO
 
 import msgspec
 
+from balancer.config.model import Route
+from balancer.config.model.value_names import function_values
 from balancer.daemon.loading.config_file import UnusableFileError, included_in, read_config
 from balancer.daemon.loading.file_checks import check_named_files
 from balancer.daemon.loading.file_contents import read_replaced
@@ -24,6 +26,13 @@ from balancer.daemon.loading.worker_files import FilesError, read_files
 from balancer.errors import ConfigError
 
 _WANTED = msgspec.json.Decoder(list[TlsFiles | str])
+
+
+def _supervisor_runs(route: Route) -> bool:
+    if route.python is None:
+        return True
+    has_values = route.python.values or (route.rewrite is not None and function_values(route.rewrite.to))
+    return int(os.environ.get(RUNS_FUNCTIONS, "0")) >= (2 if has_values else 1)
 
 
 def read(path: str) -> Answer:
@@ -39,7 +48,7 @@ def read(path: str) -> Answer:
         return BadConfig((str(error),))
     except FilesError as error:  # a file was removed or changed after `check_named_files` had checked it
         return BadConfig(tuple(str(error).splitlines()))
-    if RUNS_FUNCTIONS not in os.environ and any(route.python for route in loaded.config.routes):
+    if not all(map(_supervisor_runs, loaded.config.routes)):
         return BadConfig(("the running daemon is too old for `python` of routes; run `balancer upgrade`",))
     warnings = tuple(str(problem) for problem in loaded.warnings)
     return GoodConfig(loaded.config, warnings, files, loaded.disabled, included_in(loaded))

@@ -11,7 +11,9 @@ from balancer.daemon.loading.file_contents import FileContents
 
 LENGTH = 4  # the number of bytes for the length at the beginning of each message (little-endian)
 RUNS_FUNCTIONS = "BALANCER_RUNS_FUNCTIONS"
-"""A supervisor sets this variable for the process. An older one would drop `python`, and so leave the route open."""
+"""A supervisor sets this variable for the process. An older one would drop `python`, and so leave the route open.
+One that sets it to 1 knows neither `python.values` nor values in `rewrite.to`.
+"""
 
 
 class Included(msgspec.Struct, frozen=True):

@@ -167,9 +167,11 @@ class Reloader:
     def pool(self, name: str) -> Pool | None:
         return self.in_use.table.pools.get(name)
 
-    async def start(self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int]) -> None:
+    async def start(
+        self, config: Config, tls_files: dict[str, bytes], worker_slots: Sequence[int], *, is_upgrade: bool = False
+    ) -> None:
         """Make the first generation for the workers to prepare. Raises SlotsExhaustedError and NotUsableError."""
-        sockets, problems = await self._functions.propose(config)
+        sockets, problems, _ = await self._functions.propose(config, may_fail=not is_upgrade)
         if problems:
             raise NotUsableError(*problems)
         listings = await self._prepare_sources(config)
@@ -234,11 +236,13 @@ class Reloader:
             if dry_run and not look_up:
                 return await self._reload_from(answer, dry_run, discard, look_up)
             try:
-                sockets, problems = await self._functions.propose(answer.config)
+                sockets, problems, warnings = await self._functions.propose(answer.config)
                 if problems:
                     self.worth_another_try = False
                     return self._refuse(problems, quiet=dry_run)
-                answer = msgspec.structs.replace(answer, files=answer.files | sockets)
+                answer = msgspec.structs.replace(
+                    answer, files=answer.files | sockets, warnings=(*answer.warnings, *warnings)
+                )
                 return await self._reload_from(answer, dry_run, discard, look_up)
             finally:
                 await self._functions.settle(self.generation)

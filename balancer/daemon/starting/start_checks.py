@@ -20,6 +20,7 @@ from balancer.config.model.effective_access_log import log_places
 from balancer.config.reading.source import Path
 from balancer.daemon.loading.file_checks import check_named_files, log_key
 from balancer.daemon.loading.folder_checks import internal_folders, served_folders
+from balancer.daemon.loading.function_checks import needed_files
 from balancer.daemon.loading.tls_checks import Finding
 from balancer.daemon.privileges import privileges
 from balancer.daemon.privileges.privileges import Account, PrivilegeError, as_starter, is_out_of_reach
@@ -112,6 +113,7 @@ def _as_user(loaded: Loaded, account: Account | None) -> Iterator[Finding]:
     """
     served = [(key, _needed(files)) for key, files in served_folders(loaded)]
     served += [(key, [(folder, os.X_OK)]) for key, folder in internal_folders(loaded) if os.path.exists(folder)]
+    of_functions = needed_files(loaded)
     if account is not None and account.uid != os.geteuid():
         try:
             privileges.become(account)
@@ -132,6 +134,10 @@ def _as_user(loaded: Loaded, account: Account | None) -> Iterator[Finding]:
         elif closed and not (minor and account is None):
             text = f"{user} may not write to {path}: {closed} is closed; open it, or choose another folder"
             yield key, text, minor or account is None
+    for key, path, mode in of_functions:
+        if closed := what_is_closed(path, mode):
+            text = f"{user} cannot use {path}: {closed} is closed; open it with chmod or chown"
+            yield key, text, account is None
     for key, needed in served:
         closed = next(filter(None, (what_is_closed(path, mode) for path, mode in needed)), None)
         if closed:

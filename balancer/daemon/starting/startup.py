@@ -151,7 +151,7 @@ async def _serve(new: Callable[[], Supervisor]) -> int:
 
 def _read(config_path: str) -> tuple[Config, Included, Lines]:
     try:
-        loaded = read_config(config_path, check_named_files)
+        loaded = read_config(config_path, partial(check_named_files, is_start=True))
     except (UnusableFileError, ConfigError) as error:
         raise UnableError(error, BAD_CONFIGURATION, verbatim=True) from error
     for problem in loaded.warnings:

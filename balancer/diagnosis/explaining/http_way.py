@@ -7,6 +7,7 @@ from typing import Final, Literal
 
 from balancer.config import model
 from balancer.config.model.identity_fields import routing_logins
+from balancer.config.model.value_names import function_values
 from balancer.config.schema.path_pattern import Groups
 from balancer.config.schema.scalars import shown
 from balancer.diagnosis.explaining.cache import cache_notes
@@ -288,7 +289,10 @@ class HttpWay:
     def _target(self, route: model.Route, head: RequestHead) -> bytes:
         """Return the path and the query for the backend. Raises ProtocolError."""
         rewrite = route.rewrite
-        return head.target if rewrite is None else Rewriter(rewrite, strict=self._strict).target(head.target)
+        if rewrite is None:
+            return head.target
+        values = {name: f"(python.{name})".encode() for name in function_values(rewrite.to)}
+        return Rewriter(rewrite, strict=self._strict).target(head.target, values)
 
     def _path_for(self, target: bytes) -> bytes | None:
         """Return the backend's path for a path in a WebDAV field, or None if another route serves it."""

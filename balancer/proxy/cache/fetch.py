@@ -139,7 +139,7 @@ class Fetch(Requester):
 
     def request_for(self, destination: "Destination") -> BackendRequest:
         head, rewrite = self.head, self._route.rewrite
-        target = head.target if rewrite is None else rewrite(head)
+        target = head.target if rewrite is None else rewrite(head, self._values.decided)
         request = backend_request(head, target, destination.pool.host, self._proxy_fields, self._edited)
         request.set_script(self._script)
         return request

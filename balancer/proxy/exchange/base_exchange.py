@@ -257,8 +257,11 @@ class BaseExchange(Requester):
             capture=None if route is None else route.capture,
             user=self.user,
             claims=None if self.identity is None else self.identity.claims,
-            decided=None if self.decided is None else self.decided.values,
+            decided=self.function_values(),
         )
+
+    def function_values(self) -> dict[str, bytes] | None:
+        return None if self.decided is None else self.decided.values
 
     def is_gone(self) -> bool:
         return self.downstream.closed

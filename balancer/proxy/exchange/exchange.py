@@ -340,7 +340,7 @@ class Exchange(BaseExchange):
     def request_for(self, destination: "Destination") -> BackendRequest:
         head, route = self.head, self.route
         assert route is not None
-        target = head.target if route.rewrite is None else route.rewrite(head)
+        target = head.target if route.rewrite is None else route.rewrite(head, self.function_values())
         request = backend_request(head, target, destination.pool.host, self._proxy_fields, self.edits.edit_request)
         if self.script is not None:
             request.set_script(self.script)

@@ -132,7 +132,7 @@ class RoutePlan:
         self.mirrors: list[MirrorPlan] | None = None
         self.only_forwards = False
         self.capture: Callable[[bytes], Mapping[str, bytes]] | None = None
-        self.rewrite: Callable[[RequestHead], bytes] | None = None
+        self.rewrite: Callable[[RequestHead, Mapping[str, bytes] | None], bytes] | None = None
         self.answer: RouteAnswer | None = None
         self.handler: Handler | None = None
         self.destination: Destination | None = None

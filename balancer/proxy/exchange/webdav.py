@@ -46,6 +46,6 @@ def _path_for(exchange: "BaseExchange", target: bytes) -> bytes | None:
         route = table.find(exchange.values().of_head(head) if table.needs_values else head, view.address)
         if route is not exchange.route or route is None:
             return None
-        return target if route.rewrite is None else route.rewrite(head)
+        return target if route.rewrite is None else route.rewrite(head, exchange.function_values())
     except ProtocolError:
         return None

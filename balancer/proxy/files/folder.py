@@ -40,7 +40,7 @@ def _below_root(exchange: "Exchange") -> bytes:
     """Return the decoded path of a request after the route's rewrite."""
     assert exchange.route is not None
     head, rewrite = exchange.head, exchange.route.rewrite
-    path = head.path_with_parameters if rewrite is None else normalise_path(split_query(rewrite(head))[0])
+    path = head.path_with_parameters if rewrite is None else normalise_path(split_query(rewrite(head, None))[0])
     return unquote_to_bytes(path)
 
 

@@ -62,6 +62,9 @@ class Link:
     def _send(self, call: "Call") -> None:
         try:
             connection = self._idle.pop() if self._idle else _Connection(self, self._address)
+        except ConnectionRefusedError:
+            call.fail(FUNCTION_FAILED, "its file cannot be imported; `balancer status` says why")
+            return
         except OSError as error:
             call.fail(FUNCTION_FAILED, f"its socket cannot be reached: {error.strerror}; a reload makes a new one")
             return

@@ -1,4 +1,4 @@
-"""The messages between a worker and a function. `balancer/daemon/functions/runner.py` is the other side.
+"""The messages between a worker and a function. `balancer/daemon/functions/program/codec.py` is the other side.
 
 A call has three sizes, and then these parts: the head, the user and the body. An answer has two sizes, and then JSON
 and the body of a `Reply`. The two sides can have different versions, so the format must stay compatible.
@@ -43,7 +43,7 @@ class Reply(msgspec.Struct, tag=True):
         lines = []
         for name, values in self.headers.items():
             if name.lower() in _OWN_FIELDS:
-                raise ValueError(f"only the balancer sets {name}")
+                raise ValueError(f"only the balancer sets {name}; leave it out of `headers`")
             for value in [values] if isinstance(values, str) else values:
                 lines.append(b"%b: %b\r\n" % (name.encode(), _checked(name, value).strip(b" \t")))
         if sum(map(len, lines)) > JSON_MAX:  # a list repeats its name

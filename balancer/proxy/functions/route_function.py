@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from balancer.clock import monotonic
-from balancer.config.model import Function
+from balancer.config.model import Route
+from balancer.config.model.value_names import function_values
 from balancer.errors import FUNCTION_FAILED, Outcome
 from balancer.proxy.exchange import local_replies
 from balancer.proxy.exchange.held_body import HeldBody
@@ -34,12 +35,20 @@ class RouteFunction:
     """`destinations` are the pools that the function may choose."""
 
     def __init__(
-        self, settings: Function, address: bytes, destinations: Mapping[str, Destination], view: RequestView
+        self, route: Route, address: bytes, destinations: Mapping[str, Destination], view: RequestView
     ) -> None:
+        assert route.python is not None
+        self.settings = route.python
         self.view = view
-        self.settings = settings
+        self._needed = [] if route.rewrite is None else function_values(route.rewrite.to)
         self.destinations = destinations
-        self.link = _links.setdefault(address, Link(settings, address))
+        self.link = _links.setdefault(address, Link(self.settings, address))
+
+    def check_values(self, values: Mapping[str, str]) -> None:
+        """Raises ValueError."""
+        for name in self._needed:
+            if name not in values:
+                raise ValueError(f"`rewrite.to` needs {{python.{name}}}; return Decision(values={{{name!r}: ...}})")
 
     def ask(self, exchange: "Exchange") -> None:
         """Raises ProtocolError."""
@@ -126,12 +135,14 @@ class Call:
     def _next_step(self, exchange: "Exchange", answer: bytes) -> Callable[[], None]:
         """Raises ValueError."""
         if answer == messages.GO_ON:
+            self._function.check_values({})
             return partial(exchange.follow, _UNCHANGED)
         result, body = messages.unpack_answer(answer)
         if isinstance(result, messages.Raised):
             return partial(self._refuse, exchange, FUNCTION_FAILED, result.traceback)
         if isinstance(result, messages.Reply):
             return partial(_reply, exchange, result.status, result.checked_fields(), body)
+        self._function.check_values(result.values)
         destination = None
         if result.pool is not None:
             destination = self._function.destinations.get(result.pool)

@@ -131,7 +131,7 @@ class RoutePlanner:
         if route.python is not None and for_preflight is None:
             choices = {name: to(name) for name in route.python.pools}
             view = RequestView(listener, route, groups.names)
-            plan.ask_function = RouteFunction(route.python, function_socket, choices, view).ask
+            plan.ask_function = RouteFunction(route, function_socket, choices, view).ask
             only_forwards = False
         if route.mirror and plan.answer is None:
             plan.mirrors = [MirrorPlan(each, self._pools[each.pool], route.name, registry) for each in route.mirror]

@@ -75,13 +75,14 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
         (folder / "webhook.secret").write_text("secret\n")
         listeners = {"web": listener(), "plain": {"bind": "127.0.0.1:0"}}
         settings: dict[str, Any] = {"workers": 2, "listeners": listeners, "routes": [], "pools": {}}
-        for code, text in zip(blocks("python")[:3], blocks("yaml"), strict=True):
+        for code, text in zip(blocks("python")[:3], blocks("yaml")[:3], strict=True):
             (folder / code.split()[1]).write_text(code.replace("6379", str(port)))
             local = re.sub(r"10\.0\.0\.(\d):8000", lambda found: start_origin(stack, found[1]), text)
             part = yaml.safe_load(local.replace("/srv/shop/.venv/bin/python", str(python)))
             settings["routes"] += part["routes"]
             settings["pools"] |= part["pools"]
         daemon = stack.enter_context(Daemon(settings, folder))
+        assert eventually(lambda: len(daemon.events("function.started")) == 3)
         yield daemon
         assert daemon.stop() == 0
         assert not list(daemon.runtime_dir.glob("python-*"))
@@ -125,7 +126,7 @@ def test_the_examples_work_with_large_bodies(daemon: Daemon, version: str) -> No
 
 
 def test_the_printed_unit_test_passes(daemon: Daemon) -> None:
-    subprocess.run([sys.executable, "-c", blocks("python")[3]], cwd=daemon.folder, check=True, timeout=PATIENCE)
+    subprocess.run([sys.executable, "-c", blocks("python")[-1]], cwd=daemon.folder, check=True, timeout=PATIENCE)
 
 
 @pytest.mark.parametrize("change", ["reload", "upgrade"])

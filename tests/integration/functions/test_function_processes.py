@@ -19,7 +19,8 @@ from balancer.proxy.functions import link, messages
 from balancer.proxy.functions.route_function import Call
 from tests.support.daemons.daemon import Daemon, children_of, is_alive
 from tests.support.daemons.reloads import by_request
-from tests.support.daemons.scripted import PATIENCE, Talk, eventually, request
+from tests.support.daemons.scripted import PATIENCE, Scene, Talk, eventually, request
+from tests.support.daemons.upgrades import upgrade
 
 
 @pytest.mark.parametrize(
@@ -28,6 +29,7 @@ from tests.support.daemons.scripted import PATIENCE, Talk, eventually, request
         ("\ndef check(:", "rules.py:2: SyntaxError"),
         ("def other(request): pass", "has no attribute 'check'"),
         ("def check(): pass", "too many positional arguments"),
+        ("import missing_library", "or set `python.interpreter`"),
         ("import os; os._exit(3)", "its process ended with"),
         ("import time; time.sleep(1000)", "did not answer for 0.3 s"),
     ],
@@ -131,3 +133,33 @@ def test_a_process_exists_only_with_the_key_and_ends_with_the_supervisor() -> No
                 family = [pid, *children_of(pid)]
                 os.kill(daemon.pid, signal.SIGKILL)
                 assert eventually(lambda: not any(map(is_alive, family)))
+
+
+def test_a_function_fails_alone_at_a_cold_start_and_at_a_reload(tmp_path: Path) -> None:
+    imports = {"late": "open('database')", "hanging": "import time; time.sleep(1000)", "broken": "def ("}
+    routes: list[dict[str, object]] = [{"match": {"path": "/open"}, "respond": {"status": 200}}]
+    for name, code in imports.items():
+        (tmp_path / f"{name}.py").write_text(f"{code}\ndef check(request): pass")
+        function = {"function": f"{name}.py:check", "timeout": "1m"}
+        routes.append({"match": {"path": f"/{name}"}, "python": function, "respond": {"status": 200}})
+    settings = {"workers": 1, "listeners": {"web": {"bind": "127.0.0.1:0"}}, "routes": routes}
+    scene = Scene(settings, tmp_path)
+    with scene.daemon as daemon:
+        assert [scene.ask("web", path).status for path in ("/open", "/late", "/broken")] == [200, 500, 500]
+        daemon.write(settings | {"routes": routes[:2]})
+        reloaded = by_request(daemon)
+        assert reloaded.ok
+        assert "late.py:check stays down" in reloaded.text
+        (tmp_path / "database").touch()
+        assert eventually(lambda: scene.ask("web", "/late").status == 200)
+
+        (tmp_path / "database").unlink()
+        reloaded = by_request(daemon)
+        assert reloaded.ok
+        assert "late.py:check keeps its old process" in reloaded.text
+        status, answer = upgrade(daemon)
+        assert status != 200
+        assert "FileNotFoundError" in str(answer)
+        (tmp_path / "late.py").write_text("open('database')  # changed")
+        assert not by_request(daemon).ok
+        assert scene.ask("web", "/late").status == 200

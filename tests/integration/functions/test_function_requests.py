@@ -35,6 +35,7 @@ DEEDS = {
     "hold": "hold(r.query)",
     "sleep": "time.sleep(1e6)",
     "await": "asyncio.sleep(1e6)",
+    "ignore the timeout": "stubborn()",
     "loop": "any(False for _ in itertools.count())",
     "hold the GIL": "ctypes.PyDLL(None).sleep(1000)",
     "numbers": "Reply(429, headers={'Retry-After': 5}) if r.query else Decision(values={'tag': 7})",
@@ -61,6 +62,12 @@ def hold(name):
     open(name, "x").close()
     while os.path.exists(name):
         time.sleep(0.01)
+
+async def stubborn():
+    try:
+        await asyncio.sleep(1e6)
+    finally:
+        await asyncio.sleep(1e6)
 
 def plain(request):
     return DEEDS[request.headers.get("X-Do", "")](request)
@@ -90,6 +97,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "plain": {"python": {"function": "rules.py:plain", "timeout": "500ms", "concurrency": 2}},
         "awaited": {"python": {"function": "rules.py:awaited", "timeout": "500ms"}},
         "calls": {"python": patient | {"body": "1MiB"}, "pool": "calls"},
+        "moved": {"python": patient, "rewrite": {"to": "/store/{python.tag}"}, "cache": "1h"},
         "open": {},
     }
     listed = [{"name": name, "match": {"path_prefix": f"/{name}"}, "pool": "app", **routes[name]} for name in routes]
@@ -103,6 +111,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         pools["twice"] = {"backends": [f"127.0.0.1:{each.port}" for each in (origin, second)], "retry": {}}
         settings = {"workers": 1, "listeners": listeners, "pools": pools}
         scene = Scene({**settings, "routes": [*listed, {"name": "files", "files": "."}]}, folder)
+        assert eventually(lambda: len(scene.daemon.events("function.started")) == 3)
         yield scene
         scene.close()
     assert not [each for each in origin.requests if "never" in each.target]
@@ -152,6 +161,15 @@ def test_a_decision_reaches_pool_fields_and_log_but_not_the_next_request(scene: 
     assert seen == {("other", "t"), ("copies", "t"), ("app", ""), ("copies", "")}
     do(scene, "/logged", "decide", "X-Tag: t")
     assert eventually(lambda: (scene.daemon.folder / "tags.log").read_text() == "tag=t\n")
+
+
+def test_a_decision_gives_the_path_of_the_backend(scene: Scene, origin: Origin) -> None:
+    for method, tag in (("GET", "a"), ("GET", "b/c"), ("POST", "d")):
+        assert scene.ask("web", "/moved", "X-Do: decide", f"X-Tag: {tag}", method=method).status == 200
+        assert len(origin.seen(f"/store/{tag}")) == 1
+    assert do(scene, "/moved", "decide", "X-Tag: ../never").status == 400
+    assert do(scene, "/moved?never").status == 500
+    assert "/store/(python.tag)" in command(scene, "explain", "GET", scene.daemon.listening["web"][0] + "/moved")
 
 
 def test_a_reply_can_repeat_fields(scene: Scene) -> None:
@@ -260,7 +278,14 @@ def test_nonsense_fails_only_its_request_and_is_explained(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize(
-    ("route", "deed"), [("plain", "loop"), ("plain", "hold the GIL"), ("awaited", "sleep"), ("awaited", "exit")]
+    ("route", "deed"),
+    [
+        ("plain", "loop"),
+        ("plain", "hold the GIL"),
+        ("awaited", "sleep"),
+        ("awaited", "exit"),
+        ("awaited", "ignore the timeout"),
+    ],
 )
 def test_a_broken_process_is_replaced_and_others_notice_nothing(scene: Scene, route: str, deed: str) -> None:
     pid = pid_of(scene, route)
@@ -277,6 +302,7 @@ def test_a_broken_process_is_replaced_and_others_notice_nothing(scene: Scene, ro
 def test_an_async_function_is_cancelled_in_its_process(scene: Scene) -> None:
     pid = pid_of(scene, "awaited")
     assert [do(scene, "/awaited/never", "await").status for _ in range(4)] == [504] * 4
+    assert eventually(lambda: re.search(r"rules.py:\d+: the call was cancelled", scene.daemon.stderr))
     assert pid_of(scene, "awaited") == pid
 
 

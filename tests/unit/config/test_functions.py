@@ -1,18 +1,21 @@
 """The key `python`: its checks, the limits of its calls, and versions that do not know it."""
 
 import asyncio
+import sys
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from balancer.config.model import Function
+from balancer.daemon.loading.config_file import read_config
 from balancer.daemon.loading.loader_main import read
 from balancer.daemon.loading.loader_messages import RUNS_FUNCTIONS, BadConfig, GoodConfig
+from balancer.daemon.starting.start_checks import StartChecks
 from balancer.daemon.workers.messages import Hello, Prepare
 from balancer.daemon.workers.worker_process import RefusedError, WorkerProcess
 from balancer.errors import FUNCTION_BUSY, ProtocolError
-from balancer.functions import Request
+from balancer.functions import Decision, Reply, Request
 from balancer.proxy.exchange.held_body import SHARE, Budget, HeldBody
 from balancer.proxy.functions.link import QUEUE_MAX, Link
 
@@ -22,8 +25,8 @@ VALID = "pool: a, python: {function: 'rules.py:check', pools: [b]}"
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv(RUNS_FUNCTIONS, "1")
-    Path("rules.py").write_text("raise SystemExit('a check must not run this')")
+    monkeypatch.setenv(RUNS_FUNCTIONS, "2")
+    Path("rules.py").write_text("raise SystemExit('a check must not run this')\ndef check(request): pass")
     Path("broken.py").write_text("\ndef check(:")
 
 
@@ -52,6 +55,8 @@ def test_the_pools_of_a_function_count_as_used() -> None:
         (VALID.replace("[b]", "[c]"), "there is no pool"),
         (VALID.replace("pool: a", "redirect: /x"), "needs the action pool or split"),
         (VALID.replace("[b]", "[b], values: {a: '{python.a}'}"), "as its input"),
+        ("pool: a, rewrite: {to: '/a/{python.x}'}", "add `python` to the route"),
+        ("files: ., python: 'rules.py:check', rewrite: {to: '/a/{python.x}'}", "cannot choose a path for `files`"),
         (VALID + ", match: {values: {'{python.x}': y}}", "runs only after conditions"),
     ],
 )
@@ -66,6 +71,11 @@ def test_a_value_without_a_function_gets_a_warning() -> None:
 
 
 def test_an_older_supervisor_never_gets_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    with_values = VALID + ", rewrite: {to: '/a/{python.x}'}"
+    assert isinstance(loaded(with_values), GoodConfig)
+    monkeypatch.setenv(RUNS_FUNCTIONS, "1")
+    assert isinstance(loaded(with_values), BadConfig)
+    assert isinstance(loaded(VALID), GoodConfig)
     monkeypatch.delenv(RUNS_FUNCTIONS)
     assert isinstance(loaded(VALID), BadConfig)
 
@@ -112,3 +122,49 @@ def test_the_bodies_of_a_client_leave_room_for_others() -> None:
 
 def test_a_request_of_a_unit_test_ignores_the_case_of_names() -> None:
     assert Request(headers={"X-Key": "a"}).headers["x-KEY"] == "a"
+
+
+@pytest.mark.parametrize(
+    ("code", "is_missing"),
+    [
+        ("def chek(request): pass", True),
+        ("class Rules:\n    def check(self, request): pass", True),
+        ("if True:\n    async def check(request): pass", False),
+        ("from shop import verify as check", False),
+        ("from shop import *", False),
+        ("check = make()", False),
+    ],
+)
+def test_a_wrong_name_gets_a_warning(code: str, is_missing: bool) -> None:
+    Path("rules.py").write_text(code)
+    answer = loaded(VALID.replace("[b]", f"[b], interpreter: {sys.executable}"))
+    assert isinstance(answer, GoodConfig)
+    assert ("defines no `check`" in str(answer.warnings)) == is_missing
+
+
+def test_check_finds_an_interpreter_that_the_user_cannot_run() -> None:
+    loaded(VALID.replace("[b]", "[b], interpreter: broken.py"))
+    warnings = read_config("site.yaml", StartChecks("site.yaml")).warnings
+    assert any("broken.py is closed" in str(each) for each in warnings)
+
+
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [
+        ("request.path = '/a'", "rewrite.to"),
+        ("request.headers['A'] = 'b'", "headers.request.set"),
+        ("del request.headers['A']", "headers.request.remove"),
+        ("request.values['groups']", "python.values"),
+        ("Reply(200, {'a': 1})", "json.dumps"),
+        ("Reply('forbidden', 403)", "number first"),
+        ("Decision({'a': 'b'})", "values="),
+        ("Decision(values={'a': b'b'})", "a string or an integer"),
+    ],
+)
+def test_a_mistake_gets_advice(code: str, advice: str) -> None:
+    with pytest.raises((AttributeError, KeyError, TypeError), match=advice):
+        exec(code, {"request": Request(), "Reply": Reply, "Decision": Decision})
+
+
+def test_pairs_repeat_a_field() -> None:
+    assert Reply(200, headers=[("A", "b"), ("A", 1)]).headers == {"A": ["b", "1"]}

@@ -4,7 +4,7 @@ import pytest
 
 from balancer.config.model import Rewrite
 from balancer.errors import ProtocolError
-from balancer.routing.rewrite import rewrite_target
+from balancer.routing.rewrite import Rewriter, rewrite_target
 
 
 @pytest.mark.parametrize(
@@ -108,3 +108,36 @@ def test_a_path_is_sent_if_every_reading_of_it_is_below_the_new_prefix(
 def test_a_path_without_normal_form_is_refused() -> None:
     with pytest.raises(ProtocolError):
         rewrite_target(Rewrite(strip_prefix="/v1"), b"/v1/%00")
+
+
+def with_value(to: str, value: str) -> str:
+    rewriter = Rewriter(Rewrite(strip_prefix="", regex="/(.*)", to=to), strict=True)
+    return rewriter.target(b"/rest?q", {"v": value.encode()}).decode()
+
+
+@pytest.mark.parametrize(
+    ("to", "value", "sent"),
+    [
+        ("/t/{python.v}/{1}", "a/b", "/t/a/b/rest?q"),
+        ("/t/{python.v}", "/a%20b é?#;\\5%", "/t/a%20b%20%C3%A9%3F%23%3B%5C5%25?q"),
+        ("/t/{python.v}", "", "/t/?q"),
+        ("/t/{python.v}", "a..b/.c", "/t/a..b/.c?q"),
+        ("{python.v}", "//host/a", "/host/a?q"),
+        ("/t?a={python.v}&b={1}", "../&c=%41", "/t?a=../%26c%3D%2541&b=rest&q"),
+    ],
+)
+def test_a_value_of_a_function_is_escaped_for_its_place(to: str, value: str, sent: str) -> None:
+    assert with_value(to, value) == sent
+
+
+@pytest.mark.parametrize(
+    "value", ["..", ".", "a/../..", "%2e%2E", ".%2e%2fa", "%252e%252e", "..\\a", "..;a", "a%00", "", "/", "%2f"]
+)
+def test_a_value_of_a_function_cannot_leave_its_place(value: str) -> None:
+    with pytest.raises(ProtocolError):
+        with_value("/t/{python.v}/{1}", value)
+
+
+def test_a_missing_value_gives_no_path() -> None:
+    with pytest.raises(ProtocolError):
+        with_value("/t/{python.other}", "a")

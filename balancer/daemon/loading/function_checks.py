@@ -1,0 +1,65 @@
+"""Checks the files of Python functions.
+
+Invariant: this process may be root, so it runs neither a file nor its interpreter.
+"""
+
+import os
+import pathlib
+import re
+import symtable
+from collections.abc import Iterator
+from importlib.util import decode_source
+
+from balancer.config.load import Loaded
+from balancer.config.model import Function
+from balancer.config.reading.source import Path
+from balancer.config.schema.fields import did_you_mean
+from balancer.daemon.loading.tls_checks import Finding, unreadable_because
+
+_HIDES_NAMES = re.compile(r"\bimport\s*\*|^def __getattr__\b|\bglobals\(\)", re.MULTILINE)
+
+
+def _functions(loaded: Loaded) -> Iterator[tuple[Path, Function]]:
+    for route in loaded.config.routes:
+        if route.python is not None:
+            yield (*loaded.routes[route.name], "python"), route.python
+
+
+def check_function_files(loaded: Loaded) -> Iterator[Finding]:
+    for place, function in _functions(loaded):
+        if unreadable := unreadable_because(function.file):
+            yield place, unreadable, False
+        else:
+            yield from _source(place, function)
+        if function.interpreter is not None and not os.path.isfile(function.interpreter):
+            message = f"there is no file {function.interpreter}; write a path such as /srv/app/.venv/bin/python"
+            yield (*place, "interpreter"), message, False
+
+
+def _source(place: Path, function: Function) -> Iterator[Finding]:
+    try:
+        text = decode_source(pathlib.Path(function.file).read_bytes())
+        symbols = symtable.symtable(text, function.file, "exec").get_symbols()
+    except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
+        if function.interpreter is not None:  # another Python may know another syntax
+            return
+        if isinstance(error, SyntaxError):
+            yield place, f"{function.file}:{error.lineno or 1}: {type(error).__name__}: {error.msg}", False
+        else:
+            yield place, f"{function.file} cannot be parsed: {error}", False
+        return
+    names = [one.get_name() for one in symbols if one.is_assigned() or one.is_imported() or one.is_declared_global()]
+    if function.name not in names and not _HIDES_NAMES.search(text):
+        defined = [one.get_name() for one in symbols if one.is_namespace()]
+        advice = did_you_mean(function.name, defined) if defined else f"write def {function.name}(request) there"
+        yield place, f"{function.file} defines no `{function.name}`; {advice}", True
+
+
+def needed_files(loaded: Loaded) -> list[tuple[Path, str, int]]:
+    """Return the existing files of functions, each with its key and the permission that the daemon's user needs."""
+    needed = []
+    for place, function in _functions(loaded):
+        needed.append((place, function.file, os.R_OK))
+        if function.interpreter is not None:
+            needed.append(((*place, "interpreter"), function.interpreter, os.X_OK))
+    return [(place, path, mode) for place, path, mode in needed if os.path.isfile(path)]
