@@ -108,9 +108,9 @@ def test_the_supervisor_can_become_root_again_but_workers_and_the_member_cannot(
     settings["routes"] = [{**route, "python": f"{folder}/rules.py:check"} for route in settings["routes"]]
     with Daemon(settings, folder / "etc") as daemon:
         assert wait_until(lambda: daemon.events("member.became_ready"), PATIENCE), daemon.stderr
+        assert wait_until(lambda: daemon.events("function.started"), PATIENCE), daemon.stderr
         assert by_request(daemon).ok, "who reads the file is root, and none of those below"
         assert get(daemon.address("web"), "/hello") == (200, HELLO)
-        assert wait_until(lambda: bool(daemon.events("function.started")), PATIENCE)
         replaced = daemon.events("function.started")[0]["pid"]
         assert wait_until(lambda: replaced not in children_of(daemon.pid), PATIENCE)
         children = [pid for pid in children_of(daemon.pid) if ids(pid)["Uid"] != ["0"] * 4]
