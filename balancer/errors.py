@@ -558,6 +558,12 @@ BAD_RESPONSE = _row(
     cause="the answers of the backend are not valid HTTP",
     remedy="Check the port of the backend, and whether the pool needs `tls` or `fastcgi`.",
 )
+BAD_RESPONSE_FRAMING = _row(
+    "bad_response_framing", _U, Phase.RESPONSE_HEAD, 502, Retryable.IDEMPOTENT, counts=True,
+    proxy_status="http_protocol_error",
+    cause="the backend sends Transfer-Encoding or Content-Length twice, together, or with an invalid value",
+    remedy="Let the application leave both fields to its server. It may be copying them from another response.",
+)
 RESPONSE_HEAD_TOO_LARGE = _row(
     "response_head_too_large", _U, Phase.RESPONSE_HEAD, 502, counts=True,
     proxy_status="http_response_header_section_size",

@@ -64,7 +64,7 @@ _OUTCOMES_OF = {
     ),
     Symptom.BROKEN: (
         *(errors.STALE_CONNECTION, errors.UPSTREAM_RESET, errors.UPSTREAM_TRUNCATED),
-        *(errors.BAD_RESPONSE, errors.BAD_RESPONSE_BODY),
+        *(errors.BAD_RESPONSE, errors.BAD_RESPONSE_FRAMING, errors.BAD_RESPONSE_BODY),
     ),
     Symptom.NO_BACKEND: (errors.POOL_DOWN, errors.POOL_EMPTY, errors.POOL_RESTING),
     Symptom.LOGIN: (errors.AUTH_FAILED, errors.AUTH_TIMEOUT, errors.AUTH_UNAVAILABLE),

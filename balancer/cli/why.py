@@ -89,6 +89,8 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     yield ", ".join(f"{part} {name}" for part, name in way.items() if name)
     if record.concurrency_limit:
         yield f"held back by adaptive_concurrency: the limit of requests in flight was {record.concurrency_limit:,}"
+    if record.removed_upgrade and record.attempts:
+        yield f"the balancer removed `Upgrade: {record.removed_upgrade}`: {_upgrade_rule(record.removed_upgrade)}"
     if record.trace is not None:
         yield f"trace {record.trace.trace_id}"
     steps = [(each.at_ms, [f"waited {_span(each.duration_ms)} {_WAITS.get(each.kind, '')}"]) for each in record.waits]
@@ -101,6 +103,14 @@ def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     for at_ms, (first, *rest) in [*steps, (record.duration_ms, _ending(record, meanings))]:
         yield f"{_span(at_ms):>{_TIME_WIDTH}}  {first}"
         yield from (f"{'':{_TIME_WIDTH}}  {line}" for line in rest if line)
+
+
+def _upgrade_rule(protocol: str) -> str:
+    if protocol.lower() == "h2c":
+        return "it is never passed on, and the request goes on without it"
+    if protocol.lower() == "websocket":
+        return "it needs GET, HTTP/1.1 and `Connection: upgrade`, also from a proxy in front"
+    return "`upgrades` of the route must list the protocol, and the client must send `Connection: upgrade`"
 
 
 def _attempt(number: int, attempt: AttemptRecord, *, is_http: bool) -> list[str]:
@@ -136,7 +146,8 @@ def _ending(record: RequestRecord, meanings: Mapping[str, str]) -> list[str]:
     if record.status < 400:
         return [got]
     if record.attempts and record.attempts[-1].status == record.status:
-        hint = _ALL_ARE_BAD if record.status == 400 and not record.grpc_status else ""
+        is_unexplained = record.status == 400 and not record.grpc_status and not record.removed_upgrade
+        hint = _ALL_ARE_BAD if is_unexplained else ""
         return [got, "This status is the answer of the application. Look into its log.", hint]
     if record.cache:
         return [got, "This status is an answer from the cache."]

@@ -30,6 +30,7 @@ WORDS = {
     "role_lost_in_connect": "connect_failure",
     "role_lost": "reset",
     "bad_response": "reset",
+    "bad_response_framing": "reset",
     "backend_unhealthy": "timeout",
     "first_byte_timeout": "timeout",
     "attempt_timeout": "timeout",

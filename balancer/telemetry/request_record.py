@@ -4,8 +4,8 @@ A worker makes the record when the exchange ends, and sends it to the supervisor
 versions, so new fields need a default value. Times that end in `_ms` are milliseconds, and `at_ms` counts from the end
 of the request's head.
 
-Invariant: a record never contains the query or the path parameters. Of the header fields, it contains only the host and
-the ids. Only the message of a function's exception can quote more.
+Invariant: a record never contains the query or the path parameters. Of the header fields, it contains only the host,
+the ids and Upgrade. Only the message of a function's exception can quote more.
 """
 
 from datetime import datetime
@@ -84,6 +84,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     concurrency_limit: int = 0  # the adaptive limit because of which the request waited or was refused, or 0
     login: str = ""  # why `jwt` or `oidc` refused the request, as a clause
     function_error: str = ""  # why the Python function failed, such as a traceback
+    removed_upgrade: str = ""  # the value of an Upgrade field that was not passed on
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     trace: Trace | None = None

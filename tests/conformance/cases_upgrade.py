@@ -16,7 +16,7 @@ from tests.conformance.build import (
     request,
     sent_on,
 )
-from tests.conformance.model import AwaitClient, AwaitOrigin, Case, Interim, Own, Send
+from tests.conformance.model import AwaitClient, AwaitOrigin, Case, Forwarded, Interim, Own, Send
 from tests.support.origins.raw_origin import OriginSaw
 
 _UPGRADE = "4.2/9110-7.8-upgrade"
@@ -236,4 +236,75 @@ _UPGRADES_CASES: list[Case] = [
 ]
 
 
-CASES = [*_UPGRADES_CASES]
+# The route of /up has `upgrades: [spdy/3.1]`.
+_LISTED = "4.2/9110-7.8-listed"
+_GET, _POST = "GET /up HTTP/1.1", "POST /up HTTP/1.1"
+_SPDY = ("Connection: upgrade", "Upgrade: SPDY/3.1")
+_SPDY_CLOSE = (*_SPDY, "Connection: close")
+_SPDY_101 = ("HTTP/1.1 101 Switching Protocols", *_SPDY)
+_PRIVATE = request("GET /private HTTP/1.1")
+_LENGTH = f"Content-Length: {len(_PRIVATE)}"
+
+
+def _listed_tunnel(name: str, offer: bytes, wanted: Forwarded) -> Case:
+    steps = (Send(offer), AwaitClient(b"\r\n\r\n"), Send(b"hello"), AwaitClient(b"world"))
+    script = (Reply((reply(*_SPDY_101), OriginSaw(b"hello"), b"world"), then="raw"),)
+    answer = relayed(*_SPDY_101, body=b"", framing="none", raw=b"world")
+    return case(f"listed-{name}", _LISTED, steps, wanted, answer, "tunnel", script=script)
+
+
+def _listed_dropped(name: str, line: str, *offers: str) -> Case:
+    fields = [f"Upgrade: {offer}" for offer in offers]
+    return passes(f"listed-dropped-{name}", _LISTED, line, "Connection: Upgrade", *fields, "X: 1", kept=("X: 1",))
+
+
+_LISTED_CASES: list[Case] = [
+    _listed_tunnel("get", request(_GET, *_SPDY), sent_on(_GET, before=_SPDY, raw=b"hello")),
+    _listed_tunnel("post", request(_POST, *_SPDY), sent_on(_POST, before=_SPDY, raw=b"hello")),
+    _listed_tunnel(
+        "with-length",
+        request(_POST, *_SPDY, "Content-Length: 2", body=b"{}"),
+        sent_on(_POST, "Content-Length: 2", before=_SPDY_CLOSE, body=b"{}", framing="length", raw=b"hello"),
+    ),
+    _listed_tunnel(
+        "chunked",
+        request(_POST, *_SPDY, "Transfer-Encoding: chunked", body=chunked(b"{}")),
+        sent_on(_POST, before=_SPDY_CLOSE, body=b"{}", framing="chunked", raw=b"hello"),
+    ),
+    case(
+        "listed-refused-then-private",
+        _LISTED,
+        request(_POST, *_SPDY) + _PRIVATE,
+        sent_on(_POST, before=_SPDY),
+        (OK, Own((403,), body=b"private")),
+        "stated",
+        upstream="closed",
+    ),
+    case(
+        "listed-refused-request-in-body",
+        _LISTED,
+        request(_POST, *_SPDY, _LENGTH, body=_PRIVATE),
+        sent_on(_POST, _LENGTH, before=_SPDY_CLOSE, body=_PRIVATE, framing="length"),
+        OK,
+        upstream="closed",
+    ),
+    *(
+        case(
+            f"listed-answered-{protocol}",
+            _LISTED,
+            request(_GET, *_SPDY),
+            sent_on(_GET, before=_SPDY),
+            Own((502,)),
+            "stated",
+            script=_101.replace(b"websocket", protocol.encode()),
+            upstream="closed",
+        )
+        for protocol in ("h2c", "websocket")
+    ),
+    _listed_dropped("h2c", _GET, "h2c"),
+    _listed_dropped("two-offers", _GET, "SPDY/3.1, h2c"),
+    _listed_dropped("two-lines", _GET, "SPDY/3.1", "h2c"),
+    _listed_dropped("other-route", "GET / HTTP/1.1", "SPDY/3.1"),
+]
+
+CASES = [*_UPGRADES_CASES, *_LISTED_CASES]

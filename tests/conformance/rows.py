@@ -116,7 +116,12 @@ _FORWARDING = (
     ("9110-6.6.1-date", "Date in responses", "adds it if it is missing"),
     ("9110-10.1.1-expect", "Expect", "forwards `100-continue`; 417 for other values; ignores it in HTTP/1.0"),
     ("9110-15.2-interim", "1xx responses", "forwards up to 20, but none to HTTP/1.0 clients"),
-    ("9110-7.8-upgrade", "Upgrade", "supports WebSocket only, and requires a matching 101 response"),
+    ("9110-7.8-upgrade", "Upgrade", "supports only WebSocket by default, and requires a matching 101 response"),
+    (
+        "9110-7.8-listed",
+        "Upgrade to a protocol in `upgrades` of the route",
+        "a tunnel after a matching 101, also with a body; otherwise closes the backend's connection",
+    ),
     ("9110-9.3.6-connect", "CONNECT", "405"),
     (
         "9110-9.3.2-bodiless",
@@ -172,7 +177,7 @@ _PARSER_HOLES = (
     (
         "upgrade-ignores-framing",
         "Upgrade with a body, or to an unknown protocol",
-        "400 with a body; otherwise ignores the Upgrade",
+        "400 for WebSocket with a body; otherwise ignores the Upgrade",
     ),
     ("data-after-close", "More bytes after a request with Connection: close", "answers the request"),
     ("proxy-connection", "Proxy-Connection", "removes it; it has no effect"),
@@ -217,7 +222,7 @@ _SMUGGLING = (
     (
         "upgrade-body",
         "Upgrade with a body, h2c, CONNECT with a body",
-        "400 for an Upgrade with a body; ignores h2c; 405 for CONNECT",
+        "400 for WebSocket with a body; ignores h2c; 405 for CONNECT",
     ),
     ("premature-tunnel", "Data after an Upgrade that the backend did not accept", "reads the data as HTTP"),
     ("authority", "Different hosts in the target and in Host", "400"),

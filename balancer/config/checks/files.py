@@ -22,6 +22,7 @@ FOR_BACKENDS: tuple[Path, ...] = (
     ("cache",),
     ("retry_non_idempotent",),
     ("hedge",),
+    ("upgrades",),
     ("rewrite_responses",),
     ("internal_files",),
     ("internal_deny",),

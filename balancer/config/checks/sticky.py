@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from balancer.config.checks.foreign_variables import translated
 from balancer.config.checks.headers import values
+from balancer.config.model import UNEDITABLE_FIELDS
 from balancer.config.model.value_names import named
 from balancer.config.reading.source import Path, Source
 from balancer.config.schema.file import File
@@ -12,7 +13,14 @@ from balancer.config.schema.scalars import shown
 from balancer.config.schema.sticky import Sticky
 from balancer.errors import Problem
 
-_OF_COOKIES = ("application_cookie", "cookie", "path", "domain", "same_site", "max_age", "secret_file", "ends_after")
+_OF_COOKIES = ("application_cookie", "cookie", "path", "domain", "same_site", "max_age")
+_UNUSED_KEYS = {
+    "cookie": ("header",),
+    "header": _OF_COOKIES,
+    "address": (*_OF_COOKIES, "header", "secret_file", "ends_after"),
+}
+# A code in front of their values would break them.
+_RESERVED_FIELDS = (*UNEDITABLE_FIELDS, "host", "authorization", "content-type", "location", "x-request-id")
 
 
 def check_sticky(file: File, source: Source) -> Iterator[Problem]:
@@ -36,13 +44,27 @@ def check_sticky(file: File, source: Source) -> Iterator[Problem]:
 
 
 def _sticky(sticky: Sticky, place: Path, source: Source) -> Iterator[Problem]:
-    if sticky.by == "address":
-        for key in _OF_COOKIES:
-            if source.given((*place, key)):
-                yield source.problem((*place, key), "has no effect with by: address; remove one of the two")
+    for key in _UNUSED_KEYS[sticky.by]:
+        if source.given((*place, key)):
+            yield source.problem((*place, key), f"has no effect with by: {sticky.by}; remove one of the two")
+    if sticky.by == "header":
+        yield from _header(sticky.header, place, source)
     if sticky.cookie is not None and sticky.cookie == sticky.application_cookie:
         yield source.problem(
             (*place, "cookie"), "is the cookie of the application; give the balancer's cookie another name, or none"
+        )
+
+
+def _header(name: str | None, place: Path, source: Source) -> Iterator[Problem]:
+    if name is None:
+        yield source.problem(place, "needs the name of the field; write such as {header: Mcp-Session-Id}")
+    elif name.lower() in ("cookie", "set-cookie"):
+        yield source.problem((*place, "header"), "is not for cookies; write such as application_cookie: JSESSIONID")
+    elif name.lower() in _RESERVED_FIELDS:
+        yield source.problem(
+            (*place, "header"),
+            f"backends cannot name a session in {name}; for a value that clients choose, write "
+            "strategy: consistent_hash with hash_by",
         )
 
 

@@ -352,7 +352,8 @@ IN_SECTION = {
     },
     "routes": {
         **_ACCESS,
-        **dict.fromkeys(("websocket", "websockets", "upgrade"), _WEBSOCKET),
+        **dict.fromkeys(("websocket", "websockets"), _WEBSOCKET),
+        "upgrade": "WebSocket works without a key; upgrades lists further protocols",
         **dict.fromkeys(("domain", "domains", "hostname", "hostnames", "host"), "write match.hosts of a route"),
         **dict.fromkeys(
             ("path", "paths", "prefix"), "write match.path_prefix of a route, or match.path for only this path"

@@ -90,6 +90,7 @@ class Route(Struct, frozen=True, kw_only=True):
     internal_deny: tuple[str, ...] = ()  # patterns of internal paths that get 403
     # Whether requests with methods such as POST may be repeated (RFC 9110 section 9.2.2).
     retry_non_idempotent: bool = False
+    upgrades: tuple[str, ...] = ()  # protocols besides WebSocket, in lower case
     hedge: Literal["auto", "off"] = "auto"  # auto means that the pool decides
     headers: RouteHeaders = RouteHeaders()
     rewrite: Rewrite | None = None

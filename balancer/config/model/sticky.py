@@ -24,7 +24,8 @@ class Sticky(Struct, frozen=True, kw_only=True):
     `ends_after` are in seconds. If `max_age` is None, browsers forget the cookie when they are closed.
     """
 
-    by: Literal["cookie", "address"] = "cookie"
+    by: Literal["cookie", "address", "header"] = "cookie"
+    header: str | None = None
     cookie: str | None = None
     application_cookie: str | None = None
     path: str = "/"
@@ -33,3 +34,8 @@ class Sticky(Struct, frozen=True, kw_only=True):
     max_age: float | None = None
     secret_file: str | None = None
     ends_after: float = 1800.0
+
+    @property
+    def has_codes(self) -> bool:
+        """Whether clients send a signed code that names their backend."""
+        return self.by != "address"

@@ -40,6 +40,20 @@ from balancer.config.schema.scalars import is_off, shown
 from balancer.config.schema.tokens import Issuers, Oidc
 
 _Share = Annotated[float, share("0%", "100%")]
+_PROTOCOL = re.compile(r"[a-z0-9][a-z0-9._+-]*(?:/[a-z0-9._+-]+)?")
+_CARRIES_HTTP = re.compile(r"(?:h2c?(?:-\d+)?|http|tls)(?:/.*)?")
+
+
+def _upgrade(text: str) -> str:
+    protocol = text.lower()
+    if _CARRIES_HTTP.fullmatch(protocol):
+        raise ValueError(
+            f"{shown(text)} is never passed on, because the requests in its tunnel would bypass all routes and "
+            "logins; write protocol: http2 or tls in the pool"
+        )
+    if not _PROTOCOL.fullmatch(protocol) or protocol in ("on", "off", "true", "false", "all", "any"):
+        raise ValueError(f"{shown(text)} is not the name of a protocol; list each one, such as [DERP, SPDY/3.1]")
+    return protocol
 
 
 def _prefix_or_nothing(text: str) -> str:
@@ -370,6 +384,12 @@ class Route(Base):
         False,
         description="Also retry POST and other methods that are not idempotent. false: a backend may have processed "
         "the request before it failed (RFC 9110 section 9.2.2).",
+    )
+    upgrades: Annotated[list[Annotated[str, of("protocol", _upgrade)]], OneOrMany()] = key(
+        list,
+        description="Further protocols to which a request may switch with `Upgrade`, such as DERP, SPDY/3.1 or tcp. "
+        "They become tunnels, also after a POST. h2c is not possible. Empty: only WebSocket passes, because no rule "
+        "applies to what a client sends in a tunnel.",
     )
     hedge: Annotated[str, choice("auto", "off")] = key(
         "auto",

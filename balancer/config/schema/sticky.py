@@ -3,11 +3,22 @@
 import re
 from typing import Annotated, Any, ClassVar
 
+from pydantic import model_validator
+
 from balancer.config.schema.base import Base, key
-from balancer.config.schema.fields import FilePath, Kind, choice, did_you_mean, duration, duration_or_off, of
+from balancer.config.schema.fields import (
+    FilePath,
+    HeaderName,
+    Kind,
+    choice,
+    did_you_mean,
+    duration,
+    duration_or_off,
+    of,
+)
 from balancer.config.schema.scalars import shown
 
-BY = ("cookie", "address")
+BY = ("cookie", "address", "header")
 _OF_APPLICATION = ("application_cookie", "learn", "prefix", "rewrite")  # words for a cookie of the application
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,100}", re.ASCII)  # RFC 6265 section 4.1.1
 _PATH = re.compile(r"/[\x21-\x3a\x3c-\x7e]{0,200}")
@@ -19,6 +30,8 @@ def _by(text: str) -> str:
         return text.lower()
     if text.lower() in ("ip", "source", "source_ip", "client", "client_ip", "ip_hash", "src"):
         raise ValueError(f"{shown(text)} is not possible; write address")
+    if text.lower().startswith(("mcp-", "x-")) and _TOKEN.fullmatch(text):
+        raise ValueError(f"{shown(text)} is not possible; for sessions in a header field, write {{header: {text}}}")
     of_application = text.lower() in _OF_APPLICATION
     if of_application or (text.lower().endswith(("id", "session")) and _TOKEN.fullmatch(text)):
         name = "JSESSIONID" if of_application else text
@@ -61,8 +74,14 @@ class Sticky(Base):
     by: Annotated[str, Kind(" or ".join(BY), _by, {"enum": list(BY)})] = key(
         "cookie",
         description="How clients are recognised. cookie: by a signed cookie that the balancer sets. address: by their "
-        "address; the rest of the section then has no effect. cookie: many clients can have the same address, and a "
-        "client can change its address.",
+        "address; the rest of the section then has no effect. header: by the field in `header`, which implies it. "
+        "cookie: many clients can have the same address, and a client can change its address.",
+    )
+    header: HeaderName | None = key(
+        None,
+        description="Response field in which backends name a session, and which clients send back. Clients get its "
+        "value with a signed code of the backend in front, and no cookie. Unset: `by` decides.",
+        example="Mcp-Session-Id",
     )
     application_cookie: CookieName | None = key(
         None,
@@ -105,6 +124,11 @@ class Sticky(Base):
         description="Time without a request after which a session has ended. Only `balancer drain --keep-sessions` "
         "needs it. 30m: the usual lifetime of sessions in applications.",
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _imply_by(cls, value: Any) -> Any:
+        return {"by": "header", **value} if isinstance(value, dict) and "header" in value else value
 
     @classmethod
     def from_short(cls, text: str) -> dict[str, Any]:

@@ -111,8 +111,8 @@ class Deployments:
             return deployment
         if order.percent:
             self._refuse_overruled(deployment)
-        has_cookies = pool.sticky is not None and pool.sticky.by == "cookie"
-        return replace(deployment, percent=order.percent, move_sessions=order.move_sessions or not has_cookies)
+        has_codes = pool.sticky is not None and pool.sticky.has_codes
+        return replace(deployment, percent=order.percent, move_sessions=order.move_sessions or not has_codes)
 
     def _planned(self, order: Order, live: LiveChanges, pool: Pool) -> Deployment:
         try:

@@ -253,7 +253,7 @@ class Operator:
             raise RefusedChangeError(
                 f"pool {shown(pool)} has no `sticky`, so there are no sessions to keep; drain without --keep-sessions"
             )
-        if sticky.by != "cookie":
+        if not sticky.has_codes:
             raise RefusedChangeError(
                 f"pool {shown(pool)} recognises clients by their address, which does not show who has a session; drain "
                 "without --keep-sessions, or use sticky: cookie"

@@ -57,4 +57,4 @@ def is_needed(config: Config) -> bool:
     if any(isinstance(login, Oidc) and login.secret_file is None for login in logins):
         return True
     sticky = (pool.sticky for pool in config.pools)
-    return any(each is not None and each.by == "cookie" and each.secret_file is None for each in sticky)
+    return any(each is not None and each.has_codes and each.secret_file is None for each in sticky)

@@ -20,8 +20,7 @@ from balancer.diagnosis.explaining.field_changes import NEW_ID
 from balancer.errors import Outcome
 from balancer.health.eligibility import Tally, rule, use_of
 from balancer.health.standing import Standing
-from balancer.proxy.upstream.affinity import key_getter
-from balancer.proxy.upstream.session_cookies import SessionCookies
+from balancer.proxy.upstream.affinity import codes_of, key_getter
 from balancer.routing.values import RequestValues, Text, unescaped
 from balancer.telemetry.registry import Registry
 
@@ -106,9 +105,11 @@ class PoolBackends:
     def _home(self, request: RequestValues) -> tuple[BackendState | None, str]:
         """Return the backend to which the request is bound, or None, and a text about the choice."""
         pool = self.pool
+        header = None if pool.sticky is None else pool.sticky.header
+        carrier = "cookie" if header is None else f"field {header}"
         session = self._of_session(request)
         if session is not None:
-            return session, "the session cookie of the request names the backend"
+            return session, f"the session {carrier} of the request names the backend"
         if not self._state.eligible:
             registered = self._running is None and pool.backends_from is not None
             return None, "only the daemon knows the registered backends" if registered else "no backend is in use"
@@ -122,8 +123,9 @@ class PoolBackends:
         if pool.sticky is None:
             return home, text
         if self._running is not None:
-            return home, f"{text}; the request has no cookie of a usable backend"
-        return None if request.field(b"cookie") else home, f"{text}; only the daemon can read a session cookie"
+            return home, f"{text}; the request has no {carrier} of a usable backend"
+        may_have_session = request.field((header or "cookie").lower().encode("ascii"))
+        return None if may_have_session else home, f"{text}; only the daemon can read a session {carrier}"
 
     def _of_key(self, source: str, request: RequestValues, text: str) -> tuple[BackendState | None, str]:
         key = Text(source, unescaped, known=is_known, getter_of=key_getter).fill(request)
@@ -135,11 +137,13 @@ class PoolBackends:
 
     def _of_session(self, request: RequestValues) -> BackendState | None:
         sticky = self.pool.sticky
-        if self._running is None or sticky is None or sticky.by != "cookie":
+        if self._running is None or sticky is None:
             return None
         secret = self._running.files.get(sticky.secret_file or SHARED_SECRET, b"")
-        cookies = SessionCookies(self._state.name, sticky, self._state, secret, Registry())
-        homes = (home for _, home in cookies.find(request.head))
+        codes = codes_of(self.pool, self._state, secret, Registry())
+        if codes is None:
+            return None
+        homes = (home for _, home in codes.find(request.head))
         return next(
             (home for home in homes if home in self._state.eligible or home.reserve or home.keeps_sessions), None
         )

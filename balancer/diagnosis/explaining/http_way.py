@@ -169,6 +169,8 @@ class HttpWay:
         if route is None and self._is_preflight:
             route = model.Route(name="preflight", action=_PREFLIGHT)
         self._route = route
+        if route is not None:
+            request.head.allow_upgrades(route.upgrades)
         found.route = None if route is None else route.name
         self._request = self._case.values(request.head, request.view, route)
         return None

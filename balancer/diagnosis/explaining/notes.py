@@ -39,6 +39,8 @@ def route_notes(
         yield "URLs in redirects and cookies of the backend are translated for the client (rewrite_responses)."
     if pool.sticky is not None and pool.sticky.by == "cookie":
         yield "If the client has no session at the backend that answers, the response can set a session cookie."
+    if pool.sticky is not None and pool.sticky.header is not None:
+        yield f"Clients get {pool.sticky.header} with the code of their backend in front. Backends get it without."
     if pool.protocol == "http2":
         how = "without TLS (h2c)" if pool.tls is None else "with TLS"
         who = "all clients" if pool.http2.share else "the requests of one client"

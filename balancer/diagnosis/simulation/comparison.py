@@ -112,6 +112,7 @@ def _not_simulated(pool: model.Pool) -> Iterator[str]:
     used = {
         "health_check": pool.health_check is not None,
         "sticky.application_cookie": pool.sticky is not None and pool.sticky.application_cookie is not None,
+        "sticky.header": pool.sticky is not None and pool.sticky.header is not None,
         "fair_by": pool.fair_by is not None,
         "respect_retry_after": pool.respect_retry_after is not None,
         "hash_by": pool.hash_by != "{client}",

@@ -255,7 +255,7 @@ class Exchange:
             attempt.transfer(status, now + transfer)
         else:
             attempt.end(COMPLETED, status, now)
-        sets_cookie = sticky is not None and sticky.by == "cookie" and status < 500 and not self.fell_back
+        sets_cookie = sticky is not None and sticky.has_codes and status < 500 and not self.fell_back
         if sets_cookie and self.worker.state.takes_session(backend, self._home()):
             self._clients.cookies[self.request.client] = backend.slot
         self._end(now + transfer - self.request.time if status < 500 else None, backend)

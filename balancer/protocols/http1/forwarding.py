@@ -8,7 +8,8 @@ changes, and add our own fields. The configured changes can replace our fields (
 from collections.abc import Callable
 from typing import Final
 
-from balancer.protocols.http1.message import ResponseHead
+from balancer.protocols.http1.field_lines import field_values
+from balancer.protocols.http1.message import WEBSOCKET, ResponseHead
 
 Edit = Callable[[bytes], bytes]
 RequestEdit = Callable[[bytes, bytes], tuple[bytes, bytes]]
@@ -58,7 +59,9 @@ def response_head(
     extra = b""
     if head.status < 200:
         if head.upgrade and head.status == 101:
-            extra = b"\r\nConnection: upgrade\r\nUpgrade: websocket"
+            # Clients of other protocols may compare the spelling.
+            protocol = WEBSOCKET if head.upgrade == WEBSOCKET else field_values(raw, b"upgrade")[-1]
+            extra = b"\r\nConnection: upgrade\r\nUpgrade: " + protocol
         return b"%b%b%b\r\n\r\n%b" % (head.status_line, lines, extra, body)
     if head.length < 0:  # CHUNKED or UNTIL_CLOSE
         if minor:

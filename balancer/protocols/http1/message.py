@@ -31,6 +31,7 @@ PROTECTED: Final = frozenset(
     b"forwarded via cdn-loop x-request-id x-real-ip x-forwarded-for x-forwarded-proto x-forwarded-host "
     b"x-forwarded-port expect date".split()
 )
+WEBSOCKET: Final = b"websocket"
 ALLOW: Final = b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
 # Connection usually lists fields to remove. For the following options, there is nothing to search for. There is no
 # field `close`, and the fields Keep-Alive, Upgrade and TE are always removed.
@@ -71,7 +72,7 @@ def _by_name(raw: bytes) -> dict[bytes, list[bytes]]:
 
 
 class RareFields:
-    """Properties that few requests have. Do not change such an object after parsing.
+    """Properties that few requests have. After parsing, only `allow_upgrades` changes such an object.
 
     Requests without these properties share the object PLAIN, so `rare is PLAIN` shows that a request has none of these
     properties. Requests with only `TE: trailers` share TE_TRAILERS.
@@ -88,6 +89,7 @@ class RareFields:
         "host_from_target",
         "login",
         "max_forwards",
+        "offer",
         "rewritten_length",
         "te_trailers",
         "upgrade",
@@ -102,9 +104,10 @@ class RareFields:
         self.host_from_target = False  # an absolute target replaces the Host field
         self.login = False  # Authorization uses a scheme that logs in the whole connection (NTLM or Negotiate)
         self.max_forwards = -1  # the Max-Forwards of an OPTIONS request, or -1 if there is none
+        self.offer = b""  # the value of a valid Upgrade to another protocol than WebSocket
         self.rewritten_length = False  # Content-Length was removed and must be written again in its usual form
         self.te_trailers = False
-        self.upgrade = False  # a valid request to switch to WebSocket
+        self.upgrade: bytes | None = None  # the protocol for the backend: WEBSOCKET, or an allowed `offer`
         self.via = b""
 
 
@@ -206,6 +209,12 @@ class RequestHead:
             head._path = path
             readings.append(head)
         return readings
+
+    def allow_upgrades(self, protocols: Collection[str]) -> None:
+        """Pass on an Upgrade to one of these `protocols`, which are in lower case."""
+        offer = self.rare.offer
+        if offer and offer.lower().decode("latin-1") in protocols:
+            self.rare.upgrade = offer
 
     def with_method(self, method: bytes) -> "RequestHead":
         head = self._copy(method, self.target)

@@ -3,7 +3,15 @@
 from typing import Final
 
 from balancer.errors import BAD_REQUEST, CODING_UNKNOWN, EXPECTATION_FAILED, ProtocolError
-from balancer.protocols.http1.message import CHUNKED, NO_BODY, PLAIN_LENGTH, RareFields, RequestHead, cut_nominated
+from balancer.protocols.http1.message import (
+    CHUNKED,
+    NO_BODY,
+    PLAIN_LENGTH,
+    WEBSOCKET,
+    RareFields,
+    RequestHead,
+    cut_nominated,
+)
 
 
 class RequestFields:
@@ -85,16 +93,19 @@ class RequestFields:
 
     def _upgrade_field(self, start: int, end: int, value: bytes, _name: bytes) -> None:
         self.head.cuts.append((start, end))
-        self.upgrades.append(value.lower())
+        self.upgrades.append(value)
 
     def _upgrade(self) -> None:
-        """Ignore all upgrades except to WebSocket. A server may ignore any upgrade (RFC 9110 section 7.8)."""
+        """Only WebSocket passes on all routes. A server may ignore any upgrade (RFC 9110 section 7.8)."""
         head = self.head
-        if self.upgrades != [b"websocket"] or b"upgrade" not in self.options or head.minor == 0:
+        if len(self.upgrades) > 1 or b"upgrade" not in self.options or head.minor == 0:
             return
-        if head.length != NO_BODY:
+        if self.upgrades[0].lower() != WEBSOCKET:
+            head.rare.offer = self.upgrades[0]
+        elif head.length != NO_BODY:
             raise ProtocolError(BAD_REQUEST, "an upgrade with a body")
-        head.rare.upgrade = head.method == b"GET"
+        elif head.method == b"GET":
+            head.rare.upgrade = WEBSOCKET
 
     def _expect(self, start: int, end: int, value: bytes, _name: bytes) -> None:
         if self.head.minor == 0:  # ignored in HTTP/1.0 (RFC 9110 section 10.1.1)

@@ -11,7 +11,7 @@ from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from balancer.errors import BAD_RESPONSE, RESPONSE_HEAD_TOO_LARGE, ProtocolError
+from balancer.errors import BAD_RESPONSE, BAD_RESPONSE_FRAMING, RESPONSE_HEAD_TOO_LARGE, ProtocolError
 from balancer.protocols.http1.answers import REASONS, STATUS_LINE
 from balancer.protocols.http1.message import CHUNKED, NO_BODY, PLAIN_LENGTH, UNTIL_CLOSE, ResponseHead, cut_nominated
 from balancer.protocols.http1.plain_heads import plain_response
@@ -50,7 +50,7 @@ _VERDICT_ONLY: Final = _NoCallbacks()
 def parse_response_head(raw: bytes, method: bytes) -> ResponseHead:
     """Parses the head in `raw`, which ends with the empty line. `method` is the method of the request.
 
-    Raises ProtocolError(BAD_RESPONSE) if it is uncertain where the response ends. Responses with 204, 205 and 304
+    Raises ProtocolError if it is uncertain where the response ends. Responses with 204, 205 and 304
     always end after the head. If the framing fields of such a response are invalid or announce a forbidden body, these
     fields are dropped, and the connection is closed afterwards. O(head).
     """
@@ -77,7 +77,9 @@ def _read_any_head(raw: bytes, method: bytes) -> ResponseHead:
     except HttpParserError as error:
         repaired = _without_framing(raw, method)
         if repaired is None:
-            raise ProtocolError(BAD_RESPONSE, str(error)) from None
+            detail = str(error)
+            is_framing = "Content-Length" in detail or "Transfer-Encoding" in detail
+            raise ProtocolError(BAD_RESPONSE_FRAMING if is_framing else BAD_RESPONSE, detail) from None
         return repaired
     if len(raw) > HEAD_BYTES:
         raise ProtocolError(RESPONSE_HEAD_TOO_LARGE, "the response head is over 80 KiB")
@@ -191,7 +193,9 @@ def _read_fields(head: ResponseHead, raw: bytes, old: bool) -> None:
         value = text.strip(b" \t")
         if name == b"content-length":
             if length != UNTIL_CLOSE or not PLAIN_LENGTH.fullmatch(value):
-                raise ProtocolError(BAD_RESPONSE, "Content-Length is repeated, not a plain number, or beside chunked")
+                raise ProtocolError(
+                    BAD_RESPONSE_FRAMING, "Content-Length is repeated, not a plain number, or beside chunked"
+                )
             length = int(value)
             if text != b" " + value:
                 cuts.append((match.start() - 1, match.end()))
@@ -204,8 +208,10 @@ def _read_fields(head: ResponseHead, raw: bytes, old: bool) -> None:
         if name == b"connection":
             options = value if options is None else options + b"," + value
         elif name == b"transfer-encoding":
+            if length == CHUNKED:
+                raise ProtocolError(BAD_RESPONSE_FRAMING, "Transfer-Encoding is repeated")
             if old or length != UNTIL_CLOSE or value != b"chunked":
-                raise ProtocolError(BAD_RESPONSE, "a transfer coding other than one 'chunked' of HTTP/1.1")
+                raise ProtocolError(BAD_RESPONSE_FRAMING, "Transfer-Encoding is not one 'chunked' of HTTP/1.1")
             length = CHUNKED
         elif name == b"upgrade":
             head.upgrade = head.upgrade + b"," + value if head.upgrade else value

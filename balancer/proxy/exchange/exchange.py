@@ -45,6 +45,7 @@ from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import report
 from balancer.proxy.exchange.route_plan import SAFE
+from balancer.proxy.exchange.session_fields import add_session_code
 from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.proxy.upstream.buffered_upload import EXPECT
 from balancer.proxy.upstream.connections.login_connections import asks_for_login
@@ -659,6 +660,7 @@ class Exchange(BaseExchange):
         assert self.destination is not None
         self._relay = tunnel = Tunnel(self.downstream, self.attempt, self.destination.pool.tunnel_idle, self.ended)
         self._open_tunnel(tunnel)
+        add_session_code(self, head.status)
         tunnel.begin(self.downstream.open_tunnel(head, self.edits.edit_response, content), b"")
 
     # The response's body.

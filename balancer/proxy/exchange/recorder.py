@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from balancer.clock import wall
 from balancer.errors import CLIENT_GONE_IN_RESPONSE, COMPLETED, DEADLINE_IN_RESPONSE, Phase, Source
 from balancer.protocols import grpc
+from balancer.protocols.http1.message import PLAIN, RequestHead
 from balancer.proxy.upstream.journal import TEXT_MAX, milliseconds, path_of
 from balancer.telemetry.logged_request import PROTOCOLS
 from balancer.telemetry.request_record import FAILED, REPEATED, SLOW, WAS_SLOW, Recorded, RequestRecord
@@ -99,6 +100,12 @@ def _reason_to_keep(exchange: "BaseExchange", seconds: float) -> str:
     return WAS_SLOW if (exchange.head_s if is_stream else seconds) >= SLOW else ""
 
 
+def _removed_upgrade(head: RequestHead) -> str:
+    if head.rare is PLAIN or head.rare.upgrade is not None:
+        return ""
+    return b", ".join(head.field(b"upgrade"))[:TEXT_MAX].decode("ascii", "backslashreplace")
+
+
 def _record(exchange: "BaseExchange", seconds: float, kept_as: str, traced: bool) -> RequestRecord:
     head, route, destination = exchange.head, exchange.route, exchange.destination
     journal = exchange.open_journal()
@@ -130,6 +137,7 @@ def _record(exchange: "BaseExchange", seconds: float, kept_as: str, traced: bool
         concurrency_limit=journal.concurrency_limit,
         login=journal.login,
         function_error=journal.function_error,
+        removed_upgrade=_removed_upgrade(head),
         waits=tuple(journal.waits),
         attempts=journal.attempts(),
         trace=journal.trace if traced else None,

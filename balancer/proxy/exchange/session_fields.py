@@ -1,9 +1,12 @@
-"""Sets the cookies of sticky sessions in responses. Only routes to a pool with such cookies use this module."""
+"""Puts the codes of sticky sessions into responses. Only routes to a pool with such codes have this filter."""
 
 from typing import TYPE_CHECKING
 
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.exchange.route_plan import ResponseFilter
+from balancer.proxy.upstream.accounting import TUNNEL
+from balancer.proxy.upstream.session_cookies import SessionCookies
+from balancer.proxy.upstream.session_header import SessionHeader
 from balancer.routing.edits import RouteEdits, one_after_the_other
 
 if TYPE_CHECKING:
@@ -17,15 +20,26 @@ class SessionFields:
         self._inner = inner
 
     def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
-        destination, backend = exchange.destination, exchange.attempt.backend
-        affinity = None if destination is None else destination.pool.affinity
-        cookies = None if affinity is None else affinity.cookies
-        sent = exchange.dispatch.picker.session
-        if cookies is not None and backend is not None and cookies.needs_change(sent, backend):
-            request = exchange.head
-            secure = exchange.downstream.view(request).scheme == b"https"
-            edits = exchange.edits
-            added = cookies.edit(request, sent, backend, secure=secure, status=head.status)
-            edit = one_after_the_other(edits.edit_response, added)
-            exchange.replace_edits(RouteEdits(edits.edit_request, edit, edits.edit_error))
+        add_session_code(exchange, head.status)
         return self._inner is not None and self._inner.intercept(exchange, head, content, last, trailers)
+
+
+def add_session_code(exchange: "Exchange", status: int) -> None:
+    """Add the edit that gives the client the code of its backend, if the response needs one."""
+    destination, backend = exchange.destination, exchange.attempt.backend
+    affinity = None if destination is None else destination.pool.affinity
+    if affinity is None or backend is None:
+        return
+    codes = affinity.codes
+    request = exchange.head
+    edits = exchange.edits
+    sent = exchange.dispatch.picker.session
+    if isinstance(codes, SessionHeader):
+        edit = one_after_the_other(codes.note_response(request, sent, backend), edits.edit_response)
+    elif isinstance(codes, SessionCookies) and status != TUNNEL and codes.needs_change(sent, backend):
+        secure = exchange.downstream.view(request).scheme == b"https"
+        added = codes.edit(request, sent, backend, secure=secure, status=status)
+        edit = one_after_the_other(edits.edit_response, added)
+    else:
+        return
+    exchange.replace_edits(RouteEdits(edits.edit_request, edit, edits.edit_error))

@@ -85,5 +85,5 @@ def _is_navigation(head: RequestHead) -> bool:
         # If a service worker passes a page load on, Firefox changes its mode. Only page loads have the other field.
         is_passed_on = modes[0] == b"same-origin" and len(head.field(b"upgrade-insecure-requests")) > 0
         return modes[0] == b"navigate" or is_passed_on
-    is_script = head.rare.upgrade or b"XMLHttpRequest" in head.field(b"x-requested-with")
+    is_script = head.rare.upgrade is not None or b"XMLHttpRequest" in head.field(b"x-requested-with")
     return not is_script and any(b"text/html" in field for field in head.field(b"accept"))

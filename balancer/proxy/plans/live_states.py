@@ -111,7 +111,7 @@ class LiveStates:
         """A source also removes a backend that only restarts. One that was drained or terminating has left for good."""
         sticky = self.settings[removed.pool].sticky
         was_leaving = removed.releases_sessions or (removed.keeps_sessions and not removed.is_in_grace())
-        if sticky is not None and sticky.by == "cookie" and not was_leaving:
+        if sticky is not None and sticky.has_codes and not was_leaving:
             state = self._plans[removed.pool].state
             placeholder = state.begin_absence(removed)
             self._deadlines.at(monotonic() + SESSION_GRACE, state.end_absence, placeholder)

@@ -20,6 +20,7 @@ from balancer.proxy.files.folder import Folder
 from balancer.proxy.files.internal_files import InternalFiles
 from balancer.proxy.functions.request_view import RequestView
 from balancer.proxy.functions.route_function import RouteFunction
+from balancer.proxy.gates.preparations import preparations_of
 from balancer.proxy.gates.route_gates import has_hidden_login
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
@@ -91,7 +92,8 @@ class RoutePlanner:
         plan = RoutePlan(
             route.name, requests, registry.cells(metrics.REQUEST_DURATION, route.name), for_preflight or edits
         )
-        plan.gates, plan.timeout, plan.max_body = gates, route.timeout, route.max_body
+        plan.gates = (*preparations_of(route, pools), *gates)
+        plan.timeout, plan.max_body = route.timeout, route.max_body
         plan.carries_calls = any(pool.is_http2 for pool in pools)
         plan.translates = route.rewrite_responses != "off"
         plan.chosen_log = ChosenLog.of(listener, route, groups.names)
@@ -178,7 +180,7 @@ class RoutePlanner:
         """Return what happens to responses on their way to the client. Each filter calls the one made before it."""
         listener = self._listener
         chain: ResponseFilter | None = encoding
-        if any(pool.affinity is not None and pool.affinity.cookies is not None for pool in pools):
+        if any(pool.affinity is not None and pool.affinity.codes is not None for pool in pools):
             chain = SessionFields(chain)
         if pools and any(map(lets_caches_store, (listener.headers, *listener.hosts.values(), route.headers))):
             chain = UncachedErrors(chain, is_private=has_hidden_login(listener, route))

@@ -2,6 +2,7 @@
 an `Affinity`, so other pools have no extra cost.
 
 - With `sticky: cookie`, the cookie names the backend (`session_cookies`).
+- With `sticky.header`, a header field does (`session_header`).
 - With `sticky: address`, the strategy finds the backend by the client's address.
 - The strategy `consistent_hash` gets the text of `hash_by` as its key.
 """
@@ -14,7 +15,9 @@ from balancer.balancing.pool import PoolState
 from balancer.config import model
 from balancer.config.model.value_names import is_known
 from balancer.errors import ProtocolError
+from balancer.proxy.upstream.session_codes import SessionCodes
 from balancer.proxy.upstream.session_cookies import SessionCookies
+from balancer.proxy.upstream.session_header import SessionHeader
 from balancer.routing.values import Getter, RequestValues, Text, bare_path, getter, identity_of_client, unescaped
 from balancer.telemetry.registry import Registry
 
@@ -22,15 +25,13 @@ _CLIENT: Final = "{client}"
 
 
 class Affinity:
-    """The rule by which one pool finds the backend that belongs to a request. `secret` signs the cookies."""
+    """The rule by which one pool finds the backend that belongs to a request. `secret` signs the codes."""
 
-    __slots__ = ("_text", "cookies", "secret")
+    __slots__ = ("_text", "codes", "secret")
 
     def __init__(self, pool: model.Pool, state: PoolState, secret: bytes, registry: Registry) -> None:
         self.secret = secret
-        self.cookies: SessionCookies | None = None
-        if pool.sticky is not None and pool.sticky.by == "cookie":
-            self.cookies = SessionCookies(pool.name, pool.sticky, state, secret, registry)
+        self.codes = codes_of(pool, state, secret, registry)
         by_address = pool.sticky is not None and pool.sticky.by == "address"
         text = _CLIENT if by_address else pool.hash_by if pool.strategy == "consistent_hash" else ""
         self._text = Text(text, unescaped, known=is_known, getter_of=key_getter) if text else None
@@ -55,6 +56,15 @@ def affinity_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Reg
     if pool.sticky is None and pool.strategy != "consistent_hash":
         return None
     return Affinity(pool, state, secret, registry)
+
+
+def codes_of(pool: model.Pool, state: PoolState, secret: bytes, registry: Registry) -> SessionCodes | None:
+    sticky = pool.sticky
+    if sticky is None or not sticky.has_codes:
+        return None
+    if sticky.header is not None:
+        return SessionHeader(pool.name, sticky.header, state, secret, registry)
+    return SessionCookies(pool.name, sticky, state, secret, registry)
 
 
 def client_key(values: Callable[[], RequestValues]) -> bytes:

@@ -172,8 +172,8 @@ class Attempt(ResponseReceiver):
         owner = NO_OWNER
         if connections.multiplexes:
             owner = connections.owner_for(request, requester.connection_id())
-            fresh = fresh or request.logs_in or request.upgrade
-            if request.upgrade:  # many such backends lack HTTP/1.1, and any client can ask for it
+            fresh = fresh or request.logs_in or request.upgrade is not None
+            if request.upgrade is not None:  # many such backends lack HTTP/1.1, and any client can ask for it
                 self.account.excuse()
 
         stream: BackendStream | None = None
@@ -209,7 +209,7 @@ class Attempt(ResponseReceiver):
                 server_name=server_name,
                 client=self.requester.client_ends() if is_private else None,
                 for_tcp=request.is_tcp,
-                upgrade=request.upgrade,
+                upgrade=request.upgrade is not None,
                 alone=request.logs_in or self._replay.is_isolated,
                 owner=owner,
             )

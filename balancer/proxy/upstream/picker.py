@@ -30,7 +30,7 @@ class Picker:
 
     - `pool` is the pool in which the request is now.
     - `history` is what `failover()` returns, or None while nothing has needed it.
-    - `session` is the valid code in the client's cookie. It is only set in pools with session cookies.
+    - `session` is the valid code that the client has sent. It is only set in pools with `SessionCodes`.
     """
 
     __slots__ = ("_attempt", "_context", "_replay", "history", "pool", "session")
@@ -105,8 +105,8 @@ class Picker:
 
     def note_session(self, backend: BackendState) -> None:
         affinity = self.pool.affinity
-        if affinity is not None and affinity.cookies is not None:
-            self.session = affinity.cookies.code_for(self._attempt.requester.head, backend)
+        if affinity is not None and affinity.codes is not None:
+            self.session = affinity.codes.code_for(self._attempt.requester.head, backend)
 
     def set_session(self, session: bytes) -> None:
         self.session = session
@@ -136,8 +136,8 @@ class Picker:
         head = requester.head
         destination = requester.destination
         homes: list[BackendState] = []
-        if affinity is not None and affinity.cookies is not None:
-            homes = [home for _, home in affinity.cookies.find(head)]
+        if affinity is not None and affinity.codes is not None:
+            homes = [home for _, home in affinity.codes.find(head)]
         key = None if affinity is None else affinity.key(requester.values, is_tunnel=self._asks_for_tunnel())
         if pool.times is not None:
             key = self.stream_key(pool, monotonic())
@@ -161,7 +161,7 @@ class Picker:
 
     def _asks_for_tunnel(self) -> bool:
         request = self._replay.request
-        return request is not None and (request.is_tcp or bool(request.upgrade))
+        return request is not None and (request.is_tcp or request.upgrade is not None)
 
     def _asks_for_stream(self) -> bool:
         request = self._replay.request

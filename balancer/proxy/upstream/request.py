@@ -41,6 +41,7 @@ class BackendRequest:
       fields: the protocol derives them from `length`, `upgrade` and `wants_trailers`.
     - `length` is NO_BODY, CHUNKED or a number of bytes. With `lacks_length`, `fields` have no Content-Length for it.
     - `body` has no framing. `ended` means that it is complete, and `trailers` too, each ended by CRLF.
+    - `upgrade` is the protocol to which the client wants to switch.
     - `logs_in` means that the request may log in its whole connection, as with NTLM.
     - `is_grpc_web` marks a call of gRPC-Web, which a stream of HTTP/2 sends as gRPC.
     - `is_tcp` asks for a plain connection, on which nothing is sent first.
@@ -75,7 +76,8 @@ class BackendRequest:
         self.length = length
         self.body = self.trailers = b""
         self.ended = length == NO_BODY
-        self.lacks_length = self.upgrade = self.wants_trailers = self.is_tcp = self.logs_in = False
+        self.upgrade: bytes | None = None
+        self.lacks_length = self.wants_trailers = self.is_tcp = self.logs_in = False
         self.is_grpc_web = False
         self.script: ScriptFile | None = None
         self.client: ScriptClient | None = None

@@ -1,19 +1,11 @@
-"""The cookies of sticky sessions. A cookie identifies the client's backend by a code (an HMAC) that only the balancers
-can compute.
-
-There is no table of sessions. So the cookies work in all workers, and in all balancers with the same secret, and
-sessions survive reloads, upgrades and restarts. All clients of a backend have the same code. Forged codes, and codes of
-backends that are gone, are ignored.
+"""The cookies of sticky sessions. A cookie has the code of the client's backend (`session_codes`).
 
 A client gets a cookie only if it has none, or if its session moves (`PoolState.takes_session`). Shared caches must not
 store a response with such a cookie (RFC 9111 section 7.3). So we add no cookie to responses that are meant for shared
 caches. If we add the cookie to a response, we mark the response as private.
 """
 
-import hmac
 import re
-from base64 import urlsafe_b64encode
-from collections.abc import Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Final
@@ -21,15 +13,12 @@ from typing import Final
 from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.config import model
-from balancer.config.model.sticky import secrets_in
 from balancer.protocols.http1.forwarding import Edit
 from balancer.protocols.http1.message import RequestHead
+from balancer.proxy.upstream.session_codes import SessionCodes
 from balancer.routing.edits import as_private, is_private
-from balancer.telemetry import metrics
-from balancer.telemetry.cells import Cells, add
 from balancer.telemetry.registry import Registry
 
-CODE_BYTES: Final = 12  # a client cannot guess 96 bits
 _SAME_SITE: Final = {"lax": "; SameSite=Lax", "strict": "; SameSite=Strict", "none": "; SameSite=None", "off": ""}
 _PUBLIC: Final = re.compile(rb"\r\ncache-control:[^\r]*\b(?:public|s-maxage|max-age=0*[1-9])", re.IGNORECASE)
 _value: Final = re.compile(rb"[^;\r \t]*").match
@@ -44,28 +33,11 @@ def cookie_name(pool: str) -> str:
     return f"balancer-{sha256(pool.encode('utf-8')).hexdigest()[:6]}"
 
 
-class SessionCookies:
-    __slots__ = (
-        "_application",
-        "_attributes",
-        "_codes",
-        "_head",
-        "_homes",
-        "_members",
-        "_name",
-        "_pool",
-        "_registry",
-        "_results",
-        "_secrets",
-        "_sent",
-        "_state",
-    )
+class SessionCookies(SessionCodes):
+    __slots__ = ("_application", "_attributes", "_name")
 
     def __init__(self, pool: str, settings: model.Sticky, state: PoolState, secret: bytes, registry: Registry) -> None:
-        """Each line of `secret` is a secret. The first line signs new codes. The other lines only verify codes."""
-        self._pool = pool.encode("utf-8")
-        self._state = state
-        self._secrets = secrets_in(secret) or [b""]
+        super().__init__(pool, state, secret, registry)
         name = (settings.cookie or cookie_name(pool)).encode("ascii")
         self._name = name + b"="
         age = "" if settings.max_age is None else f"; Max-Age={round(settings.max_age)}"
@@ -75,52 +47,9 @@ class SessionCookies:
         self._application = None
         if settings.application_cookie is not None:
             self._application = _ApplicationCookie(settings.application_cookie.encode("ascii"))
-        self._members: Sequence[BackendState] = ()
-        self._codes: dict[BackendState, bytes] = {}
-        self._homes: dict[bytes, BackendState] = {}
-        self._head: RequestHead | None = None
-        self._sent: list[bytes] = []
-        self._registry = registry
-        self._results: dict[tuple[BackendState, str], Cells] = {}
 
-    # The request.
-
-    def find(self, head: RequestHead) -> list[tuple[bytes, BackendState]]:
-        """Return each valid code in a request, and the backend that it names. There can be several codes: after the
-        cookie's path or domain has changed, browsers send the old and the new cookie.
-        """
-        if self._members is not self._state.backends:
-            self._learn()
-        if head is not self._head:  # each request is asked about twice
-            self._head = head
-            self._sent = _values(head, self._name)
-        return [(code, self._homes[code]) for code in self._sent if code in self._homes]
-
-    def code_for(self, head: RequestHead, backend: BackendState) -> bytes:
-        """Return the code in a request that names `backend`, or else its first valid code, or b""."""
-        first = b""
-        for code, home in self.find(head):
-            if home is backend:
-                return code
-            first = first or code
-        return first
-
-    def _learn(self) -> None:
-        """O(backends)."""
-        members = self._members = self._state.backends
-        codes = self._codes
-        self._codes = {backend: codes.get(backend) or self._code(backend, self._secrets[0]) for backend in members}
-        self._homes = {self._code(each, secret): each for secret in self._secrets for each in self._state.absent}
-        for secret in reversed(self._secrets[1:]):
-            self._homes.update({self._code(backend, secret): backend for backend in members})
-        self._homes.update((code, backend) for backend, code in self._codes.items())
-        self._results = {key: cells for key, cells in self._results.items() if key[0] in self._codes}
-
-    def _code(self, backend: BackendState, secret: bytes) -> bytes:
-        signed = hmac.digest(secret, self._pool + b"\0" + backend.identity, "sha256")
-        return urlsafe_b64encode(signed[:CODE_BYTES])
-
-    # The response.
+    def _codes_in(self, head: RequestHead) -> list[bytes]:
+        return _values(head, self._name)
 
     def needs_change(self, sent: bytes, backend: BackendState) -> bool:
         """Whether the response of `backend` may have to set a cookie. `sent` is the client's valid code, or b""."""
@@ -134,13 +63,6 @@ class SessionCookies:
         if sent:
             self._count(backend, "kept" if self._homes.get(sent) is backend else "moved")
         return self._application is not None or sent != code
-
-    def _count(self, backend: BackendState, result: str) -> None:
-        cells = self._results.get((backend, result))
-        if cells is None:
-            cells = self._registry.cells(metrics.SESSION_REQUESTS, backend.pool, backend.name, result)
-            self._results[backend, result] = cells
-        add(cells, 0)
 
     def edit(self, request: RequestHead, sent: bytes, backend: BackendState, *, secure: bool, status: int) -> Edit:
         """Return the function that sets the cookie in the field lines of a response with this `status`. Call this only

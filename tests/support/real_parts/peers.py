@@ -197,13 +197,14 @@ class BalancerTarget:
     def _config(self, origins: Sequence[int], folder: Path, cert: Path, key: Path) -> str:
         listeners, routes, pools = [], [], []
         for number, port in enumerate(origins):
-            names = f"[private, evil, by-client, lane{number}-backend, lane{number}-named, lane{number}]"
+            names = f"[private, evil, by-client, up{number}, lane{number}-backend, lane{number}-named, lane{number}]"
             for variant, settings in self._variants.items():
                 body = "".join(f", {name}: {_flow(value)}" for name, value in settings.items())
                 start = f"bind: 127.0.0.1:0, routes: {names}{body}"
                 tls = f"tls: {{certificates: [{{cert: {cert}, key: {key}}}]}}"
                 listeners.append(f"  lane{number}-{variant}-tcp: {{{start}}}")
                 listeners.append(f"  lane{number}-{variant}-tls: {{{start}, {tls}}}")
+            routes.append(f"  - {{name: up{number}, match: {{path: /up}}, pool: lane{number}, upgrades: [spdy/3.1]}}")
             for suffix, match in (("-backend", "{path: /host-backend}"), ("-named", "{path: /host-named}"), ("", "{}")):
                 routes.append(f"  - {{name: lane{number}{suffix}, match: {match}, pool: lane{number}{suffix}}}")
             for suffix, host in (("", "keep"), ("-backend", "backend"), ("-named", "api.internal")):

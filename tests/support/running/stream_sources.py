@@ -420,7 +420,7 @@ class WebSocket(Tcp):
 
     def request(self, upload: int) -> BackendRequest:
         request = BackendRequest(b"GET", b"/", b"\r\nHost: a")
-        request.upgrade = True
+        request.upgrade = b"websocket"
         return request
 
     async def arrived(self) -> None:

@@ -53,3 +53,10 @@ def test_the_list_shows_paths_literally_and_gives_the_total_number_of_requests()
     assert "GET shop.example/[red]x[/]" in text
     assert "the newest 2 of 3 requests" in text
     assert printed([]) == "no request has failed, was repeated or was slow\n"
+
+
+def test_a_removed_upgrade_is_named_with_its_rule() -> None:
+    for protocol, rule in {"DERP": "`upgrades` of the route", "h2c": "it is never", "websocket": "it needs"}.items():
+        text = printed([record(attempts=(attempt(status=400),), status=400, removed_upgrade=protocol)], "id-0")
+        assert f"removed `Upgrade: {protocol}`: {rule}" in text
+        assert "`tls`" not in text

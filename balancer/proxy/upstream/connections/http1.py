@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from balancer.errors import BAD_RESPONSE, TLS_TRUNCATED, ProtocolError
 from balancer.protocols.http1.body import ResponseBody
 from balancer.protocols.http1.framing import LAST_CHUNK, encode_chunk, last_chunk
-from balancer.protocols.http1.message import CHUNKED, ResponseHead
+from balancer.protocols.http1.message import CHUNKED, WEBSOCKET, ResponseHead
 from balancer.protocols.http1.partial import PartialResponse
 from balancer.protocols.http1.plain_heads import head_end
 from balancer.protocols.http1.response import HEAD_BYTES, answered_status, parse_response_head
@@ -28,8 +28,12 @@ def hop_fields(request: BackendRequest) -> bytes:
         lines = b"\r\nTransfer-Encoding: chunked"
     elif request.lacks_length:
         lines = b"\r\nContent-Length: %d" % request.length
-    if request.upgrade:
-        lines += b"\r\nConnection: upgrade\r\nUpgrade: websocket"
+    if request.upgrade is not None:
+        lines += b"\r\nConnection: upgrade\r\nUpgrade: " + request.upgrade
+        if request.length:
+            # Without `close`, uvicorn refuses the upgrade and then reads the body as a further request. The option has
+            # its own line, because Podman compares the whole value of the first one.
+            lines += b"\r\nConnection: close"
     elif request.wants_trailers:
         lines += b"\r\nTE: trailers\r\nConnection: TE"
     return lines
@@ -59,7 +63,7 @@ class Http1Upstream(Upstream):
         super().__init__(connections, age_limit)
         self._method = b""
         self._length = 0  # of the request
-        self._upgrade = False
+        self._upgrade: bytes | None = None
         self._partial: PartialResponse | None = None
         self._body: ResponseBody | None = None
 
@@ -69,7 +73,9 @@ class Http1Upstream(Upstream):
         self._open(receiver, request.ended, now, deadline)
         self._method = request.method
         self._length = length = request.length
-        self._upgrade = request.upgrade
+        self._upgrade = upgrade = request.upgrade
+        if upgrade is not None and upgrade != WEBSOCKET:
+            self.age_limit = -1.0  # a backend may leave HTTP without a 101, so no other request may follow
         out = request_head(request)
         if length:
             out += _chunks(request.body, request.ended, request.trailers) if length == CHUNKED else request.body
@@ -155,11 +161,16 @@ class Http1Upstream(Upstream):
         return whole
 
     def _switch(self, receiver: ResponseReceiver, head: ResponseHead, content: bytes) -> None:
-        if self._upgrade and head.upgrade == b"websocket":
+        if self._upgrade is None:
+            self.fail(BAD_RESPONSE, "a 101 response without an upgrade request", head.status)
+        elif head.upgrade != self._upgrade.lower():
+            self.fail(BAD_RESPONSE, "a 101 response whose Upgrade is not the requested protocol", head.status)
+        elif not self._request_ended:
+            self.fail(BAD_RESPONSE, "a 101 response before the end of the request's body", head.status)
+        else:
+            self._length = 0  # a tunnel has no chunks
             self._enter_tunnel()
             receiver.on_tunnel(head, content)
-        else:
-            self.fail(BAD_RESPONSE, "a 101 response without an upgrade request", head.status)
 
     def _begin_response(self, receiver: ResponseReceiver, head: ResponseHead, data: bytes, start: int) -> None:
         self._note_head(head, self._length != 0)

@@ -276,6 +276,7 @@ class Upstream(BackendStream):
 
     def _enter_tunnel(self) -> None:
         self.state = IN_TUNNEL
+        self._close_salvage()
         allow_half_close(self.transport)
 
     def _send_fin(self, content: bytes) -> None:

@@ -3,7 +3,6 @@
 import pytest
 
 from balancer.config.load import load
-from balancer.config.schema.sticky import BY
 from balancer.errors import ConfigError
 
 
@@ -20,7 +19,19 @@ def said(first: str, second: str = "") -> list[str]:
         return [problem.message for problem in error.problems]
 
 
-@pytest.mark.parametrize("value", [*BY, "on", "off", "Cookie", "{}", "{same_site: none, path: /a, max_age: 8h}"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "cookie",
+        "address",
+        "{header: X-Sid, ends_after: 1h}",
+        "on",
+        "off",
+        "Cookie",
+        "{}",
+        "{same_site: none, path: /a, max_age: 8h}",
+    ],
+)
 def test_valid_settings_cause_no_problem(value: str) -> None:
     assert said(f"sticky: {value}", "strategy: consistent_hash, hash_by: '{host}{query.id}'") == []
 
@@ -32,6 +43,13 @@ def test_valid_settings_cause_no_problem(value: str) -> None:
         ("sticky: JSESSIONID", "write {application_cookie: JSESSIONID}"),
         ("sticky: connect.sid", "write {application_cookie: connect.sid}"),
         ("sticky: learn", "write {application_cookie: JSESSIONID}"),
+        ("sticky: Mcp-Session-Id", "write {header: Mcp-Session-Id}"),
+        ("sticky: header", "needs the name of the field"),
+        ("sticky: {header: 'a b'}", "a b"),
+        ("sticky: {header: Cookie}", "application_cookie"),
+        ("sticky: {header: Authorization}", "consistent_hash"),
+        ("sticky: {header: X-Sid, max_age: 1h}", "has no effect with by: header"),
+        ("sticky: {header: X-Sid, by: cookie}", "has no effect with by: cookie"),
         ("sticky: cokie", "did you mean cookie?"),
         ("sticky: {cookie: 'a b'}", "is not the name of a cookie"),
         ('sticky: {cookie: "a\\r\\nSet-Cookie: b"}', "is not the name of a cookie"),

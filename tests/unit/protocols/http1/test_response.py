@@ -70,7 +70,8 @@ def test_the_end_of_a_response_follows_from_its_status_and_fields(
 def test_a_response_with_an_ambiguous_end_is_refused(line: bytes, lines: bytes) -> None:
     with pytest.raises(errors.ProtocolError) as refusal:
         parse(lines, line)
-    assert refusal.value.outcome is errors.BAD_RESPONSE
+    is_framing = lines.startswith((b"Content-Length", b"Transfer-Encoding"))
+    assert refusal.value.outcome is (errors.BAD_RESPONSE_FRAMING if is_framing else errors.BAD_RESPONSE)
 
 
 @pytest.mark.parametrize("line", [b"HTTP/1.1 204 No Content", b"HTTP/1.1 205 Reset Content", b"HTTP/1.0 304"])
@@ -242,3 +243,11 @@ def test_a_status_line_without_a_reason_keeps_the_space_after_the_status(line: b
 )
 def test_the_announced_idle_timeout_is_read(lines: bytes, seconds: float) -> None:
     assert announced_idle_timeout(parse(lines).raw) == seconds
+
+
+def test_the_reason_for_a_repeated_transfer_encoding_names_the_field() -> None:
+    with pytest.raises(errors.ProtocolError) as refusal:
+        parse(b"Transfer-Encoding: chunked\r\n" * 2)
+    assert refusal.value.detail == "Transfer-Encoding is repeated"
+    assert "Transfer-Encoding" in refusal.value.outcome.cause
+    assert "tls" not in refusal.value.outcome.remedy
