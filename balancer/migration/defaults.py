@@ -25,6 +25,7 @@ _STRICTER: Final = (
 _IDLE: Final = ("idle", "Idle clients stay for 75 s.")
 _TUNNELS: Final = ("tunnels", "Quiet WebSockets stay for an hour.")
 _RETRY: Final = ("retry", "A failed connection is retried.")
+_UPGRADES: Final = ("pools", "An Upgrade other than WebSocket needs a line at its route, such as `upgrades: [DERP]`.")
 _LOGS: Final = ("logs", "Logs are JSON on stdout.")
 _OTHER_DEFAULTS: Final = {
     "nginx": (
@@ -34,6 +35,7 @@ _OTHER_DEFAULTS: Final = {
         ("host", "They get the port in the client's Host."),
         ("failures", "They are ejected after 5 failures, not 1."),
         _TUNNELS,
+        _UPGRADES,
         _LOGS,
         ("", "Paths without a location or `root` get 404, and no file of nginx's folder `html`."),
     ),
@@ -42,6 +44,7 @@ _OTHER_DEFAULTS: Final = {
         ("", "A request ends if its client leaves."),
         _IDLE,
         _TUNNELS,
+        _UPGRADES,
         ("", "Conditions ignore the port and case of a host."),
         ("checks", "Checks by HTTP use HTTP/1.1 with Host."),
         ("retry", "A failed connection is retried at another server."),
@@ -52,11 +55,13 @@ _OTHER_DEFAULTS: Final = {
         _IDLE,
         ("turns", "Backends get requests in turn."),
         _RETRY,
+        _UPGRADES,
     ),
     "Traefik": (
         ("pools", "Backends get `//` in a path and `;` in a query unchanged, and no X-Forwarded-Server."),
         _IDLE,
         _RETRY,
+        _UPGRADES,
     ),
 }
 _COMPRESSION: Final = (
@@ -66,10 +71,7 @@ _MEDIA_TYPES: Final = (
     "`mime.types` is not read. Files get nginx's usual media types, and most text gets `charset=utf-8`. If you added "
     "or changed a type, set Content-Type in a route for these files."
 )
-_HASHING: Final = (
-    "`consistent_hash` assigns values to other backends than the original did. If a backend is much busier than the "
-    "others, some requests for its values go to a second one. For sessions in memory, write `sticky` instead."
-)
+_HASHING: Final = "`consistent_hash` assigns values to other backends than the original did."
 _SNI_SETTINGS: Final = {"nginx": "proxy_ssl_server_name on", "HAProxy": "sni"}
 _BODY_IDLE: Final = {"Caddy": LONGEST_PAUSE, "Traefik": "60s"}
 _URI_BYTES: Final = "64KiB"  # the default of `head_bytes`, which includes the target

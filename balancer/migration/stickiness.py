@@ -28,8 +28,7 @@ _SECONDS_MAX: Final = 365 * 86400
 def by_key(text: str) -> dict[str, Any] | str:
     """Translate the key of a hash, such as `$request_uri` or `%[src]`.
 
-    If the key is the client's address, the result is `sticky: address`. Our `consistent_hash` would not do, because it
-    moves clients away from a busy backend.
+    If the key is the client's address, the result is `sticky: address`, which also keeps clients during short faults.
     """
     made, unknown = translated(text)
     if made == "{client}":
@@ -50,6 +49,10 @@ def of_nginx(name: str, args: Sequence[str]) -> dict[str, Any] | str:
     if name == "hash":
         return by_key(args[0] if args else "")
     options = dict(arg.partition("=")[::2] for arg in args)
+    field = options.get("lookup", "").removeprefix("$http_")
+    if "learn" in options and options.get("create") == f"$upstream_http_{field}":
+        use(*(arg for arg in args if arg.partition("=")[0] in ("learn", "create", "lookup", "zone")))
+        return {"sticky": {"header": field.replace("_", "-")}}
     if "learn" in options or "route" in options:
         return "the backends name the session; write sticky: cookie, or application_cookie with their cookie"
     named = args[1] if args[:1] == ["cookie"] and len(args) > 1 else options.get("name", "")
@@ -70,10 +73,12 @@ def of_haproxy(balance: Sequence[str], cookie: Sequence[str], stick: Sequence[Se
                 use(word, value)
                 options[name] = same_site[1] if same_site else value
         return _cookie(cookie[0], options)
+    if field := _learned_field(stick):
+        return {"sticky": {"header": field}}
     if stick:
         found = re.search(r"\bsrc\b|(?:re[qs]\.)?cook(?:ie)?\(([\w.-]+)\)", " ".join(stick[0]))
         if found is None:
-            return "only cookies and addresses can name a session; write sticky: cookie"
+            return "there is no table of sessions; write sticky: cookie, or strategy: consistent_hash with hash_by"
         for words in stick:
             if re.sub(r"^re[qs]\.", "", "".join(words[1:2])) == re.sub(r"^re[qs]\.", "", found[0]):
                 use(*words[: 4 if words[2:3] == ["table"] else 2])
@@ -88,6 +93,21 @@ def of_haproxy(balance: Sequence[str], cookie: Sequence[str], stick: Sequence[Se
         return f"{name} has no counterpart; write sticky: cookie, or another hash_by"
     flag(balance, "path-only")  # {path} never has the host
     return _by_policy("uri whole" if word == "uri" and flag(balance, "whole") else word, name)
+
+
+def _learned_field(stick: Sequence[Sequence[str]]) -> str:
+    """Return the header field that the `stick` lines store from responses and look up in requests, or ""."""
+    stored: dict[str, Sequence[str]] = {}
+    matched: dict[str, Sequence[str]] = {}
+    for words in stick:
+        if rule := re.fullmatch(r"(store-response|match|on) (?:re[qs]\.)?f?hdr\(([\w-]+)\)", " ".join(words[:2])):
+            rules = stored if rule[1] == "store-response" else matched
+            rules[rule[2].lower()] = words
+    for field, words in stored.items():
+        if field in matched:
+            use(*words[:2], *matched[field][:2])
+            return field
+    return ""
 
 
 def of_caddy(policy: str, args: Sequence[str]) -> dict[str, Any]:

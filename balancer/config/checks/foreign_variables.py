@@ -75,9 +75,10 @@ _OTHERS: Final = (
 _FAMILIES: Final = {"http_": "header", "cookie_": "cookie", "arg_": "raw_query"}
 _OTHER_FAMILIES: Final = ("proxy_", "sent_http_", "ssl_", "upstream_")
 _CADDY_FAMILIES: Final = ("http.", "tls.", "env.", "system.")
+_NAME: Final = r"(?:arg|cookie|http)_\w+|[a-z_][a-z0-9_]*|[1-9]"  # other names with capitals are of the environment
 _VARIABLE: Final = re.compile(
     r"(?P<query>\$(?:is_args|\{is_args\})\$(?:(?:args|query_string)\b|\{(?:args|query_string)\}))"
-    r"|\$\$|\$\{(?P<braced>[a-z_][a-z0-9_]*|[1-9])\}|\$(?P<plain>[a-z_][a-z0-9_]*|[1-9])(?![A-Za-z0-9_])"
+    rf"|\$\$|\$\{{(?P<braced>{_NAME})\}}|\$(?P<plain>{_NAME})(?![A-Za-z0-9_])"
     r"|%\[(?P<fetch>[a-z][^\]]*)\]|\{(?P<caddy>[a-z][\w.-]*|\?query)\}",
     re.ASCII,
 )

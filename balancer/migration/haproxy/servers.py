@@ -180,8 +180,12 @@ def _strategy(section: Section, backends: list[dict[str, Any]], plan: Plan, *, t
         plan.remark(
             "`stick on src` becomes a hash of the address: nothing expires, and clients return after an outage."
         )
+    elif "header" in made.get("sticky", ()):
+        plan.remark("The balancer adds a code to the field of new sessions. Present ones can reach another server.")
     elif made.get("sticky", "address") != "address":
         plan.remark("The balancer sets a cookie with its own values, so present sessions can move to another server.")
+    if "hash_by" in made:
+        made |= _balance_factor(section)
     flag(words[:1], "roundrobin", "static-rr")
     if made.get("sticky") != "address" and "strategy" not in made:
         has_weights = any(each.get("weight", 1) > 1 or each["address"].startswith("srv:") for each in backends)
@@ -190,6 +194,15 @@ def _strategy(section: Section, backends: list[dict[str, Any]], plan: Plan, *, t
         weighted = {"": "weighted", "random": "weighted_random"} if has_weights else {}
         made |= present(strategy=weighted.get(strategy, strategy))
     return made
+
+
+def _balance_factor(section: Section) -> dict[str, int]:
+    """HAProxy bounds the load only with `hash-type consistent`, and the factor 0 means off."""
+    factor, hash_type = section.last("hash-balance-factor"), section.last("hash-type")
+    if factor is None or hash_type is None or "consistent" not in hash_type.args:
+        return {}
+    percent = "".join(factor.args[:1])
+    return {"hash_balance_factor": int(percent)} if re.fullmatch(r"[1-9][0-9]{2,3}", percent) else {}
 
 
 def _connections(

@@ -102,13 +102,13 @@ def test_the_secrets_of_a_plugin_are_not_copied(tmp_path: Path) -> None:
         ("nginx.conf", "server { location / { proxy_pass %s://a; } }", "https", "http", "(SNI)"),
         ("haproxy.cfg", "listen web\n bind :80\n server a a:443 %s\n", "ssl verify none", "", "(SNI)"),
         ("nginx.conf", "server { include mime.types; location / { %s; } }", "root /srv", "return 204", "mime.types"),
-        ("Caddyfile", ":80 {\n reverse_proxy a:1 b:1 {\n lb_policy %s\n }\n}\n", "uri_hash", "ip_hash", "much busier"),
+        ("Caddyfile", ":80 {\n reverse_proxy a:1 b:1 {\n lb_policy %s\n }\n}\n", "uri_hash", "ip_hash", "assigns"),
         (
             "haproxy.cfg",
             "listen w\n mode http\n bind :80\n balance %s\n server a a:1\n",
             "uri",
             "source",
-            "much busier",
+            "assigns",
         ),
     ],
 )

@@ -1,11 +1,13 @@
 """How nginx, HAProxy and Caddy keep clients at one backend, and our settings for this."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from balancer.config.load import load
 from balancer.migration.stickiness import of_caddy, of_haproxy, of_nginx
+from tests.support.samples.imported import imported
 
 ADDRESS = {"sticky": "address"}
 
@@ -29,6 +31,7 @@ def is_valid(settings: dict[str, Any]) -> bool:
         ("hash $request_uri consistent", hashed("{target}")),
         ("hash $host$uri", hashed("{host}{path}")),
         ("hash $cookie_user", hashed("{cookie.user}")),
+        ("sticky learn create=$upstream_http_x_sid lookup=$http_x_sid zone=s:1m", {"sticky": {"header": "x-sid"}}),
         ("sticky", {"sticky": "cookie"}),
         ("sticky name=route path=/a", {"sticky": {"cookie": "route", "path": "/a"}}),
         (
@@ -98,3 +101,35 @@ def test_sticky_sessions_of_caddy_are_imported(policy: str, wanted: dict[str, An
     name, *args = policy.split()
     assert of_caddy(name, args) == wanted
     assert is_valid(wanted)
+
+
+@pytest.mark.parametrize(
+    ("lines", "wanted"),
+    [
+        ("balance url_param WOPISrc\n hash-type consistent", hashed("{query.WOPISrc}")),
+        ("balance uri\n hash-balance-factor 150", hashed("{path}")),
+        ("balance uri\n hash-type consistent\n hash-balance-factor 0", hashed("{path}")),
+        (
+            "balance uri\n hash-type consistent\n hash-balance-factor 150",
+            {**hashed("{path}"), "hash_balance_factor": "150"},
+        ),
+        (
+            "stick-table type string size 1k\n stick match req.hdr(X-Sid)\n stick store-response res.hdr(x-sid)",
+            {"sticky": {"header": "x-sid"}},
+        ),
+    ],
+)
+def test_a_file_of_haproxy_keeps_its_affinity(tmp_path: Path, lines: str, wanted: dict[str, Any]) -> None:
+    text = f"listen web\n mode http\n bind :80\n {lines}\n server a a:1\n server b b:1\n"
+    result = imported(text, tmp_path, "haproxy.cfg")
+    [pool] = result.pools.values()
+    assert {key: pool[key] for key in pool if key.startswith(("hash_", "st"))} == wanted
+    assert not result.omissions
+    assert any("`upgrades: [" in remark for remark in result.imported.remarks)
+
+
+def test_a_file_of_nginx_keeps_the_hash_of_a_parameter_with_capitals(tmp_path: Path) -> None:
+    text = "upstream u { hash $arg_WOPISrc; server a:1; server b:1; } server { location / { proxy_pass http://u; } }"
+    result = imported(text, tmp_path, "nginx.conf")
+    assert (result.pools["u"]["hash_by"], result.omissions) == ("{query.WOPISrc}", "")
+    assert any("`upgrades: [" in remark for remark in result.imported.remarks)
