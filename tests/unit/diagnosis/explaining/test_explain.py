@@ -436,3 +436,18 @@ def test_login_services_a_new_path_and_a_mirror_are_explained() -> None:
     assert found.target == "/user?id=7"
     assert "The mirror pool c gets a copy of 10% of" in "".join(found.notes)
     assert "gets no copy" in "".join(explained(config, method="POST").notes)
+
+
+def test_only_an_upgrade_that_the_route_lists_is_kept() -> None:
+    config = config_of(REST | {"upgrades": ["DERP"]})
+    for protocol, is_removed in (("DERP", False), ("tcp", True)):
+        changes = explained(config, URL, "Connection: upgrade", f"Upgrade: {protocol}").request_fields
+        assert any(change.name == "Upgrade" for change in changes) == is_removed
+
+
+def test_the_field_of_sessions_is_named() -> None:
+    config = config_of(pools={"web": {"sticky": {"header": "X-Sid"}, "backends": ["127.0.0.1:1"]}})
+    for api, text in ((False, "can read a session field X-Sid"), (True, "has no field X-Sid of a usable backend")):
+        pool = explained(config, URL, "X-Sid: 1", api=api).pool
+        assert pool is not None
+        assert text in pool.text
