@@ -13,7 +13,7 @@ from base64 import b64encode
 from collections.abc import Callable, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, cast
-from urllib.parse import unquote_to_bytes, urlsplit
+from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from balancer.client.connect import Connector, reason
 from balancer.config.model.tokens import is_loopback
@@ -21,6 +21,8 @@ from balancer.transport.api.http_client import HEAD_MAX, HttpClientError, reques
 
 TUNNEL_TIMEOUT: Final = 5.0  # seconds; shorter than the time of a request, so that the error names the proxy
 _LOOPBACK: Final = "localhost,127.0.0.1,127.0.0.0/8,::1"
+_PROXY_VARIABLES: Final = ("https_proxy", "http_proxy", "all_proxy")
+_LOGIN: Final = re.compile(r"(?P<scheme>\w+://)?(?P<login>.*)@", re.DOTALL)
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] (\d{3})")
 
 
@@ -95,7 +97,7 @@ class _Tunnel(asyncio.Protocol):
 
 def proxy_for(host: str, port: int, environ: Mapping[str, str]) -> Proxy | None:
     """Return the proxy for a server with https. Raises HttpClientError if the variable cannot be used."""
-    url = _variable("https_proxy", environ) or _variable("all_proxy", environ)
+    url = _with_escaped_login(_variable("https_proxy", environ) or _variable("all_proxy", environ))
     exceptions = _variable("no_proxy", environ).lower().replace(",", " ").split()
     if not url or is_loopback(host) or any(_matches(each, host, port) for each in (*exceptions, "localhost")):
         return None
@@ -118,11 +120,30 @@ def with_direct_loopback(environ: Mapping[str, str]) -> dict[str, str]:
     exceptions = _variable("no_proxy", environ)
     if exceptions != "*":  # which they understand only alone
         exceptions = f"{exceptions},{_LOOPBACK}".lstrip(",").replace("*.", ".")
-    return {**environ, "no_proxy": exceptions, "NO_PROXY": exceptions}
+    urls = {name: _with_escaped_login(_variable(name, environ)) for name in _PROXY_VARIABLES}
+    proxies = {spelling: url for name, url in urls.items() if url for spelling in (name, name.upper())}
+    return {**environ, **proxies, "no_proxy": exceptions, "NO_PROXY": exceptions}
+
+
+def without_proxy_logins(text: str, environ: Mapping[str, str]) -> str:
+    """Return the message of a library, which may quote a proxy's URL, without the user and the password."""
+    for name in _PROXY_VARIABLES:
+        if found := _LOGIN.match(_with_escaped_login(_variable(name, environ))):
+            text = text.replace(f"{found['login']}@", "")
+    return text
+
+
+def _with_escaped_login(url: str) -> str:
+    """A raw `#`, `/` or `?` would end the authority. The password's beginning would then be printed as its port."""
+    found = _LOGIN.match(url)
+    if found is None:
+        return url
+    login = quote(found["login"], safe="%:", errors="surrogateescape")
+    return f"{found['scheme'] or 'http://'}{login}@{url[found.end() :]}"
 
 
 def _variable(name: str, environ: Mapping[str, str]) -> str:
-    return environ.get(name, environ.get(name.upper(), "")).strip()
+    return environ.get(name, "").strip() or environ.get(name.upper(), "").strip()
 
 
 def _matches(exception: str, host: str, port: int) -> bool:

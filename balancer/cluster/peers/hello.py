@@ -152,6 +152,8 @@ def check_secret(secret: bytes) -> bytes:
         raise ValueError(
             f"the peer secret has {len(secret)} bytes; it needs at least {SECRET_MIN}, such as `openssl rand -hex 32`"
         )
+    if not secret.strip(b"\0"):
+        raise ValueError("the peer secret is damaged: it has only zero bytes; copy it again from another member")
     return secret
 
 

@@ -6,7 +6,6 @@ answer, each balancer continues with the secret that it knows.
 """
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -18,13 +17,12 @@ from balancer.config.model import Config
 from balancer.daemon.cluster.key_mirror import KeyMirror
 from balancer.daemon.cluster.link import ClusterLink, Reached
 from balancer.daemon.saved_state.saved_json import UnreadableJsonError, decode
-from balancer.daemon.saved_state.session_secret import SessionSecret, is_needed
+from balancer.daemon.saved_state.session_secret import SECRET, SessionSecret, is_needed
 
 KEY: Final = "/balancer/sessions"
 VERSION: Final = 1
 EVERY: Final = 30.0
 """Seconds between two reads of the secret. The secret changes only if an operator deletes its key."""
-_SECRET = re.compile(r"[0-9a-zA-Z]{32,200}", re.ASCII)
 
 
 class _Value(msgspec.Struct, frozen=True):
@@ -94,6 +92,6 @@ class SharedSessionSecret:
 
 def _secret_of(_name: str, value: bytes) -> str:
     secret = decode(value, _Value, VERSION).secret
-    if not _SECRET.fullmatch(secret):
+    if not SECRET.fullmatch(secret):
         raise UnreadableJsonError("a secret has 32 to 200 letters and digits")
     return secret

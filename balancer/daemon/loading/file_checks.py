@@ -147,6 +147,8 @@ def _word(place: Path, path: str, what: str) -> Iterator[Finding]:
     found = _first_bytes(path)
     if not as_utf8(found).strip():
         yield place, f"{path} is empty; write the {what} into it", False
+    elif not found.strip(b"\0\r\n"):
+        yield place, f"{path} is damaged: it has only zero bytes; write the {what} into it again", False
     elif what != "secret":  # a secret may have any bytes
         try:
             decoded(found)

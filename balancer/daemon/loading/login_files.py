@@ -69,6 +69,8 @@ def _read(key: str, path: str) -> bytes:
         raise ValueError("is empty or has several lines; write only the secret into it")
     elif key == "secret_file":
         lines = secrets_in(content)
+        if any(not line.strip(b"\0") for line in lines):
+            raise ValueError("is damaged: a line has only zero bytes; `openssl rand -hex 32` prints a new secret")
         if not lines or any(len(line) < SECRET_MIN or line.startswith((b"# ", b"-----")) for line in lines):
             raise ValueError(
                 f"each line must be a secret of at least {SECRET_MIN} characters, and no comment; "

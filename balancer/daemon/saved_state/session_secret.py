@@ -4,7 +4,9 @@ It is stored in a file of the runtime folder, so the cookies of clients stay val
 Workers get the secret together with the contents of the TLS files. Invariant: all workers use the same secret.
 """
 
+import re
 import secrets
+from typing import Final
 
 from balancer.config.model import Config
 from balancer.config.model.sticky import SHARED_SECRET
@@ -14,6 +16,8 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
+
+SECRET: Final = re.compile(r"[0-9a-zA-Z]{32,200}", re.ASCII)
 
 
 class SessionSecret:
@@ -38,6 +42,9 @@ class SessionSecret:
                 pass
             except (OSError, UnicodeDecodeError) as error:
                 log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(path), error=str(error))
+            if not all(map(SECRET.fullmatch, self._text.splitlines())):  # a power loss can leave zero bytes
+                log.warning(events.SESSION_SECRET_NOT_SAVED, path=str(path), error="it is damaged, and gets replaced")
+                self._text = ""
             if not self._text:
                 self.use(secrets.token_hex(32))
         return self._text

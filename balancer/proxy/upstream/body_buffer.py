@@ -7,6 +7,7 @@ The file has no name, so the kernel deletes it when it is closed, even if the pr
 
 import asyncio
 import errno
+import math
 import os
 import tempfile
 from collections.abc import AsyncIterator
@@ -32,6 +33,8 @@ def folder() -> str:
 
 def _usable_bytes(descriptor: int) -> float:
     disk = os.fstatvfs(descriptor)
+    if not disk.f_blocks:  # ramfs, and tmpfs with size=0, have no limit
+        return math.inf
     reserve = min(disk.f_blocks * disk.f_frsize * FREE_SHARE, FREE_BYTES_MAX)
     return disk.f_bavail * disk.f_frsize - reserve
 

@@ -2,12 +2,13 @@
 
 import asyncio
 import ssl
+from base64 import b64encode
 
 import pytest
 import uvloop
-from requests.utils import get_environ_proxies
+from requests.utils import get_auth_from_url, get_environ_proxies
 
-from balancer.daemon.outgoing_proxy import proxy_for, with_direct_loopback
+from balancer.daemon.outgoing_proxy import proxy_for, with_direct_loopback, without_proxy_logins
 from balancer.transport.api.http_client import HttpClientError
 from tests.support.daemons.scripted import Message, Origin, Talk
 
@@ -24,7 +25,7 @@ def test_logins_and_the_libraries_for_certificates_choose_alike(monkeypatch: pyt
     assert proxy_for("id.test", 443, {"HTTP_PROXY": "proxy.test"}) is None
 
 
-@pytest.mark.parametrize("url", ["socks5://a:hunter2@proxy.test", "http://a:hunter2/@proxy.test", "http://[hunter2"])
+@pytest.mark.parametrize("url", ["socks5://a:hunter2@proxy.test", "http://a:hunter2@proxy.test/a", "http://[hunter2"])
 def test_an_unusable_proxy_is_neither_bypassed_nor_shown(url: str) -> None:
     with pytest.raises(HttpClientError, match="HTTPS_PROXY") as caught:
         proxy_for("id.test", 443, {"https_proxy": url})
@@ -47,3 +48,20 @@ def test_a_failure_names_the_proxy(answer: bytes, cause: str) -> None:
         with pytest.raises(HttpClientError, match=f"^the outgoing proxy 127.0.0.1:.*{cause}"):
             uvloop.run(proxy.connect("id.test", 443, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), asyncio.Protocol))
     assert seen == [("CONNECT id.test:443 HTTP/1.1", "Basic YTpA")]
+
+
+@pytest.mark.parametrize("password", ["hunter2#", "123/hunter2", "hunter2?@[x"])
+def test_a_password_without_escapes_is_used_and_not_shown(password: str) -> None:
+    environ = {"HTTPS_PROXY": f"http://a:{password}@proxy.test:1"}
+    login = b64encode(f"a:{password}".encode()).decode()
+    assert proxy_for("id.test", 443, environ) == ("proxy.test:1", {"proxy-authorization": f"Basic {login}"})
+    inherited = with_direct_loopback(environ)
+    url = inherited["https_proxy"]
+    assert get_auth_from_url(url) == ("a", password)
+    assert without_proxy_logins(f"Failed to parse: {url}", inherited) == "Failed to parse: http://proxy.test:1"
+
+
+def test_an_empty_variable_does_not_hide_its_other_spelling() -> None:
+    environ = {"https_proxy": "", "HTTPS_PROXY": "proxy.test:1", "no_proxy": "", "NO_PROXY": "inner.test"}
+    assert proxy_for("inner.test", 443, environ) is None
+    assert proxy_for("id.test", 443, environ) is not None

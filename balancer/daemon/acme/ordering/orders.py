@@ -4,6 +4,7 @@ Invariant: each order ends with `Issued` or `Failed`, even if the authority send
 reason that operators can understand, and the pause that the authority demands.
 """
 
+import os
 import ssl
 import subprocess
 from collections.abc import Callable, Iterator
@@ -29,6 +30,7 @@ from balancer import __version__
 from balancer.daemon.acme.messages import Account, Advice, Authority, Challenge, Failed, Issued, Order, WhenToRenew
 from balancer.daemon.acme.ordering.dns_records import Record, RecordError
 from balancer.daemon.acme.ordering.keys import new_key, validation_certificate
+from balancer.daemon.outgoing_proxy import without_proxy_logins
 from balancer.shell_fallback import through_shell
 from balancer.transport.tls.memory_file import memory_file
 
@@ -71,7 +73,9 @@ def order(wanted: Order, publish: Publish) -> Issued | Failed:
         try:
             return _order(connection, wanted, key, publish)
         except _FAILURES as error:
-            return Failed(_reason(error), connection.wait, connection.account, connection.left)
+            return Failed(
+                _reason(error), connection.wait, connection.account, without_proxy_logins(connection.left, os.environ)
+            )
 
 
 def when_to_renew(question: WhenToRenew) -> Advice | Failed:
@@ -336,7 +340,7 @@ answer.
 
 
 def _reason(error: Exception) -> str:
-    text = "; ".join(_reasons(error))
+    text = without_proxy_logins("; ".join(_reasons(error)), os.environ)
     printable = "".join(char if char.isprintable() else " " for char in text)
     return printable if len(printable) <= _REASON_MAX else f"{printable[:_REASON_MAX]}..."
 

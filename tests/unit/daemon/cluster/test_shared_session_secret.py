@@ -114,3 +114,13 @@ def test_only_the_user_of_the_daemon_can_read_the_secret(tmp_path: Path) -> None
     text = SessionSecret(RuntimeDir(tmp_path, -1, after_crash=False)).text
     path = tmp_path / "session-secret"
     assert (path.read_text().strip(), os.stat(path).st_mode & 0o777) == (text, 0o600)
+
+
+def test_a_damaged_secret_is_replaced(tmp_path: Path) -> None:
+    path = tmp_path / "session-secret"
+    for damaged in ("\0" * 65, "abc", "a" * 64 + "\n" + "\0" * 65):
+        path.write_text(damaged)
+        with capture_logs() as logs:
+            text = SessionSecret(RuntimeDir(tmp_path, -1, after_crash=False)).text
+        assert (len(bytes.fromhex(text)), path.read_text()) == (32, f"{text}\n")
+        assert "damaged" in logs[0]["error"]

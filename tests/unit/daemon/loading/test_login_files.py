@@ -53,6 +53,7 @@ def test_each_missing_file_is_reported_at_its_key(tmp_path: Path) -> None:
         ("client_secret_file", "wiki\nhunter2", "several lines"),
         ("secret_file", f"{'s' * 32}\nhunter2", "at least 32"),
         ("secret_file", f"# the secret for the cookies of our wiki\n{'s' * 32}", "no comment"),
+        pytest.param("secret_file", "\0" * 65, "zero bytes", id="zeroed"),
         ("ca", "hunter2", "PEM"),
         pytest.param("ca", "a" * (FILE_BYTES + 1), "larger than", id="large"),
     ],

@@ -27,3 +27,12 @@ async def test_a_body_may_use_all_of_a_disk_but_its_reserve(monkeypatch, tmp_pat
         with pytest.raises(OSError, match="No space left"):
             await buffer.save()
         assert b"".join([piece async for piece in buffer.pieces()]) == bytes(MIB) + b"rest"
+
+
+async def test_a_file_system_without_a_size_is_not_full(monkeypatch, tmp_path):
+    monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=4096, f_blocks=0, f_bavail=0))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with closing(BodyBuffer(asyncio.get_running_loop())) as buffer:
+        buffer.add(bytes(MIB), last=False)
+        await buffer.save()
+        assert buffer.waiting == 0
