@@ -53,6 +53,7 @@ from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.privileges.privileges import is_root_by_default
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
@@ -308,6 +309,8 @@ class AdminView:
         found += [
             problem_kinds.ROLE_MISSING.problem(f"its health check {ADVICE}", pool=name) for name in self._without_role
         ]
+        if is_root_by_default(self.config.user):
+            found.append(problem_kinds.RUNS_AS_ROOT.problem("the workers run as root, because `user` is not set"))
         if member := self._member_remark():
             return [*found, problem_kinds.MEMBER_DOWN.problem(member)]
         return found if self._parts is None or self.draining else found + self._parts.membership.problems()

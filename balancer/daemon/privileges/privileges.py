@@ -80,6 +80,11 @@ def find_account(user: str | None, group: str | None) -> Account | None:
     return Account(entry.pw_name, entry.pw_uid, found.gr_gid)
 
 
+def is_root_by_default(user: str | None) -> bool:
+    """Whether this process is root although the setting `user` does not ask for it."""
+    return user is None and os.geteuid() == 0
+
+
 def make_folder(path: str) -> None:
     """Create a private folder for the daemon's user. Do nothing if the path exists.
 

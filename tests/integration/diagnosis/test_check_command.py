@@ -32,6 +32,11 @@ def balancer_process(*arguments: str | Path) -> subprocess.CompletedProcess[str]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, cwd=ROOT, check=False)
 
 
+def findings(run: subprocess.CompletedProcess[str]) -> list[str]:
+    """The lines without the notes, which depend on the machine and on the user of the test."""
+    return [line for line in run.stdout.splitlines() if not line.startswith("note: ")]
+
+
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     """A copy of the examples, with the certificates, the users and the site that some of them need."""
@@ -74,7 +79,7 @@ def test_mistakes_are_printed_with_their_places_and_set_the_exit_status() -> Non
     file = "tests/unit/config/twelve_mistakes.yaml"
     run = balancer_process("check", file)
     assert run.returncode == 1
-    *lines, last = run.stdout.splitlines()
+    *lines, last = findings(run)
     assert len(lines) == 12
     assert lines[0] == f"{file}:2:1: worker: unknown key `worker`; did you mean workers?"
     assert last == f"{file}: 12 errors"
@@ -85,7 +90,7 @@ def test_a_file_with_warnings_is_valid_and_the_warnings_are_printed(tmp_path: Pa
     file.write_text(GOOD + '  spare: {backends: ["127.0.0.1:9003"]}\n')
     run = balancer("check", file)
     assert run.returncode == 0
-    warning, last = run.stdout.splitlines()
+    warning, last = findings(run)
     assert ": pools.spare: warning: " in warning
     assert last == f"{file}: good, 1 warning"
 
@@ -188,7 +193,7 @@ def tls_lines(folder: Path, **files: str) -> list[str]:
         text = text.replace(word, name)
     file = folder / "f.yaml"
     file.write_text(text)
-    return [line.removeprefix(f"{file}:") for line in balancer("check", file).stdout.splitlines()]
+    return [line.removeprefix(f"{file}:") for line in findings(balancer("check", file))]
 
 
 def test_files_named_in_the_configuration_are_checked(folder: Path) -> None:
@@ -218,7 +223,7 @@ def test_missing_files_are_reported_together_with_other_mistakes(tmp_path: Path)
         "pools: {app: {backends: ['127.0.0.1:1'], tls: {ca: no.pem}}}\n"
     )
     run = balancer("check", file)
-    paths = [line.split(": ")[1] for line in run.stdout.splitlines()[:-1]]
+    paths = [line.split(": ")[1] for line in findings(run)[:-1]]
     assert (run.returncode, paths) == (1, ["listeners.web.wrong", "routes[0].pool", "pools.app.tls.ca"])
 
 

@@ -20,6 +20,8 @@ PATIENCE = 60.0
 _OWN_MACHINE = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
 # The commands find daemons through /run, and the pages have fixed ports.
 _SET_UP = "mount -t tmpfs -o mode=755 none /run && ip link set lo up"
+# The pages are for an ordinary user. This shell is root only to get a network of its own.
+_NOTE_FOR_ROOT = re.compile(r"^note: if root starts this file.*\n", re.MULTILINE)
 
 
 class Shell:
@@ -32,7 +34,7 @@ class Shell:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         print(f"{{ {command}\n}} >{output} 2>&1 </dev/null; echo $?", file=self._process.stdin, flush=True)
-        return int(self._process.stdout.readline()), output.read_text()
+        return int(self._process.stdout.readline()), _NOTE_FOR_ROOT.sub("", output.read_text())
 
     def expect(self, command: str, shown: str = "", *, patience: float = PATIENCE) -> None:
         pattern = re.compile(".*".join(map(re.escape, re.split(r"\s*\.\.\.\s*", shown.strip()))), re.DOTALL)

@@ -34,6 +34,7 @@ T = TypeVar("T")
 
 CLIENT = "198.51.100.7"
 _DEFAULTS = {
+    "user": "root",  # the test keeps its user; if that is root, this avoids the problem `runs_as_root`
     "workers": "1",
     "listeners": "{web: {bind: 127.0.0.1:8080}}",
     "routes": "[{name: all, pool: app}]",

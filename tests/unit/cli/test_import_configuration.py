@@ -37,7 +37,7 @@ def test_the_configuration_goes_to_standard_output_and_notes_go_to_standard_erro
 def test_an_existing_file_is_replaced_only_with_the_force_option(site: Path, tmp_path: Path) -> None:
     made = tmp_path / "balancer.yaml"
     assert run(site, "-o", made).exit_code == 0
-    assert problems_of(str(made)) == ([], [])
+    assert problems_of(str(made))[0] == []
     made.write_text("mine")
     refused = run(site, "-o", made)
     assert refused.exit_code == 2
