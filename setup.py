@@ -51,7 +51,7 @@ proxy/downstream: client_connection client_connections client_handshake connecti
        http3_connection tcp_exchange unread_responses
 proxy/udp: choice plan port session session_report udp_attempt
 proxy/files/disk: disks file_cache file_lookup known_tags media_types private_files stubs
-proxy/files: file_responses file_stream folder
+proxy/files: file_responses file_stream folder guarded_files
 proxy/cache: answers cached_response cached_route entry_stream fetch follower lookup ready_hit results
 proxy/gates: network_gate rate_limit_gate
 proxy/plans: challenges preflights

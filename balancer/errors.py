@@ -241,7 +241,7 @@ USER_DENIED = _row(
 )
 CALLBACK_INVALID = _row(
     "callback_invalid", _D, Phase.LOGIN, 400,
-    cause="a browser returns from the provider with an error, too late, or without its cookie",
+    cause="a browser returns from the provider with an error or a wrong code, too late, or without its cookie",
     remedy="The page and `balancer why` have the cause.",
 )
 TLS_NOT_SPOKEN = _row(

@@ -13,6 +13,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from balancer.config.model import SET_ONLY_FIELDS, UNEDITABLE_FIELDS
+from balancer.migration.accounts import has_group, has_user
 from balancer.migration.variables import readable
 from balancer.routing.header_editor import is_written
 
@@ -172,6 +173,14 @@ def accept_proxy_protocol(listener: Listener, proxies: list[str]) -> None:
     listener.settings["proxy_protocol"] = proxies or ["0.0.0.0/0", "::/0"]
 
 
+def limit_trust(listener: Listener, *, scheme: bool, host: bool) -> None:
+    """Let `trusted_proxies` report only the address, and what else the original has believed."""
+    if not (scheme and host):
+        listener.settings["trusted_for"] = ["address", *["scheme"] * scheme, *["host"] * host]
+    if not host:
+        listener.notes.append("trusted_for: add `host` if the proxy rewrites Host, and sets X-Forwarded-Host itself.")
+
+
 def note_proxy(listener: Listener, place: Place, plan: "Plan") -> None:
     """Add a note that a listener seems to be behind a proxy, and that the user must add the proxy's network."""
     if not listener.settings.keys() & {"trusted_proxies", "proxy_protocol"}:
@@ -233,7 +242,14 @@ class Plan(Struct):
         if text not in self.remarks:
             self.remarks.append(text)
 
-    def ran_as(self, user: str) -> None:
-        """Record the user that the original runs as. The balancer's machine may not have this user."""
-        if user and user != "root":
-            self.remark(f"{self.product} ran as the user {user}. If root starts the balancer, add `user: {user}`.")
+    def ran_as(self, user: str, group: str = "") -> None:
+        """Keep the original's user. If this machine lacks it, another account must keep the workers from being root."""
+        if not user:
+            return
+        if has_user(user):
+            self.settings["user"] = str(user)
+            if group != user and has_group(group):
+                self.settings["group"] = str(group)
+            return
+        other = self.settings["user"] = "balancer" if has_user("balancer") else "nobody"
+        self.remark(f"{self.product} ran as the user {user}, which this machine lacks. So `user` is {other}.")

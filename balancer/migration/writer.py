@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from copy import deepcopy
 from typing import Any, Final
 
+from balancer.config.checks.match import as_search
 from balancer.config.load import load
 from balancer.config.model import UNEDITABLE_FIELDS
 from balancer.errors import ConfigError
@@ -16,7 +17,7 @@ from balancer.migration.layout import arrange
 from balancer.migration.matching import given
 from balancer.migration.named_binds import replace_named_binds
 from balancer.migration.names import of_listener, of_rule, unique
-from balancer.migration.plan import Edits, Listener, Match, MigrationError, Part, Plan, Rule
+from balancer.migration.plan import ACCESS, Edits, Listener, Match, MigrationError, Part, Plan, Rule
 from balancer.migration.repairs import Sections, repair
 from balancer.migration.request_ids import replace_request_ids
 from balancer.migration.shared_fields import share_fields
@@ -123,6 +124,8 @@ def _listener(listener: Listener, names: list[str], routes: int) -> dict[str, An
 
 def _route(rule: Rule) -> dict[str, Any]:
     match = conditions(rule.match)
+    if rule.action.get("respond", {}).get("status", 200) >= 400 or rule.settings.keys() & {*ACCESS, "rate_limits"}:
+        _anchor(match)
     made: dict[str, Any] = {**({"match": match} if match else {}), **rule.action}
     redirect = made.get("redirect")
     if isinstance(redirect, dict) and redirect.get("status") == 308:
@@ -132,6 +135,16 @@ def _route(rule: Rule) -> dict[str, Any]:
         headers.pop("request", None)  # this route uses no backends, so it needs no changes of requests
     settings = {"rewrite": rule.settings.get("rewrite"), "headers": headers, **rule.settings}
     return made | {key: value for key, value in settings.items() if value not in (None, {})}
+
+
+def _anchor(match: dict[str, Any]) -> None:
+    """Show that the patterns of a guard are meant for whole paths. Otherwise `check` would warn about them."""
+    pattern = match.get("path_regex", "")
+    if pattern and as_search(pattern):
+        flags = "(?i)" if pattern.startswith("(?i)") else ""
+        match["path_regex"] = f"{flags}^{pattern.removeprefix(flags)}$"
+    for each in match.get("any", ()):
+        _anchor(each)
 
 
 def conditions(match: Match) -> dict[str, Any]:

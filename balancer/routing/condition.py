@@ -24,6 +24,10 @@ class Request(Protocol):
         """The normalised path with its parameters, for patterns that contain parameters."""
 
     @property
+    def unusual_path(self) -> bytes:
+        """The path as received, if a route has tested it and backends may read it in several ways. Otherwise b""."""
+
+    @property
     def other_readings(self) -> "Collection[Request]":
         """A copy of the request for each other way in which a backend may read its path."""
 
@@ -33,6 +37,9 @@ class Request(Protocol):
 
     def field(self, name: bytes) -> Sequence[bytes]:
         """Return all values of the field with this lower-case name."""
+
+    def with_path(self, path: bytes) -> "Request":
+        """Return a copy of the request with another path."""
 
     def with_method(self, method: bytes) -> "Request":
         """Return a copy of the request with another method."""

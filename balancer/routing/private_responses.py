@@ -2,6 +2,7 @@
 
 Such a cache recognises only Authorization as a login (RFC 9111 section 3.5).
 Invariant: after all configured changes, the Cache-Control of a response has `public`, `private` or `no-store`.
+A 304 may have none, which keeps that of the stored response.
 """
 
 import re
@@ -21,6 +22,7 @@ from balancer.routing.edits import (
 from balancer.routing.values import RequestValues
 
 _DIRECTIVE: Final = re.compile(rb'(?:[^,"]|"[^"]*"?)+')
+_CACHE_CONTROL: Final = field_names(("cache-control",))
 # Caches prefer the fields that are meant for them to Cache-Control.
 _REPLACED: Final = field_names(
     (
@@ -53,6 +55,22 @@ def with_private_responses(edits: RouteEdits, *, own_errors: bool = False) -> Ro
     error = one_after_the_other(edits.edit_error, private_unless_public if own_errors else None)
     varying = None if edits.varying is None else _Varying(edits.varying, own_errors=own_errors)
     return RouteEdits(edits.edit_request, response, error, varying)
+
+
+def for_status(edits: RouteEdits, status: int) -> RouteEdits:
+    """The fields of a 304 replace the stored ones (RFC 9111 section 3.2), so a lone `private` would end `no-cache`."""
+    if status != 304 or edits.edit_response is None:
+        return edits
+    return RouteEdits(edits.edit_request, partial(_edit_not_modified, edits.edit_response), edits.edit_error)
+
+
+def _edit_not_modified(edit: Edit, lines: bytes) -> bytes:
+    edited = edit(lines)
+    if has_field(lines, _CACHE_CONTROL) or _directives(edited) != [b"private"]:
+        return edited
+    bare = without_fields(edited, _CACHE_CONTROL)
+    # A shared cache must not add a user's cookie to its stored response.
+    return bare + b"\r\nCache-Control: private, no-cache" if field_values(bare, b"set-cookie") else bare
 
 
 def for_private_errors(edit: Edit) -> Edit:

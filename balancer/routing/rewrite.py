@@ -12,6 +12,7 @@ from balancer.config.schema.path_pattern import Groups
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import RequestHead
 from balancer.protocols.http1.target import (
+    find_dot_segment,
     normalise_path,
     other_readings,
     readable_otherwise,
@@ -22,8 +23,6 @@ from balancer.routing.match import normal_pattern
 
 # This many pairs of prefixes are remembered. If a configuration has more, some are computed again for each request.
 PREFIXES_REMEMBERED: Final = 1024
-# A segment `.` or `..`, also for backends that decode slashes or ignore parameters.
-_DOT_SEGMENT: Final = re.compile(rb"(?:/|%2F|%5C)\.\.?(?:/|%2F|%5C|;|%3B|\Z)").search
 _CUT_ESCAPE: Final = re.compile(rb"%.?\Z").search
 _SLASHES: Final = re.compile(rb"//+")
 _LONE_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
@@ -111,7 +110,7 @@ class _NewPath:
             path = b"/" + path
         if b"//" in path:
             path = _SLASHES.sub(b"/", path)
-        if b"." in path and _DOT_SEGMENT(path) is not None:
+        if b"." in path and find_dot_segment(path) is not None:
             raise ProtocolError(BAD_REQUEST, "the rewritten path has a segment . or ..")
         query = b"&".join([part for part in (query, own_query if self._keeps_query else b"") if part])
         return path + (b"?" + query if query else b"")

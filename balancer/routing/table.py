@@ -1,13 +1,14 @@
 """The routing table. The first route whose conditions are all true gets the request."""
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, Generic, TypeVar
 
 from balancer.config.model import Match
 from balancer.errors import BAD_REQUEST, ProtocolError
 from balancer.protocols.http1.message import ALLOW
 from balancer.routing.condition import Condition, Request
+from balancer.routing.guards import Guards, check_readings
 from balancer.routing.match import compile_conditions, compile_methods, needs_values, parts_of
 from balancer.routing.path_beginnings import ANY, ByBeginning, beginnings
 
@@ -123,6 +124,7 @@ class RoutingTable(Generic[T]):
         "_count",
         "_exact",
         "_for_all_hosts",
+        "_guards_of",
         "_labels_max",
         "_merged",
         "_merged_below",
@@ -133,7 +135,14 @@ class RoutingTable(Generic[T]):
         "needs_values",
     )
 
-    def __init__(self, routes: Iterable[tuple[Match, T]] = (), *, strict: bool = True) -> None:
+    def __init__(
+        self,
+        routes: Iterable[tuple[Match, T]] = (),
+        *,
+        strict: bool = True,
+        guards_of: Callable[[T], Guards] | None = None,
+    ) -> None:
+        self._guards_of = guards_of
         self._strict = strict
         self._all: _Entry[T] | None = None  # the first route, if it takes all requests
         self._exact: dict[bytes, list[_Entry[T]]] = {}
@@ -180,7 +189,7 @@ class RoutingTable(Generic[T]):
 
         Raises ProtocolError if a route needs the path and the path cannot be normalised. With `strict`, it also raises
         ProtocolError for an ambiguous path: a path that some backends read differently, so that another route would
-        match.
+        match. With `guards_of`, further readings count if their route has more guards (see `check_readings`).
         """
         if self._all is not None:
             return self._all.target
@@ -188,11 +197,25 @@ class RoutingTable(Generic[T]):
         if candidates is None:
             candidates = self._candidates(request.host)
         found = candidates.find(request, client)
-        if self._strict:
-            for reading in request.other_readings:
-                if candidates.find(reading, client) is not found:
-                    raise ProtocolError(BAD_REQUEST, f"read as {ascii(reading.path)[1:]} its path has another route")
+        target = None if found is None else found.target
+        if self._strict and request.unusual_path:
+            self._check_readings(request, client, target)
+        return target
+
+    def _check_readings(self, request: Request, client: str, target: T | None) -> None:
+        for reading in request.other_readings:
+            if self._target_for(reading, client) is not target:
+                raise ProtocolError(BAD_REQUEST, f"read as {ascii(reading.path)[1:]} its path has another route")
+        if target is not None and self._guards_of is not None:
+            check_readings(request, client, self._guards_of(target), self._guards_for)
+
+    def _target_for(self, request: Request, client: str) -> T | None:
+        found = self._candidates(request.host).find(request, client)
         return None if found is None else found.target
+
+    def _guards_for(self, request: Request, client: str) -> Guards | None:
+        target = self._target_for(request, client)
+        return None if target is None or self._guards_of is None else self._guards_of(target)
 
     def allowed_methods(self, request: Request, client: str) -> tuple[bytes, ...]:
         """Return the sorted methods that would make this request match a route. Used for the Allow field of a 405."""

@@ -153,6 +153,10 @@ class RequestValues:
         return self.head.path_with_parameters
 
     @property
+    def unusual_path(self) -> bytes:
+        return self.head.unusual_path
+
+    @property
     def other_readings(self) -> "Collection[RequestValues]":
         return [self.of_head(head) for head in self.head.other_readings]
 
@@ -162,6 +166,9 @@ class RequestValues:
 
     def field(self, name: bytes) -> list[bytes]:
         return self.head.field(name)
+
+    def with_path(self, path: bytes) -> "RequestValues":
+        return self.of_head(self.head.with_path(path))
 
     def with_method(self, method: bytes) -> "RequestValues":
         return self.of_head(self.head.with_method(method))

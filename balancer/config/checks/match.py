@@ -34,6 +34,8 @@ MAPPING_PARTS = 10
 _PATTERNS = ("headers_regex", "query_regex", "cookies_regex", "values_regex")
 _ANCHORED_START = re.compile(r"(?:\((?:\?[a-z]*[:)])?)*\^")
 _EXPLICIT_END = re.compile(r"(?<![\\|])(?:\$|\\z)\)*$|(?<!\\)\.[*+][)?]*(?:\|\$\))?$")
+_WILDCARD_AND_SUFFIX = re.compile(r"[*+]\)?(?:(?:\\\.|\[\.\])[\w()|?:]+|/[)?]*)$")  # such as .*\.php and .*/
+_HIDDEN_NAME = re.compile(r"/(?:\\\.|\[\.\])(?!well-known)")  # such files can be in each folder
 _LONG_TEXTS = ("user-agent", "referer")
 """Fields whose values usually have more than one word."""
 
@@ -134,6 +136,40 @@ def check_path_regex(pattern: str, refused: bool, place: Path, source: Source) -
             "all paths that begin so, or end it with $",
             warning=True,
         )
+
+
+def check_guarding_patterns(match: Match, place: Path, source: Source, file: File, seen: set[str]) -> Iterator[Problem]:
+    """Warn about the patterns of a guarding route that were written to search, as in nginx and HAProxy.
+
+    Inside `not`, such a pattern opens nothing. `seen` has the named conditions that are already checked.
+    """
+    pending = [(match, place)]
+    while pending:
+        part, spot = pending.pop()
+        pending += [(each, (*spot, "any", index)) for index, each in enumerate(part.any)]
+        names = [name for name in part.conditions if name in file.conditions and name not in seen]
+        seen.update(names)
+        pending += [(file.conditions[name], ("conditions", name)) for name in names]
+        pattern = part.path_regex
+        if pattern is None or part.path or any(check_path_regex(pattern, False, spot, source)):
+            continue
+        if wider := as_search(pattern):
+            message = (
+                f"{shown(pattern)} has to cover the whole path, so it guards no path that only contains it; write "
+                f"{shown(wider)} to search, or put it between ^ and $"
+            )
+            yield source.problem((*spot, "path_regex"), message, warning=True)
+
+
+def as_search(pattern: str) -> str:
+    """Return a pattern that searches for `pattern`, or "" if that already looks like one for whole paths."""
+    flags = "(?i)" if pattern.startswith("(?i)") else ""
+    core = pattern.removeprefix(flags)
+    has_end = _EXPLICIT_END.search(core) or _WILDCARD_AND_SUFFIX.search(core)
+    if _ANCHORED_START.match(core) or (has_end and not _HIDDEN_NAME.match(core)):
+        return ""
+    wider = with_any_beginning(core.removeprefix(".*"))
+    return flags + (wider if has_end else f"{wider}.*")
 
 
 def value_pattern(pattern: str, place: Path, source: Source, field: str = "") -> Iterator[Problem]:

@@ -2,12 +2,14 @@
 
 import re
 from collections.abc import Collection, Iterator
+from http import HTTPStatus
 
+from balancer.config.checks.access import has_login
 from balancer.config.checks.cors import cors
 from balancer.config.checks.files import FOR_BACKENDS, check_files
 from balancer.config.checks.foreign_variables import hint
 from balancer.config.checks.headers import edits, nearest, own_field, same_name, values
-from balancer.config.checks.match import captures, check_match, conditions_fit
+from balancer.config.checks.match import captures, check_guarding_patterns, check_match, conditions_fit
 from balancer.config.checks.queue import check_priority
 from balancer.config.checks.resilience import written
 from balancer.config.checks.rewrite import check_rewrite
@@ -37,6 +39,7 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
     if not pools and set(source.names(())) - set(File.model_fields):
         pools = None  # the key `pools` is probably misspelled; do not repeat that error for each route
     first: dict[str, int] = {}
+    guarding: set[str] = set()
     for index, route in enumerate(file.routes):
         place: Path = ("routes", index)
         other = first.setdefault(route.name, index)
@@ -52,6 +55,8 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
         yield from _timeout(route, place, file, source)
         yield from check_priority(route, place, file.pools, source, groups)
         yield from check_match(route.match, (*place, "match"), source, file)
+        if _is_guard(route, file):
+            yield from check_guarding_patterns(route.match, (*place, "match"), source, file, guarding)
         yield from edits(route.headers, (*place, "headers"), source, groups)
         yield from cors(route, place, source)
         yield from check_rewrite(route, (*place, "rewrite"), source, groups)
@@ -61,6 +66,15 @@ def check_routes(file: File, source: Source) -> Iterator[Problem]:
         yield source.problem(("routes", index, "redirect", "to"), message, warning=True)
     if conditions_fit(file):
         yield from _unreachable(file, source, looping)
+
+
+def _is_guard(route: Route, file: File) -> bool:
+    if route.respond is not None and route.respond.status >= HTTPStatus.BAD_REQUEST:
+        return True
+    if route.allow or route.deny or route.rate_limits or route.python:
+        return True
+    has_own_login = any((route.basic_auth, route.forward_auth, route.jwt, route.oidc))
+    return has_own_login and any(has_login(route, listener) for listener in file.listeners.values())
 
 
 def _action(

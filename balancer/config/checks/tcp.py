@@ -19,6 +19,7 @@ _LOGINS: Final = ("basic_auth", "forward_auth", "jwt", "oidc")
 _INSTEAD: Final = {
     "redirect_to_https": "remove it",
     "trusted_proxies": "TCP has no header fields; write proxy_protocol if the load balancer in front sends it",
+    "trusted_for": "remove it",
     "half_close": "a client that closes its side always gets the rest of the answer; remove it",
     "ambiguous_path": "remove it",
     "request_id": "remove it",

@@ -237,8 +237,16 @@ def _listener(name: str, listener: Listener, source: Source) -> Iterator[Problem
             warning=True,
         )
     yield from _unix_peers(listener, place, source)
+    yield from _trusted_for(listener, (*place, "trusted_for"), source)
     yield from edits(listener.headers, (*place, "headers"), source)
     yield from cors(listener, place, source)
+
+
+def _trusted_for(listener: Listener, place: Path, source: Source) -> Iterator[Problem]:
+    if not source.given(place) or source.damaged(place) or not listener.is_http:
+        return
+    if "address" not in listener.trusted_for:
+        yield source.problem(place, "a trusted proxy always reports the client's address; add address")
 
 
 def _unix_peers(listener: Listener, place: Path, source: Source) -> Iterator[Problem]:

@@ -11,3 +11,7 @@ class FastCgi(Struct, frozen=True, kw_only=True):
     root: str | None = None
     index: str = "index.php"
     params: dict[str, str] = {}
+
+    @property
+    def index_path(self) -> bytes:
+        return b"/" + self.index.lstrip("/").encode("utf-8")

@@ -43,6 +43,7 @@ class RespondAction(Struct, frozen=True, kw_only=True, tag="respond"):
     body: str = ""
     content_type: str = "text/plain; charset=utf-8"
     headers: dict[str, str] = {}
+    internal: bool = False  # its files may still be sent for other paths, for example as an index
 
 
 Action = PoolAction | SplitAction | RedirectAction | RespondAction | FilesAction

@@ -315,6 +315,12 @@ class Listener(Base):
         "Forwarded and X-Real-IP. The values are networks; `unix` means all connections by Unix "
         "sockets. Empty: these fields are removed, because any client could send them.",
     )
+    trusted_for: Annotated[list[Annotated[str, choice("address", "scheme", "host")]], OneOrMany()] = key(
+        ["address", "scheme", "host"],
+        description="What `trusted_proxies` may report. `address` is required. `host` includes the port, and fields "
+        "about the URL such as X-Forwarded-Prefix. Leave out what your proxy passes on from its clients. These: "
+        "right for a proxy that sets or removes all these fields.",
+    )
     routes: list[Reference] | None = key(
         None,
         description="Names of the routes that this listener serves. Unset: all routes in the order of the file. If "
@@ -341,7 +347,8 @@ class Listener(Base):
     ambiguous_path: Annotated[str, choice("reject", "keep")] = key(
         "reject",
         description="What to do with a path that backends may read in another way, so that another route would "
-        "apply. Some backends treat an escaped slash (%2F, %5C) as a slash. Some remove parameters as "
+        "apply. Most backends read %40 as @, which counts if that route has further guards. "
+        "Some backends treat an escaped slash (%2F, %5C) as a slash. Some remove parameters as "
         "in /..;x/, and some let the .. in a//../b remove only the empty segment. reject: such requests "
         "get 400, because /admin%2Fx would otherwise pass a route that denies /admin. The same applies "
         "to a path that leaves the prefix set by a rewrite, and to an ambiguous path with more than 256 "

@@ -115,6 +115,11 @@ class Respond(Base):
         description="Content-Type of the body. Plain text: browsers show it and never execute it.",
     )
     headers: dict[HeaderName, HeaderValue] = key(dict, description="More header fields. Empty: none.")
+    internal: Boolean = key(
+        False,
+        description="true: a refusal applies only to requests that name these paths, like `internal` of nginx. false: "
+        "it also applies if `files` finds such a file for another path, for example as the index of a folder.",
+    )
 
 
 class Listing(Base):

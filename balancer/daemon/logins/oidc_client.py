@@ -96,7 +96,9 @@ class OidcClient:
         tokens = decoded(response.body, Tokens) or Tokens()
         if response.status != 200 or tokens.error:
             code = error_code(tokens.error or "")
-            is_secret = code.endswith("_client") or (response.status == 401 and code != "invalid_grant")
+            if code == "invalid_grant":  # any stranger can cause this
+                return Redeemed(error=f"{findings.CODE.words} ({code})", is_wrong_code=True)
+            is_secret = code.endswith("_client") or response.status == 401
             return self._refusal(findings.SECRET if is_secret else findings.CODE, code or f"status {response.status}")
         self.findings.end(findings.SECRET, findings.CODE)
         if not tokens.id_token:

@@ -4,6 +4,7 @@ A step that refuses the request raises RefusalError, or ProtocolError if the ste
 """
 
 from typing import Final, Literal
+from urllib.parse import quote
 
 from balancer.config import model
 from balancer.config.model.identity_fields import routing_logins
@@ -43,11 +44,14 @@ from balancer.protocols.http1.partial import LINE_SLACK
 from balancer.protocols.http1.request import RequestParser
 from balancer.protocols.http1.trusted_proxies import TrustedProxies
 from balancer.proxy.exchange.route_plan import SAFE
+from balancer.proxy.gates.route_gates import guards_of
 from balancer.proxy.plans.route_edits import cors_of
 from balancer.proxy.plans.snapshot_builder import to_https_route
 from balancer.proxy.server import loop_mark_of
 from balancer.routing.cors import AllowedOrigins, requested_method
 from balancer.routing.destinations import destination_paths
+from balancer.routing.file_guards import FileGuards
+from balancer.routing.guards import follows_reported_host, named_hosts
 from balancer.routing.preflight_routes import PreflightRoutes
 from balancer.routing.rewrite import Rewriter
 from balancer.routing.route_answer import RouteAnswer
@@ -71,7 +75,7 @@ class HttpWay:
         self._forwarder = Forwarder(
             peer=case.peer,
             hosts=HostFields(b"http" if listener.tls is None else b"https", loop_mark_of(case.config)),
-            proxies=TrustedProxies(listener.trusted_proxies),
+            proxies=TrustedProxies(listener.trusted_proxies, listener.trusted_for),
             forwarded=listener.forwarded,
         )
         self._route: model.Route | None = None
@@ -149,7 +153,7 @@ class HttpWay:
             self._lacks_login = token_gate(self._case, logins, request).verdict == "refuses"
             found.notes.append("Conditions test the user or claims, so a real token may lead to another route.")
         added = [] if to_https is None else [to_https_route(to_https)]
-        self._search = RouteSearch([*served, *added], strict=self._strict)
+        self._search = RouteSearch(listener, [*served, *added], strict=self._strict)
         route, tested = None, request
         if method := requested_method(request.head):
             later = request.with_method(method)
@@ -159,10 +163,10 @@ class HttpWay:
             if route is not None and route is not self._search.find(later):
                 found.notes.append("The route is chosen by the names of the fields that the preflight announces.")
                 rest = [each for each in served if each is route or not meets(each.match, later)]
-                self._search = RouteSearch(rest, strict=self._strict)
+                self._search = RouteSearch(listener, rest, strict=self._strict)
             tested = later if self._is_preflight else request
         if not self._is_preflight:
-            route = self._search.find(request)
+            route, tested = self._with_reported_host(self._search.find(request))
         passed_over = self._search.passed_over(tested, route, list(others.values()), self._case.secrecy)
         found.passed_over, found.passed_over_total = passed_over
         self._has_gates = route is not None and all(route is not each for each in added)
@@ -174,6 +178,32 @@ class HttpWay:
         found.route = None if route is None else route.name
         self._request = self._case.values(request.head, request.view, route)
         return None
+
+    def _with_reported_host(self, route: model.Route | None) -> tuple[model.Route | None, RequestValues]:
+        """Return the route as `Exchange` finds it behind a proxy, and the request that this route has matched."""
+        request, host = self._request, self._request.view.host
+        if route is None or host == request.host:
+            return route, request
+        reported = request.of_head(request.head.with_host(host))
+        other = self._search.find(reported)
+        guards = None if other is None else guards_of(self._listener, other)
+        sites = {name for each in self._case.config.routes for name in named_hosts(each.match)}
+        if not follows_reported_host(host, guards_of(self._listener, route), guards, sites):
+            return route, request
+        self._found.notes.append("The host that the proxy reports has more guards than Host, so it chooses the route.")
+        return other, reported
+
+    def _note_index_guards(self, route: model.Route, action: model.FilesAction) -> None:
+        request = self._request
+        own = guards_of(self._listener, route)
+        for name in action.index if request.path.endswith(b"/") else ():
+            path = request.path + quote(name).encode("ascii")
+            other = self._search.find(request.with_path(path))
+            is_fallback = path.decode("ascii") == action.fallback_file
+            if other is not None and FileGuards(own, [own]).applies(
+                guards_of(self._listener, other), request, request.view.address, is_fallback=is_fallback, is_index=True
+            ):
+                self._found.notes.append(f"If the index is {name}, the guards of the route {other.name} apply too.")
 
     def _without_route(self) -> RefusalError:
         allowed = b", ".join(self._search.allowed_methods(self._request))
@@ -239,6 +269,7 @@ class HttpWay:
         self._found.notes += route_notes(self._listener, route, None)
         if route.cache is not None and (pool := action.php or action.otherwise) is not None:
             self._found.notes += cache_notes(self._listener, route, self._case.backends(pool).pool, self._request)
+        self._note_index_guards(route, action)
         parts = [f"the file {shown(path)} in the folder {action.root}"]
         parts += [] if action.php is None else [f"the pool {action.php} runs PHP scripts"]
         if action.listing is not None:

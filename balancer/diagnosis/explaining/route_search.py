@@ -13,6 +13,9 @@ from balancer.config import model
 from balancer.diagnosis.explaining.explanation import PassedOver
 from balancer.diagnosis.explaining.reasons import Reasons, distance, failures, first_failure, meets
 from balancer.diagnosis.explaining.secrecy import Secrecy
+from balancer.proxy.gates.route_gates import guards_of
+from balancer.routing.condition import Request
+from balancer.routing.guards import Guards, check_readings
 from balancer.routing.table import RoutingTable
 from balancer.routing.values import RequestValues
 
@@ -26,14 +29,26 @@ class RouteSearch:
     O(routes), and needs memory for SLICE routes.
     """
 
-    def __init__(self, routes: Sequence[model.Route], *, strict: bool) -> None:
+    def __init__(self, listener: model.Listener, routes: Sequence[model.Route], *, strict: bool) -> None:
+        self._listener = listener
         self._routes = routes
         self._strict = strict
 
     def find(self, request: RequestValues) -> model.Route | None:
         """Return the first route that matches. Raises ProtocolError, as RoutingTable does."""
-        found = (table.find(request, request.view.address) for table in self._tables())
+        client = request.view.address
+        route = self._first(request, client, strict=self._strict)
+        if route is not None and self._strict and request.unusual_path:
+            check_readings(request, client, guards_of(self._listener, route), self._guards_for)
+        return route
+
+    def _first(self, request: Request, client: str, *, strict: bool) -> model.Route | None:
+        found = (table.find(request, client) for table in self._tables(strict=strict))
         return next((route for route in found if route is not None), None)
+
+    def _guards_for(self, request: Request, client: str) -> Guards | None:
+        route = self._first(request, client, strict=False)
+        return None if route is None else guards_of(self._listener, route)
 
     def allowed_methods(self, request: RequestValues) -> list[bytes]:
         """Return the methods with which a route would take this request, sorted."""
@@ -72,9 +87,10 @@ class RouteSearch:
                         listed.append(PassedOver(route=route.name, condition=condition, reason=reason))
         return listed, place + matches
 
-    def _tables(self) -> Iterator[RoutingTable[model.Route]]:
+    def _tables(self, *, strict: bool = False) -> Iterator[RoutingTable[model.Route]]:
         for routes in _slices(self._routes):
-            yield RoutingTable([(route.match, route) for route in routes], strict=self._strict)
+            entries = [(match, route) for route in routes for match in guards_of(self._listener, route).spellings()]
+            yield RoutingTable(entries, strict=strict)
 
 
 def _slices(routes: Sequence[model.Route]) -> Iterator[Sequence[model.Route]]:

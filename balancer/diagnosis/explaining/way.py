@@ -50,7 +50,7 @@ def explain(config: model.Config, asked: Asked, running: Running | None = None) 
     passed = passthrough_routes(listener)
     if not listener.is_http:
         _follow_connection(case, connection, list(tcp_routes(listener).values()))
-    elif RouteSearch(passed, strict=False).find(connection) is not None:
+    elif RouteSearch(case.listener, passed, strict=False).find(connection) is not None:
         found.listener = msgspec.structs.replace(found.listener, protocol="passthrough")
         _follow_connection(case, connection, passed)
     elif asked.scheme in ("http", "https"):
@@ -64,7 +64,7 @@ def explain(config: model.Config, asked: Asked, running: Running | None = None) 
 def _follow_connection(case: Case, connection: RequestValues, routes: Sequence[model.Route]) -> None:
     """Follow a connection whose content the balancer does not read, in the order of `TcpExchange`."""
     found = case.found
-    search = RouteSearch(routes, strict=False)
+    search = RouteSearch(case.listener, routes, strict=False)
     route = search.find(connection)
     found.client = msgspec.structs.replace(found.client, host=connection.host.decode("ascii"))
     found.passed_over, found.passed_over_total = search.passed_over(connection, route, (), case.secrecy)

@@ -62,7 +62,7 @@ GLOBAL: Final = Directives(
     translated=names(
         "ca-base crt-base maxconn maxconnrate maxsessrate ssl-default-bind-options ssl-server-verify tune.bufsize "
         "tune.h2.fe.max-concurrent-streams tune.h2.fe.max-total-streams tune.h2.max-concurrent-streams "
-        "no-quic tune.http.maxhdr user"
+        "no-quic tune.http.maxhdr uid user"
     ),
     needless={
         **_LOCAL_LOG,
@@ -70,7 +70,7 @@ GLOBAL: Final = Directives(
             "cpu-affinity cpu-map cpu-policy cpu-set daemon fd-hard-limit gid group "
             "insecure-fork-wanted insecure-setuid-wanted master-worker max-threads-per-group "
             "mworker-max-reloads numa-cpu-mapping pidfile prealloc-fd set-dumpable strict-limits "
-            "thread-groups uid ulimit-n",
+            "thread-groups ulimit-n",
             "the balancer manages its processes by itself",
         ),
         **dict.fromkeys(("nbproc 1", "nbthread 1"), "one process handles all traffic"),

@@ -10,7 +10,7 @@ from balancer.migration.defaults import LONGEST_PAUSE
 from balancer.migration.haproxy.options import Options, number
 from balancer.migration.haproxy.sections import Line, Section
 from balancer.migration.names import of_rate_limit
-from balancer.migration.plan import Listener, Plan
+from balancer.migration.plan import Listener, Plan, limit_trust
 from balancer.migration.units import byte_size, duration, present, size
 from balancer.migration.words import flag, use
 
@@ -28,7 +28,7 @@ BUFFER_BYTES: Final = 16384  # the default of `tune.bufsize`
 
 
 def read_globals(globals_: Section, plan: Plan) -> None:
-    plan.ran_as(globals_.take("user"))
+    plan.ran_as(globals_.take("user") or globals_.take("uid"), globals_.take("group") or globals_.take("gid"))
     if most := globals_.parsed(["maxconn"], number):
         plan.settings["max_connections"] = most
         plan.remark(_FULL)
@@ -92,6 +92,9 @@ def add_http(listener: Listener, section: Section, globals_: Section, plan: Plan
     if forwarding is not None and not proxies:
         plan.remark(_CHAIN)
     listener.settings |= present(timeouts=timeouts, trusted_proxies=proxies)
+    if proxies:  # HAProxy passes their X-Forwarded-Proto on
+        reads_host = any("(x-forwarded-host" in word.lower() for line in section.lines for word in line.args)
+        limit_trust(listener, scheme=True, host=reads_host)
     listener.settings |= compression(section)
     limit(listener, "header_count", globals_.parsed(["tune.http.maxhdr"], number))
     limit(listener, "max_requests_per_connection", globals_.parsed(["tune.h2.fe.max-total-streams"], number))

@@ -12,7 +12,7 @@ from balancer.migration.nginx.blocks import Scope, whole_number
 from balancer.migration.nginx.directives import inside
 from balancer.migration.nginx.leftovers import ONE_LISTENER
 from balancer.migration.nginx.text import Context
-from balancer.migration.plan import Listener, Plan, accept_proxy_protocol, note_proxy
+from balancer.migration.plan import Listener, Plan, accept_proxy_protocol, limit_trust, note_proxy
 from balancer.migration.units import byte_size, duration, present, seconds, size
 from balancer.migration.words import flag, use
 
@@ -26,6 +26,7 @@ _URI_BYTES, _HEAD_BYTES, _BYTES_MAX = 8 << 10, 64 << 10, 1 << 20
 _OF_PROXIES: Final = re.compile(  # header fields that only proxies send
     r"\$\{?http_(x_forwarded_(for|port|proto|scheme|ssl)|x_real_ip|x_client_ip|true_client_ip|cf_\w+|cloudfront_\w+)\b"
 )
+_READS_SCHEME: Final = re.compile(r"http_x_forwarded_(proto|scheme|ssl)")
 _CLIENT: Final = "Here it is the last one in X-Forwarded-For that is no trusted proxy."
 _CHAIN: Final = "If a CDN or proxy stands in front, add it to `trusted_proxies`, or its X-Forwarded-For is dropped."
 
@@ -107,6 +108,7 @@ def trust_proxies(listener: Listener, servers: list[Scope], context: Context, *,
     # If nginx gets the address of the client from the PROXY protocol, it ignores X-Forwarded-For.
     elif first.value("real_ip_header") != "proxy_protocol":
         listener.settings["trusted_proxies"] = proxies
+        _limit_trust(listener, servers, context)
         field = first.value("real_ip_header") or "X-Real-IP"
         if field.lower() != "x-forwarded-for" or not first.is_on("real_ip_recursive"):
             plan.remark(f"nginx takes the last address in {field} as the client. {_CLIENT}")
@@ -114,6 +116,17 @@ def trust_proxies(listener: Listener, servers: list[Scope], context: Context, *,
         accept_proxy_protocol(listener, proxies)
     for rule in listener.rules:
         rule.settings.pop("passes_chain", None)
+
+
+def _limit_trust(listener: Listener, servers: list[Scope], context: Context) -> None:
+    """`set_real_ip_from` concerns only the address. But backends get the proxy's scheme unless nginx replaces it."""
+    inherited = [each for server in servers for each in server.all("proxy_set_header", "fastcgi_param")]
+    own = [each for server in servers for each in server.directives]
+    lines = [" ".join((each.name, *each.args)).lower() for each in inside([*context.maps.values(), *inherited, *own])]
+    reads_scheme = any(map(_READS_SCHEME.search, lines))
+    replaces_scheme = "proxy_set_header x-forwarded-proto $scheme" in lines
+    reads_host = any("http_x_forwarded_host" in line for line in lines)
+    limit_trust(listener, scheme=reads_scheme or not replaces_scheme, host=reads_host)
 
 
 def _proxies(servers: list[Scope], plan: Plan) -> list[str]:

@@ -62,7 +62,8 @@ def follow(
     for rule in [each for each in rules if "files" in each.action]:
         _attach_php(rule, rules, plan)
     made = _Jumps(without_repetitions(rules), named, plan)
-    served = [each for rule in made.rules for each in made.followed(_for_clients(rule))]
+    names = {name for rule in rules if "files" in rule.action for name in _added_names(rule.action["files"])}
+    served = [each for rule in made.rules for each in made.followed(_for_clients(rule, names))]
     for rule in served:
         release(rule, rules)
     rules[:] = [each for rule in _without_path_info(served, plan) for each in made.with_login(rule)]
@@ -361,11 +362,22 @@ def _with_same_access(rule: Rule, target: Rule) -> tuple[Rule, Rule]:
     return one, other
 
 
-def _for_clients(rule: Rule) -> Rule:
-    """Return the rule for requests that come directly from clients. Locations with `internal` answer 404."""
+def _added_names(files: dict[str, Any]) -> list[str]:
+    """Return examples of the files that a folder sends although no client has named them."""
+    pages = [f"page{files['default_extension']}"] if "default_extension" in files else []
+    return [*files.get("index", ["index.html"]), *pages]
+
+
+def _for_clients(rule: Rule, names: set[str]) -> Rule:
+    """Return the rule for requests that come directly from clients. Locations with `internal` answer 404.
+
+    nginx still sends their index files, which have one of these `names`, after the checks of the location.
+    """
     if "internal" not in rule.settings:
         return rule
     made = _with_action(rule, _MISSING)
+    if not refuses(rule) and any(_folder(rule.match, name)[0] is not None for name in names):
+        made = replace(made, action={"respond": {"status": 404, "internal": True}}, settings=_access(rule))
     jump = rule.settings["internal"]
     return made if jump is None else replace(made, action={}, settings={"jump": jump})
 

@@ -14,6 +14,7 @@ from copy import deepcopy
 from msgspec import Struct
 from msgspec.structs import replace
 
+from balancer.migration.accounts import has_group
 from balancer.migration.client_certificates import Demand, protect
 from balancer.migration.comments import record_blocks
 from balancer.migration.http2 import choose_http2
@@ -74,7 +75,7 @@ def _translated(directives: list[Directive], plan: Plan, files: SourceFiles) -> 
     top = Scope(directives)
     http = Scope([inner for each in top.own("http") for inner in each.block or ()], top)
     for each in (*top.own("user"), *http.own("user")):
-        plan.ran_as(flag(each.args[:2], *each.args[:1]))
+        plan.ran_as(flag(each.args[:2], *each.args[:1]), flag(each.args[1:2], *filter(has_group, each.args[1:2])))
     if (workers := top.parsed("worker_processes", _workers)) not in (None, 1):
         plan.settings["workers"] = workers
     folder = files.folder if os.path.exists(os.path.join(files.folder, "mime.types")) else "/etc/nginx"

@@ -122,7 +122,11 @@ class Forwarder:
         view = self.view(head)
         received = head.rare.forwarding if self.trusted else []
         lines = [b"\r\nX-Forwarded-For: ", self._chain(view, received), target_lines(view)]
-        others = [_agreeing(head.raw, name, value, at, view) for name, value, at in received if name not in _WRITTEN]
+        others = [
+            _agreeing(head.raw, name, value, at, view)
+            for name, value, at in received
+            if name not in _WRITTEN and name not in self._proxies.ignored
+        ]
         if others:
             lines += dict.fromkeys(others)  # without duplicates
         if self._forwarded or any(name == b"forwarded" for name, _, _ in received):

@@ -64,7 +64,8 @@ def through_proxies(head: RequestHead, peer: str, scheme: bytes, proxies: Truste
     """Return the view of a request that the trusted proxy at `peer` sent us by `scheme`. O(fields)."""
     received: dict[bytes, bytes] = {}
     for name, value, _ in head.rare.forwarding:
-        received[name] = received[name] + b"," + value if name in received else value
+        if name not in proxies.ignored:
+            received[name] = received[name] + b"," + value if name in received else value
     chain = _last(received.get(b"x-forwarded-for", b""))
     elements = [_parameters(element) for element in _last(received.get(b"forwarded", b""))]
     path = _path(chain or _nodes(elements) or _last(received.get(b"x-real-ip", b"")), proxies)
@@ -75,10 +76,11 @@ def through_proxies(head: RequestHead, peer: str, scheme: bytes, proxies: Truste
     # Then we use the first scheme, as web frameworks do.
     if words:
         words = [words[0] if len(words) > max(len(chain), 1) else words[-back:][0]]
-    words += [element[b"proto"] for element in elements if b"proto" in element]
+    if elements and b"x-forwarded-proto" not in proxies.ignored:
+        words += [element[b"proto"] for element in elements if b"proto" in element]
     words += [word for name, value in received.items() if name in SCHEME_FIELDS for word in _last(value)[:1]]
     hosts = _last(received.get(b"x-forwarded-host", b""))[-back:]
-    if not hosts and not chain:
+    if not hosts and not chain and b"x-forwarded-host" not in proxies.ignored:
         hosts = [element[b"host"] for element in elements if b"host" in element]
     ports = _last(received.get(b"x-forwarded-port", b""))[-back:]
     return ClientView(

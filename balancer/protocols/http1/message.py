@@ -10,6 +10,7 @@ from typing import Final
 
 from balancer.protocols.http1.field_lines import field_values
 from balancer.protocols.http1.target import (
+    has_ambiguous_escape,
     normalise_path,
     other_readings,
     readable_otherwise,
@@ -191,8 +192,20 @@ class RequestHead:
     @property
     def path_with_parameters(self) -> bytes:
         """Like `path`, but with parameters such as `;jsessionid=1`."""
-        _ = self.path  # compute `path`: `other_readings` then knows that a route has used it
-        return normalise_path(split_query(self.target)[0])
+        path = self.path  # `unusual_path` then knows that a route has used it
+        return normalise_path(split_query(self.target)[0]) if b";" in self.target else path
+
+    @property
+    def unusual_path(self) -> bytes:
+        """The path as received, if a route has tested it and backends may read it in several ways. Otherwise b""."""
+        path, target = self._path, self.target
+        if path is None:
+            return b""
+        # Normalising never makes a path longer, so the same length means that it has removed nothing.
+        is_normal = len(target) <= len(path) or target[len(path)] == ord("?")
+        if is_normal and b";" not in path and not has_ambiguous_escape(path):
+            return b""
+        return split_query(target)[0]
 
     @property
     def other_readings(self) -> "Collection[RequestHead]":
@@ -202,13 +215,26 @@ class RequestHead:
         """
         if self._path is None or not readable_otherwise(self.target):
             return ()
-        received, query = split_query(self.target)
-        readings = []
-        for path in other_readings(received):
-            head = self._copy(self.method, b"%b?%b" % (path, query))
-            head._path = path
-            readings.append(head)
-        return readings
+        return [self.with_path(path) for path in other_readings(split_query(self.target)[0])]
+
+    def with_path(self, path: bytes) -> "RequestHead":
+        """Return the same request for `path`, which is not normalised again."""
+        query = self.query
+        head = self._copy(self.method, b"%b?%b" % (path, query) if query else path)
+        head._path = without_parameters(path)
+        return head
+
+    def read_as(self, path: bytes) -> "RequestHead":
+        """Like `with_path`, but logs and the return from a login keep the client's target."""
+        head = self.with_path(path)
+        if b";" not in self.target:  # otherwise `path_with_parameters` reads the target
+            head.target = self.target
+        return head
+
+    def with_host(self, host: bytes) -> "RequestHead":
+        head = self.with_method(self.method)
+        head.host = host
+        return head
 
     def allow_upgrades(self, protocols: Collection[str]) -> None:
         """Pass on an Upgrade to one of these `protocols`, which are in lower case."""

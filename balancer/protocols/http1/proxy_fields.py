@@ -35,6 +35,13 @@ NAMES: Final = frozenset((b"forwarded", *ADDRESS_FIELDS, *_URL_FIELDS, *SCHEME_F
 """The names that `is_proxy_field` accepts in addition to those that begin with PREFIX."""
 
 
+REPORTS: Final = {
+    "scheme": frozenset((b"x-forwarded-proto", *SCHEME_FIELDS)),
+    "host": _URL_FIELDS | {PREFIX + name for name in b"host port server prefix path uri url".split()},
+}
+"""The fields that a proxy may send only with this word in `trusted_for`."""
+
+
 def is_proxy_field(name: bytes) -> bool:
     """Whether proxies use a field to describe the client. `name` is in lower case, with "-" in place of "_"."""
     return name.startswith(PREFIX) or name in NAMES

@@ -207,6 +207,52 @@ def other_readings(path: bytes) -> Collection[bytes]:
     return {without_parameters(form) for form in (normal, *merged_first, *merged_last)} - {normal}
 
 
+SIGNS: Final = b"!\"$&'()*+,:;<=>@[]^`{|}"
+"""A normalised path can have these characters with or without an escape. All others have only one spelling."""
+_ESCAPED_SIGN: Final = re.compile(b"%(" + b"|".join([b"%02X" % sign for sign in SIGNS]) + b")", re.IGNORECASE)
+# A segment `.` or `..` in a normalised path, for backends that decode slashes or ignore parameters.
+find_dot_segment: Final = re.compile(rb"(?:/|%2F|%5C)\.\.?(?:/|%2F|%5C|;|%3B|\Z)").search
+
+
+def has_ambiguous_escape(path: bytes) -> bool:
+    return b"%" in path and (_ESCAPED_SIGN.search(path) is not None or _find_escaped_slash(path) is not None)
+
+
+def with_plain_signs(path: bytes) -> bytes:
+    return _ESCAPED_SIGN.sub(_unescaped, path)
+
+
+def _unescaped(match: re.Match[bytes]) -> bytes:
+    return bytes((int(match[1], 16),))
+
+
+def decoded_readings(path: bytes) -> Collection[bytes]:
+    """Return the forms of a path for backends that read `%40` as `@`, as most do. Raises ProtocolError."""
+    decoded = with_plain_signs(path)
+    return () if decoded == path else _all_readings(decoded)
+
+
+def literal_readings(path: bytes) -> Collection[bytes]:
+    """Return the forms of a path with its dot segments: Flask and Express serve `/admin/../x` below `/admin`."""
+    literal = _escapes.sub(_path_escape, path)
+    if find_dot_segment(literal) is None:
+        return ()
+    decoded = _escaped_slash(b"/", with_plain_signs(literal))
+    return {_slashes.sub(b"/", form) for form in (literal, decoded)}
+
+
+def url_readings(path: bytes) -> Collection[bytes]:
+    """Return the forms of a path for backends that parse it as a URL: `new URL` reads `//x/admin` as `/admin`."""
+    if not path.startswith(b"//"):
+        return ()
+    rest = b"/" + path.lstrip(b"/").partition(b"/")[2]
+    return {*_all_readings(rest), *decoded_readings(rest)}
+
+
+def _all_readings(path: bytes) -> Collection[bytes]:
+    return {without_parameters(normalise_path(path)), *other_readings(path)}
+
+
 def _without_dot_segments(path: bytes) -> bytes:
     if b"/." not in path:
         return path

@@ -1,12 +1,13 @@
 """Decides which peers are trusted proxies, and reads the addresses that they report."""
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 from typing import Final
 
 from balancer.protocols.http1.ip_numbers import Networks, ipv4_number
 from balancer.protocols.http1.mapped_addresses import plain_address
+from balancer.protocols.http1.proxy_fields import REPORTS
 
 UNIX: Final = "unix"
 """In `trusted_proxies`, this word stands for every peer on a Unix socket."""
@@ -20,11 +21,12 @@ NODES_REMEMBERED: Final = 1024
 
 
 class TrustedProxies:
-    """The `trusted_proxies` of a listener."""
+    """The `trusted_proxies` of a listener. `ignored` has the names of the fields that even they may not send."""
 
-    __slots__ = ("_networks", "unix")
+    __slots__ = ("_networks", "ignored", "unix")
 
-    def __init__(self, entries: Iterable[str] = ()) -> None:
+    def __init__(self, entries: Iterable[str] = (), trusted_for: Collection[str] = ("scheme", "host")) -> None:
+        self.ignored = frozenset([name for kind in REPORTS if kind not in trusted_for for name in REPORTS[kind]])
         entries = tuple(entries)
         self.unix = UNIX in entries
         self._networks = Networks([entry for entry in entries if entry != UNIX])

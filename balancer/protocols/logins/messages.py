@@ -54,6 +54,7 @@ class Redeemed(msgspec.Struct, frozen=True, tag=True):
     error: str = ""
     unavailable: bool = False  # the error is no refusal
     access_token: str = ""  # only if the ID token lacks needed roles
+    is_wrong_code: bool = False  # the error is the client's
 
 
 class LoginReport(msgspec.Struct, frozen=True, tag=True):

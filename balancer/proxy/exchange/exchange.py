@@ -44,7 +44,7 @@ from balancer.proxy.exchange.expectation import Expectation
 from balancer.proxy.exchange.local_replies import LocalReply
 from balancer.proxy.exchange.refusals import log_refusal
 from balancer.proxy.exchange.report import report
-from balancer.proxy.exchange.route_plan import SAFE
+from balancer.proxy.exchange.route_plan import SAFE, Passage
 from balancer.proxy.exchange.session_fields import add_session_code
 from balancer.proxy.exchange.tunnel import Tunnel
 from balancer.proxy.upstream.buffered_upload import EXPECT
@@ -53,6 +53,8 @@ from balancer.proxy.upstream.mirror import MirrorCopy, MirrorPlan, can_be_copied
 from balancer.proxy.upstream.request import BackendRequest, ScriptFile, backend_request
 from balancer.proxy.upstream.requester import Requester
 from balancer.proxy.upstream.stream import BackendStream, ResponseReceiver
+from balancer.routing.guards import follows_reported_host
+from balancer.routing.private_responses import for_status
 
 if TYPE_CHECKING:
     from balancer.protocols.http1.client_view import ClientView
@@ -209,7 +211,17 @@ class Exchange(BaseExchange):
         if downstream.logins is not None:
             downstream.logins.serve(view.address)
         table = downstream.listener.tables[view.scheme]
-        return table.find(self.values() if table.needs_values else self.head, view.address)
+        head = self.head
+        route = table.find(self.values() if table.needs_values else head, view.address)
+        if route is None or view.authority == head.host_field or view.host == head.host:
+            return route
+        # A proxy reports another host, and the backend may believe either.
+        reported = head.with_host(view.host)
+        other = table.find(self.values().of_head(reported) if table.needs_values else reported, view.address)
+        if other is route:
+            return route
+        guards = None if other is None else other.guards
+        return other if follows_reported_host(view.host, route.guards, guards, downstream.listener.sites) else route
 
     def act(self, waited: bool = False) -> None:
         head, route = self.head, self.route
@@ -363,6 +375,32 @@ class Exchange(BaseExchange):
         """Send the request to a pool after all. Raises ProtocolError."""
         self.forward(destination, monotonic(), True)
 
+    def passage(self) -> Passage:
+        return Passage(self.head, self.route, self.edits, self._changes, self.decided)
+
+    def begin_detour(self, route: "RoutePlan", head: RequestHead) -> None:
+        """Pass the guards of a second route, which see the request as `head`. Raises ProtocolError."""
+        self.head = head
+        self.route = route
+        self.edits = route.edits
+        self._changes = ()
+        if route.ask_function is not None:
+            self.decided = None
+        self._pass_rest(route, 0)
+
+    def end_detour(self, before: Passage, *, keeps_route: bool) -> None:
+        """Return to the client's request. With `keeps_route`, the second route stays, with its header changes."""
+        self.head = before.head
+        self.decided = before.decided or self.decided  # the first route's rewrite may need its values
+        if keeps_route:
+            for change in before.changes:
+                self.edits = change(self.edits)
+            self._changes = (*self._changes, *before.changes)
+        else:
+            self.route = before.route
+            self.edits = before.edits
+            self._changes = before.changes
+
     def run_script(self, script: ScriptFile) -> None:
         self.script = script
 
@@ -393,6 +431,11 @@ class Exchange(BaseExchange):
     def replace_edits(self, edits: "RouteEdits") -> None:
         """Use these header changes. They already contain the changes that gates have requested."""
         self.edits = edits
+
+    def keep_stored_directives(self, status: int) -> None:
+        """Keep the `private` of a login from replacing the Cache-Control that a browser has stored."""
+        if status == 304 and self.route is not None and self.route.guards.is_personal:
+            self.edits = for_status(self.edits, status)
 
     # Our own responses.
 
@@ -613,6 +656,7 @@ class Exchange(BaseExchange):
             if route.redirects is not None and route.redirects.for_response(request, head) is None:
                 self.fill_edits(route.redirects.for_request(self.values()))
             self.server.redirect_loops.watch(self, head)
+            self.keep_stored_directives(status)
         if request.rare.login:
             self.begin_login().reserve(attempt.stream)
         if asks_for_login(head):

@@ -43,4 +43,5 @@ class LateFields:
 
     def intercept(self, exchange: "Exchange", head: ResponseHead, content: bytes, last: bool, trailers: bytes) -> bool:
         exchange.fill_edits(self._edits.for_response(exchange.head, head))
+        exchange.keep_stored_directives(head.status)
         return self._inner is not None and self._inner.intercept(exchange, head, content, last, trailers)

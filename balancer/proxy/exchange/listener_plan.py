@@ -74,6 +74,7 @@ class ListenerPlan:
         "reads_names",
         "requests",
         "scheme",
+        "sites",
         "table",
         "tables",
         "timeouts",
@@ -94,9 +95,11 @@ class ListenerPlan:
         connection_limits: "tuple[PerClient, ...]" = (),
         lookup_tables: LookupTables | None = None,
         passthrough: RoutingTable[RoutePlan] | None = None,
+        sites: frozenset[str] = frozenset(),
     ) -> None:
         """`tables` holds one routing table for each scheme that the client can have used. `edits` are the header
-        changes without a route. `passthrough` has the routes for TLS connections that are not decrypted.
+        changes without a route. `passthrough` has the routes for TLS connections that are not decrypted. `sites`
+        are the hosts that the routes of any listener name, if this listener has `trusted_proxies`.
         """
         self.name = listener.name
         # The listener's column in the shared table of connections; column 0 is the sum of all listeners.
@@ -110,6 +113,7 @@ class ListenerPlan:
         self.http3 = listener.http3
         self._beginning = tls, listener.proxy_protocol, self.carries_tcp, self.http2 is None
         self.reads_names = listener.tcp is not None and bool(listener.tcp.server_names)
+        self.sites = sites
         self.tables = tables
         self.table = self.tables[self.scheme]  # for clients that connect directly
         self.limits = listener.limits
@@ -127,7 +131,7 @@ class ListenerPlan:
         self.edits = edits
         self.error_pages = ErrorPages.of(listener.error_pages, templates)
         self.lookup_tables = lookup_tables
-        self.trusted_proxies = TrustedProxies(listener.trusted_proxies)
+        self.trusted_proxies = TrustedProxies(listener.trusted_proxies, listener.trusted_for)
         reporting = listener.proxy_protocol  # the load balancers that begin their connections with a PROXY header
         self.proxy_protocol = TrustedProxies(reporting) if reporting else None
         # The counters of requests without a route.

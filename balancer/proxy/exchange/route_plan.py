@@ -12,6 +12,7 @@ from balancer.protocols.http1.message import RequestHead, ResponseHead
 from balancer.proxy.upstream.pool_plan import Destination
 from balancer.routing.edits import RouteEdits
 from balancer.routing.error_pages import ErrorPages
+from balancer.routing.guards import Guards
 from balancer.routing.late_edits import LateEdits
 from balancer.routing.route_answer import RouteAnswer
 from balancer.telemetry.cells import Cells, RouteMark
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from balancer.proxy.upstream.mirror import MirrorPlan
 
 SAFE: Final = frozenset((b"GET", b"HEAD", b"OPTIONS"))
+_UNGUARDED: Final = Guards()
 
 
 class Gate(Protocol):
@@ -98,6 +100,7 @@ class RoutePlan:
         "error_pages",
         "filter",
         "gates",
+        "guards",
         "handler",
         "log_head",
         "mark",
@@ -128,6 +131,7 @@ class RoutePlan:
         self.timeout: float | None = None
         self.max_body: int | None = None
         self.gates: tuple[Gate, ...] = ()
+        self.guards = _UNGUARDED
         self.ask_function: Callable[[Exchange], None] | None = None
         self.mirrors: list[MirrorPlan] | None = None
         self.only_forwards = False
@@ -147,15 +151,56 @@ class RoutePlan:
         self.chosen_log: ChosenLog | None = None
         self.log_head: bytes | None = None
 
-    def divert(self, gate: Gate, handler: Handler | None = None) -> "RoutePlan":
-        """Give a new plan only this gate. A `handler` replaces its answer, and applies `max_body` itself."""
-        self.gates = (gate,)
+    def divert(self, gate: Gate, handler: Handler | None = None, limits: tuple[Gate, ...] = ()) -> "RoutePlan":
+        """Give a new plan only `limits` and `gate`. A `handler` replaces its answer, and applies `max_body` itself."""
+        self.gates = (*limits, gate)
         if handler is not None:
             self.handler, self.answer, self.max_body = handler, None, sys.maxsize
         return self
+
+    def guarding(self, finder: "RoutePlan", handler: Handler) -> "RoutePlan":
+        """Return a plan that applies this route's guards to a file that `finder` has found. `handler` serves it."""
+        plan = RoutePlan(self.name, self.requests, self.duration, self.edits)
+        plan.mark = self.mark
+        plan.chosen_log = self.chosen_log
+        plan.log_head = self.log_head
+        plan.error_pages = self.error_pages
+        plan.capture = self.capture
+        plan.filter = self.filter
+        plan.guards = self.guards
+        # A rate limit of both routes has counted the request already.
+        plan.gates = tuple([gate for gate in self.gates if getattr(gate, "limit", None) not in finder.guards.checks])
+        plan.ask_function = self.ask_function
+        # The plan for preflights has no logins, so its answer must stay.
+        plan.answer = self.answer if self.guards.refuses or not self.guards.answers else None
+        plan.handler = handler
+        plan.rewrite = finder.rewrite
+        plan.timeout = finder.timeout
+        plan.send_file = finder.send_file
+        return plan
 
     def split(self, method: bytes) -> Destination:
         """Return `read` for a safe method (RFC 9110 section 9.2.1), and `write` for any other."""
         destination = self.read if method in SAFE else self.write
         assert destination is not None
         return destination
+
+
+class Passage:
+    """An exchange after the guards of its route. `changes` are the header changes that the gates have asked for."""
+
+    __slots__ = ("changes", "decided", "edits", "head", "route")
+
+    def __init__(
+        self,
+        head: RequestHead,
+        route: RoutePlan | None,
+        edits: RouteEdits,
+        changes: tuple[Callable[[RouteEdits], RouteEdits], ...],
+        decided: Decided | None,
+    ) -> None:
+        self.decided = decided
+        self.head = head
+        self.route = route
+        self.edits = edits
+        self.changes = changes

@@ -8,6 +8,7 @@ from balancer.proxy.upstream.accounting import TUNNEL
 from balancer.proxy.upstream.session_cookies import SessionCookies
 from balancer.proxy.upstream.session_header import SessionHeader
 from balancer.routing.edits import RouteEdits, one_after_the_other
+from balancer.routing.private_responses import for_status
 
 if TYPE_CHECKING:
     from balancer.proxy.exchange.exchange import Exchange
@@ -42,4 +43,4 @@ def add_session_code(exchange: "Exchange", status: int) -> None:
         edit = one_after_the_other(edits.edit_response, added)
     else:
         return
-    exchange.replace_edits(RouteEdits(edits.edit_request, edit, edits.edit_error))
+    exchange.replace_edits(for_status(RouteEdits(edits.edit_request, edit, edits.edit_error), status))

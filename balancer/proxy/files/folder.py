@@ -10,14 +10,16 @@ from urllib.parse import unquote_to_bytes
 
 from balancer.clock import monotonic
 from balancer.config.model import FilesAction
-from balancer.protocols.http1.target import normalise_path, split_query
+from balancer.protocols.http1.target import normalise_path
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.files.disk.file_cache import Entries, Entry
 from balancer.proxy.files.disk.file_lookup import Found, Look, Lookup, Nothing, Script
 from balancer.proxy.files.file_responses import READING, ReadyFile, ReadyForms, Refusal, respond, takes_ready
 from balancer.proxy.files.file_stream import FileStream
 from balancer.proxy.files.folder_listing import FolderListing
+from balancer.proxy.files.guarded_files import GuardedScripts, below_root, guarded_path, pass_guards, pass_on
 from balancer.proxy.upstream.request import ScriptFile
+from balancer.routing.file_guards import FileGuards
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
 from balancer.telemetry.logs import get_logger
@@ -31,17 +33,9 @@ log = get_logger()
 
 LINES_PER_MINUTE: Final = 5  # per folder
 PATH_BYTES: Final = 300
-FALLBACK: Final = b""  # the key of the fallback file in the cache; all other keys begin with a slash
+FALLBACK: Final = b""  # the key of the fallback file in the cache; the keys of requests begin with a slash
 _READING_OR_POST: Final[tuple[bytes, ...]] = (*READING, b"POST")
 _WITHOUT_INDEX: Final = (Nothing.FORBIDDEN, Nothing.BARE_FOLDER)
-
-
-def _below_root(exchange: "Exchange") -> bytes:
-    """Return the decoded path of a request after the route's rewrite."""
-    assert exchange.route is not None
-    head, rewrite = exchange.head, exchange.route.rewrite
-    path = head.path_with_parameters if rewrite is None else normalise_path(split_query(rewrite(head, None))[0])
-    return unquote_to_bytes(path)
 
 
 def _is_filtered(route: "RoutePlan", found: Found) -> bool:
@@ -63,7 +57,7 @@ def _name(exchange: "Exchange", path: bytes) -> bytes:
     assert exchange.route is not None
     if exchange.route.rewrite is None:
         return unquote_to_bytes(path) if b"%" in path else path
-    below = _below_root(exchange)
+    below = below_root(exchange)
     # If only the prefix was requested, a slash must be added, because relative links on the index page need it.
     return b"" if below == b"/" and not path.endswith(b"/") else below
 
@@ -74,6 +68,7 @@ class Folder:
     __slots__ = (
         "_entries",
         "_fallback",
+        "_guards",
         "_limit",
         "_listing",
         "_lookup",
@@ -89,7 +84,9 @@ class Folder:
         php: "Destination | None",
         otherwise: "Destination | None",
         through_cache: "Callable[[Exchange, Destination], None] | None" = None,
+        guards: FileGuards | None = None,
     ) -> None:
+        self._guards = guards
         self._lookup = Lookup(
             action.root,
             action.index,
@@ -180,6 +177,8 @@ class Folder:
         """Answer a request with the file or script in `entry`. `last` means that this is the fallback file."""
         result = entry.result
         reads = exchange.head.method in READING
+        if self._guards is not None and self._takes_detour(exchange, entry, self._guards):
+            return
         if isinstance(result, Script):
             self._run(exchange, result)
         elif isinstance(result, Found) and reads:
@@ -199,9 +198,52 @@ class Folder:
         else:
             self._refuse(exchange, result)
 
+    def _takes_detour(self, exchange: "Exchange", entry: Entry, guards: FileGuards) -> bool:
+        """Return False if the file in `entry` can have no guards that the request has not passed."""
+        result = entry.result
+        if isinstance(result, Script) or (isinstance(result, Found) and exchange.head.method in READING):
+            file = result.path
+        else:
+            return False
+        assert exchange.route is not None
+        # Only a file without further guards has `ready`. After a rewrite, the fallback's path depends on the request.
+        if entry.ready is not None and (entry.key != FALLBACK or exchange.route.rewrite is None):
+            return False
+        if entry.key != FALLBACK and file == _name(exchange, entry.key):
+            return False
+        path = guarded_path(exchange, guards, file)
+        if not path:
+            return False
+        is_fallback = entry.key == FALLBACK or file == self._fallback
+        is_fallback = is_fallback or (self._otherwise is not None and file == self._otherwise.pool.index_script)
+        pass_guards(exchange, guards, path, partial(self._answer_guarded, exchange, entry), is_fallback=is_fallback)
+        return True
+
+    def _answer_guarded(self, exchange: "Exchange", entry: Entry) -> None:
+        """Such a file gets no prepared response, because `begin` would send that to everybody."""
+        result = entry.result
+        if isinstance(result, Script):
+            self._run(exchange, result)
+        elif isinstance(result, Found) and entry.descriptors:  # the cache may have closed it while a guard waited
+            exchange.prepare(self._open_again(exchange, result.path))
+        elif isinstance(result, Found):
+            self._stream(exchange, result)
+
+    async def _open_again(self, exchange: "Exchange", file: bytes) -> Callable[[], None]:
+        key = b"?" + file  # no request has such a path
+        try:
+            entry = await exchange.server.files.load(self._entries, key, partial(self._find, file, key))
+        except OSError as error:
+            self._log(file, str(error))
+            return partial(exchange.reply_with, 500)
+        result = entry.result
+        if isinstance(result, Found) and result.path == file:
+            return partial(self._stream, exchange, result)
+        return partial(exchange.reply_with, 404)
+
     async def _list(self, exchange: "Exchange", listing: FolderListing) -> Callable[[], None]:
         try:
-            entry = await listing.load(exchange, _below_root(exchange).rstrip(b"/") + b"/")
+            entry = await listing.load(exchange, below_root(exchange).rstrip(b"/") + b"/")
         except OSError as error:
             self._log(exchange.head.path_with_parameters, str(error))
             return partial(exchange.reply_with, 500)
@@ -232,7 +274,7 @@ class Folder:
     def _run(self, exchange: "Exchange", script: Script) -> None:
         assert self._php is not None
         exchange.run_script(ScriptFile(self._lookup.root, script.path, script.path_info))
-        self._pass_on(exchange, self._php)
+        pass_on(exchange, self._php, self._through_cache)
 
     def _send(self, exchange: "Exchange", entry: Entry, found: Found) -> None:
         head = exchange.head
@@ -248,14 +290,17 @@ class Folder:
                 exchange.server.files.stubs.add(self._lookup.mount, entry.key, entry.facts, reply.before_date)
             exchange.reply_at_once(reply)
             return
-        response = respond(head, found, exchange.server.rng)
+        self._stream(exchange, found)
+
+    def _stream(self, exchange: "Exchange", found: Found) -> None:
+        response = respond(exchange.head, found, exchange.server.rng)
         if isinstance(response, Refusal):
             exchange.reply_with(response.status, response.fields)
         else:
             exchange.answer(FileStream(exchange.server.wheel, exchange.server.files.threads, response, self._sendfile))
 
     def _pass_on(self, exchange: "Exchange", destination: "Destination") -> None:
-        if self._through_cache is None:
-            exchange.hand_over(destination)
+        if self._guards is not None and destination.pool.is_fastcgi:
+            GuardedScripts(self._guards, self._through_cache).send(exchange, destination)
         else:
-            self._through_cache(exchange, destination)
+            pass_on(exchange, destination, self._through_cache)

@@ -12,6 +12,7 @@ from balancer.config.model.value_names import is_known, needed_values
 from balancer.protocols.http1.field_lines import field_names, has_field
 from balancer.protocols.http1.forwarding import remaining_lines, replace_host
 from balancer.proxy.functions import messages
+from balancer.proxy.functions.readings import other_heads
 from balancer.routing.edits import RouteEdits
 from balancer.routing.host_edits import with_hosts
 from balancer.routing.values import RequestValues, Text, unescaped
@@ -30,11 +31,16 @@ class RequestView:
         assert route.python is not None
         known = partial(is_known, captures=captures)
         self._texts = {name: Text(text, unescaped, known=known) for name, text in route.python.values.items()}
+        self._is_strict = listener.ambiguous_path == "reject"
         self._edits = with_hosts(listener.hosts, route.match.hosts, partial(_visible_edits, listener, route, captures))
 
-    def describe(self, exchange: "Exchange") -> bytes:
-        """Return the first part of a call. Raises ProtocolError."""
+    def describe(self, exchange: "Exchange") -> list[bytes]:
+        """Return the first part of a call for the request, and for each of its other readings. Raises ProtocolError."""
         request = exchange.values()
+        heads = other_heads(request.head, request.view.host, strict=self._is_strict)
+        return [self._describe(exchange, each) for each in (request, *map(request.of_head, heads))]
+
+    def _describe(self, exchange: "Exchange", request: RequestValues) -> bytes:
         if request.user is None:
             request.log_in(b"", None)  # otherwise {user} is a name that the client claims
         values = {name: text.fill(request).decode(errors="replace") for name, text in self._texts.items()}

@@ -63,15 +63,19 @@ class RouteFunction:
 
 
 class Call:
-    """The call for one request, and the `Wait` of its exchange. `_exchange` is None when it waits no longer."""
+    """The call for one request, and the `Wait` of its exchange. `_exchange` is None when it waits no longer.
 
-    __slots__ = ("_began", "_body", "_described", "_exchange", "_function", "_sends", "_user", "client")
+    `_described` has the readings of the request that the function has yet to pass. The first one gives `_decided`.
+    """
+
+    __slots__ = ("_began", "_body", "_decided", "_described", "_exchange", "_function", "_sends", "_user", "client")
 
     def __init__(self, function: RouteFunction, exchange: "Exchange") -> None:
         self.client = client_identity(exchange.client_address())
         self._function = function
         self._exchange: Exchange | None = exchange
         self._described = function.view.describe(exchange)
+        self._decided: Decided | None = None
         self._user = exchange.user or b""
         self._body: HeldBody | None = None
         self._began = monotonic()
@@ -108,7 +112,7 @@ class Call:
 
     def message(self) -> bytes:
         self._sends += 1
-        return messages.pack_call(self._described, self._user, b"" if self._body is None else self._body.content)
+        return messages.pack_call(self._described[0], self._user, b"" if self._body is None else self._body.content)
 
     def may_resend(self, sends_max: int) -> bool:
         return self._exchange is not None and self._sends < sends_max
@@ -135,20 +139,35 @@ class Call:
     def _next_step(self, exchange: "Exchange", answer: bytes) -> Callable[[], None]:
         """Raises ValueError."""
         if answer == messages.GO_ON:
-            self._function.check_values({})
-            return partial(exchange.follow, _UNCHANGED)
+            self._check_values({})
+            return partial(self._go_on, exchange, _UNCHANGED)
         result, body = messages.unpack_answer(answer)
         if isinstance(result, messages.Raised):
             return partial(self._refuse, exchange, FUNCTION_FAILED, result.traceback)
         if isinstance(result, messages.Reply):
             return partial(_reply, exchange, result.status, result.checked_fields(), body)
-        self._function.check_values(result.values)
+        self._check_values(result.values)
         destination = None
         if result.pool is not None:
             destination = self._function.destinations.get(result.pool)
             if destination is None:
                 raise ValueError(f"the pool {result.pool[:80]!r} is not in `python.pools` of the route")
-        return partial(exchange.follow, Decided(destination, result.checked_values()))
+        return partial(self._go_on, exchange, Decided(destination, result.checked_values()))
+
+    def _check_values(self, values: Mapping[str, str]) -> None:
+        if self._decided is None:  # those for further readings are not used
+            self._function.check_values(values)
+
+    def _go_on(self, exchange: "Exchange", decided: Decided) -> None:
+        self._decided = self._decided or decided
+        del self._described[0]
+        if not self._described:
+            exchange.follow(self._decided)
+            return
+        self._exchange = exchange
+        self._sends = 0
+        exchange.wait_for(self)
+        self._function.link.submit(self)
 
     def _refuse(self, exchange: "Exchange", outcome: Outcome, problem: str) -> None:
         exchange.open_journal().note_function_error(f"{self._function.settings.label}: {problem[-ERROR_MAX:]}")

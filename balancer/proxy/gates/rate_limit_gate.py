@@ -19,18 +19,18 @@ if TYPE_CHECKING:
 class ClientLimit:
     """A rate limit per client."""
 
-    __slots__ = ("_limit", "_meter")
+    __slots__ = ("_meter", "limit")
 
     checks_login = False
 
     def __init__(self, limit: model.RateLimit) -> None:
-        self._limit = limit
+        self.limit = limit
         self._meter: Meter | None = None
 
     def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
         meter = self._meter
         if meter is None:
-            meter = self._meter = exchange.server.rate_limits.meter(self._limit)
+            meter = self._meter = exchange.server.rate_limits.meter(self.limit)
         client = exchange.client_address()
         return _judge(exchange, meter, meter.tags.get(client) or meter.tag_of_address(client))
 
@@ -38,20 +38,24 @@ class ClientLimit:
 class TextLimit:
     """A rate limit with one count per value of the template `by`, which is filled in from each request."""
 
-    __slots__ = ("_limit", "_meter", "_text")
+    __slots__ = ("_meter", "_text", "limit")
 
     checks_login = False
 
     def __init__(self, limit: model.RateLimit) -> None:
-        self._limit = limit
+        self.limit = limit
         self._text = Text(limit.by, unescaped, known=is_known, getter_of=key_getter)
         self._meter: Meter | None = None
 
     def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
         meter = self._meter
         if meter is None:
-            meter = self._meter = exchange.server.rate_limits.meter(self._limit)
+            meter = self._meter = exchange.server.rate_limits.meter(self.limit)
         return _judge(exchange, meter, meter.tag_of_text(self._text.fill(exchange.values())))
+
+
+def limit_gate(limit: model.RateLimit) -> ClientLimit | TextLimit:
+    return ClientLimit(limit) if limit.by == "{client}" else TextLimit(limit)
 
 
 def key_getter(name: str) -> Callable[[RequestValues], bytes]:

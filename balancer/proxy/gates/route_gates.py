@@ -6,6 +6,7 @@ explain` describes it. A request that one gate refuses never reaches the later g
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from balancer.config import model
@@ -16,7 +17,8 @@ from balancer.proxy.gates.forward_auth_gate import ForwardAuthGate
 from balancer.proxy.gates.gate import GateSources, Login
 from balancer.proxy.gates.network_gate import LoginGate, NetworkGate, clients_of, one_is_enough, part_with_networks
 from balancer.proxy.gates.password_gate import PasswordGate, users_of
-from balancer.proxy.gates.rate_limit_gate import ClientLimit, TextLimit
+from balancer.proxy.gates.rate_limit_gate import limit_gate
+from balancer.routing.guards import Guards, depends_on_client
 from balancer.routing.networks import AccessList
 
 if TYPE_CHECKING:
@@ -41,16 +43,52 @@ def gate_order(listener: model.Listener, route: model.Route) -> list[GateSetting
     tokens = token_logins(listener, route)
     # A table of the name in a password is known before the check, and a limit by it slows down guessing.
     maps = {} if tokens is None else listener.maps
-    possible = tokens, _basic_auth(listener, route), _forward_auth(listener, route)
-    logins = [login for login in possible if login is not None]
-    limits = () if route.unlimited else dict.fromkeys((*listener.rate_limits, *route.rate_limits))
-    of_requests = [limit for limit in limits if not limit.of_connections]
+    logins = _logins(listener, route)
+    of_requests = request_limits(listener, route)
     return [
         *_networks(listener, route, replace_login=bool(logins) and one_is_enough(listener, route)),
         *(limit for limit in of_requests if not needs_login(limit.by, maps)),
         *logins,
         *(limit for limit in of_requests if needs_login(limit.by, maps)),
     ]
+
+
+def guards_of(listener: model.Listener, route: model.Route) -> Guards:
+    """Return what a route demands of its clients, in a form that can be compared with that of other routes."""
+    part = part_with_networks(listener, route)
+    networks = (part.allow, part.deny) if part.allow or part.deny else None
+    logins = _logins(listener, route)
+    exempt = networks if logins and one_is_enough(listener, route) else None
+    checks: list[object] = [*request_limits(listener, route), *((login, exempt) for login in logins)]
+    if networks is not None and exempt is None:
+        checks.append(networks)
+    if route.python is not None:
+        checks.append(route.python)
+    answers = isinstance(route.action, model.RespondAction | model.RedirectAction)
+    return Guards(
+        match=route.match,
+        checks=tuple(checks),
+        is_personal=bool(logins) or route.python is not None,
+        answers=answers,
+        refuses=answers and _refuses(route),
+    )
+
+
+def _refuses(route: model.Route) -> bool:
+    """A redirect or a page for only some clients is a refusal too, such as a redirect to a login form."""
+    if isinstance(route.action, model.RespondAction) and route.action.status >= HTTPStatus.BAD_REQUEST:
+        return not route.action.internal
+    return depends_on_client(route.match)
+
+
+def request_limits(listener: model.Listener, route: model.Route) -> list[model.RateLimit]:
+    limits = () if route.unlimited else dict.fromkeys((*listener.rate_limits, *route.rate_limits))
+    return [limit for limit in limits if not limit.of_connections]
+
+
+def _logins(listener: model.Listener, route: model.Route) -> list[GateSettings]:
+    possible = token_logins(listener, route), _basic_auth(listener, route), _forward_auth(listener, route)
+    return [login for login in possible if login is not None]
 
 
 def _networks(listener: model.Listener, route: model.Route, *, replace_login: bool) -> list[Networks]:
@@ -91,7 +129,7 @@ def gates_of(listener: model.Listener, route: model.Route, sources: GateSources)
     identity = None if sources.logins is None else sources.logins.identity_gate(listener, route)
     for settings in gate_order(listener, route):
         if isinstance(settings, model.RateLimit):
-            gates.append(ClientLimit(settings) if settings.by == "{client}" else TextLimit(settings))
+            gates.append(limit_gate(settings))
         elif not isinstance(settings, Networks):
             login = _login_gate(settings, sources, identity, (listener.name, route.name))
             gates.append(login if exempt is None else LoginGate(exempt, login))

@@ -171,6 +171,8 @@ class CodeFlow:
             login.provider, login.client_id, answer["code"], state.verifier, callback, (*self.cookies.kept,)
         )
         redeemed = await self._providers.redeem(code, client_identity(request.view.address))
+        if redeemed.is_wrong_code:
+            raise LoginError(CALLBACK_INVALID, redeemed.error)
         if redeemed.error:
             raise LoginError(PROVIDER_UNAVAILABLE if redeemed.unavailable else LOGIN_FAILED, redeemed.error)
         try:

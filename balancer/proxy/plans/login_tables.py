@@ -1,15 +1,18 @@
 """What `jwt` and `oidc` put in front of the routes of a listener. Only configurations with such logins load this."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from balancer.config import model
 from balancer.config.model.identity_fields import NO_ROUTE, routing_logins
 from balancer.config.model.tokens import token_logins
+from balancer.config.model.value_names import needs_login
 from balancer.protocols.http1.message import RequestHead
 from balancer.proxy.exchange.listener_plan import AnyTable
-from balancer.proxy.exchange.route_plan import RoutePlan
-from balancer.proxy.gates.route_gates import required_networks
+from balancer.proxy.exchange.route_plan import Gate, RoutePlan
+from balancer.proxy.gates.rate_limit_gate import limit_gate
+from balancer.proxy.gates.route_gates import request_limits, required_networks
 from balancer.proxy.logins.identities import Identity
 from balancer.proxy.logins.login_plans import LoginPlans
 from balancer.proxy.logins.own_path_table import OwnPathTable
@@ -110,14 +113,48 @@ def with_logins(
         flow = logins.flow(settings.oidc)
         for path, kind in flow.login.own_paths.items():
             if path.encode() not in plans:
-                # No other gate is needed: a session opens nothing without the other gates of a route.
+                # Only rate limits are needed: a session opens nothing without the other gates of a route.
                 gate = GATES[kind](whole_hosts)
-                plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate)
+                plans[path.encode()] = gate, plan(_NO_ROUTE).divert(gate, limits=_own_path_limits(listener, routes))
             gate = plans[path.encode()][0]
             gate.add(flow, route.match.hosts, position)
             if isinstance(gate, Start):
                 gate.admit(flow, route.match.hosts, required_networks(listener, route))
     return OwnPathTable(table, plans) if plans else table
+
+
+class _SiteLimit:
+    """A rate limit for the paths of `oidc`, at those hosts for which `by_host` has it."""
+
+    checks_login = False
+
+    def __init__(self, limit: model.RateLimit, by_host: RoutingTable[list[model.RateLimit]]) -> None:
+        self._gate = limit_gate(limit)
+        self._by_host = by_host
+
+    def check(self, exchange: "BaseExchange") -> "LocalReply | Awaitable[LocalReply | None] | None":
+        limits = self._by_host.find(exchange.head, "") or ()
+        return self._gate.check(exchange) if self._gate.limit in limits else None
+
+
+def _own_path_limits(listener: model.Listener, routes: Sequence[model.Route]) -> tuple[Gate, ...]:
+    """Return the listener's limits, and those that all routes with `oidc` of a host share.
+
+    The strict limit of a single page would keep users from logging in. A limit by user has no user yet.
+    """
+    shared: dict[tuple[str, ...], list[model.RateLimit]] = {}
+    for route in routes:
+        logins = token_logins(listener, route)
+        if logins is not None and logins.oidc is not None and not route.unlimited:
+            own = _anonymous_limits(listener, route)
+            shared[route.match.hosts] = [limit for limit in shared.get(route.match.hosts, own) if limit in own]
+    shared.setdefault((), _anonymous_limits(listener, _NO_ROUTE))
+    by_host = RoutingTable([(model.Match(hosts=hosts), limits) for hosts, limits in shared.items()], strict=False)
+    return tuple(_SiteLimit(limit, by_host) for limit in dict.fromkeys(chain(*shared.values())))
+
+
+def _anonymous_limits(listener: model.Listener, route: model.Route) -> list[model.RateLimit]:
+    return [limit for limit in request_limits(listener, route) if not needs_login(limit.by, listener.maps)]
 
 
 def _has_only_oidc(listener: model.Listener, route: model.Route) -> bool:

@@ -14,14 +14,15 @@ from balancer.proxy.cache.results import Results
 from balancer.proxy.exchange.encoded_response import ResponseEncoding
 from balancer.proxy.exchange.late_fields import LateFields, UncachedErrors
 from balancer.proxy.exchange.listener_plan import AnyTable
-from balancer.proxy.exchange.route_plan import Gate, ResponseFilter, RoutePlan
+from balancer.proxy.exchange.route_plan import Gate, Handler, ResponseFilter, RoutePlan
 from balancer.proxy.exchange.session_fields import SessionFields
 from balancer.proxy.files.folder import Folder
+from balancer.proxy.files.guarded_files import GuardedScripts
 from balancer.proxy.files.internal_files import InternalFiles
 from balancer.proxy.functions.request_view import RequestView
 from balancer.proxy.functions.route_function import RouteFunction
 from balancer.proxy.gates.preparations import preparations_of
-from balancer.proxy.gates.route_gates import has_hidden_login
+from balancer.proxy.gates.route_gates import guards_of, has_hidden_login
 from balancer.proxy.plans.challenges import Challenges, ChallengeTable, route_for
 from balancer.proxy.plans.preflights import PreflightTable
 from balancer.proxy.plans.route_edits import announcement, cors_of, edits_of, preflight_edits, redirect_edits
@@ -31,6 +32,7 @@ from balancer.proxy.upstream.pool_plan import OF_CALLS, AttemptTimeouts, Destina
 from balancer.proxy.upstream.queue_keys import key_text
 from balancer.routing.edits import RouteEdits, lets_caches_store
 from balancer.routing.error_pages import ErrorPages, Templates
+from balancer.routing.file_guards import FileGuards
 from balancer.routing.late_edits import LateEdits
 from balancer.routing.preflight_routes import PreflightRoutes
 from balancer.routing.rewrite import Rewriter
@@ -61,6 +63,16 @@ def shared_settings(listener: model.Listener) -> object:
     )
 
 
+def _handler(
+    action: model.Action, to: Callable[[str], Destination], cache: CachedRoute | None, guards: FileGuards | None
+) -> Handler | None:
+    through_cache = None if cache is None else cache.serve
+    if isinstance(action, model.FilesAction):
+        php, otherwise = (None if pool is None else to(pool) for pool in (action.php, action.otherwise))
+        return Folder(action, php, otherwise, through_cache, guards)
+    return GuardedScripts(guards, through_cache) if guards is not None and guards.are_possible else cache
+
+
 class RoutePlanner:
     """Makes plans for the routes of one listener. Settings of a route replace those of the listener. The exception is
     `headers`, where both apply.
@@ -81,6 +93,7 @@ class RoutePlanner:
         gates: tuple[Gate, ...] = (),
         cache_rules: CacheRules | None = None,
         function_socket: bytes = b"",
+        file_guards: FileGuards | None = None,
         for_preflight: RouteEdits | None = None,
     ) -> RoutePlan:
         """With `for_preflight`, the plan only answers preflight requests, with these header changes."""
@@ -94,6 +107,7 @@ class RoutePlanner:
         )
         plan.gates = (*preparations_of(route, pools), *gates)
         plan.timeout, plan.max_body = route.timeout, route.max_body
+        plan.guards = guards_of(listener, route)
         plan.carries_calls = any(pool.is_http2 for pool in pools)
         plan.translates = route.rewrite_responses != "off"
         plan.chosen_log = ChosenLog.of(listener, route, groups.names)
@@ -109,19 +123,16 @@ class RoutePlanner:
         encoding = ResponseEncoding(compress) if compress is not None and compress.algorithms else None
         plan.filter = self._filter(route, encoding, pools, edits)
         cache = None if cache_rules is None else CachedRoute(cache_rules, Results(registry, route.name), encoding)
-        if cache is not None:
-            plan.handler, plan.on_uncached = cache, cache.passes
+        plan.on_uncached = None if cache is None else cache.passes
 
         to = partial(self._destination, route, groups.names)
         to = partial(to, fallback=None if route.fallback is None else to(route.fallback, is_fallback=True))
+        plan.handler = _handler(action, to, cache, file_guards)
         if isinstance(action, model.PoolAction):
             plan.destination = to(action.pool)
         elif isinstance(action, model.SplitAction):
             plan.read, plan.write = to(action.read), to(action.write)
-        elif isinstance(action, model.FilesAction):
-            php, otherwise = (None if pool is None else to(pool) for pool in (action.php, action.otherwise))
-            plan.handler = Folder(action, php, otherwise, None if cache is None else cache.serve)
-        else:
+        elif not isinstance(action, model.FilesAction):
             plan.answer = RouteAnswer(action, groups.names)
 
         if for_preflight is not None:

@@ -10,6 +10,7 @@ import asyncio
 import functools
 import ssl
 from collections.abc import Callable, Generator, Hashable, Mapping, Sequence
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -31,7 +32,7 @@ from balancer.proxy.exchange.listener_plan import AnyTable, ListenerPlan
 from balancer.proxy.exchange.route_plan import RoutePlan
 from balancer.proxy.gates.gate import GateSources
 from balancer.proxy.gates.rate_limits import PerClient
-from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, slow_parts
+from balancer.proxy.gates.route_gates import gate_files, gate_pools, gates_of, guards_of, slow_parts
 from balancer.proxy.plans.challenges import Challenges, uses_challenges
 from balancer.proxy.plans.route_edits import edits_of
 from balancer.proxy.plans.routes import RoutePlanner, shared_settings
@@ -41,6 +42,8 @@ from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.connections.pool import BackendConnections, Tls
 from balancer.proxy.upstream.pool_plan import PoolPlan
 from balancer.routing.error_pages import Templates
+from balancer.routing.file_guards import FileGuards
+from balancer.routing.guards import Guards, named_hosts
 from balancer.routing.lookup_tables import LookupTables
 from balancer.routing.page_template import Template
 from balancer.routing.table import RoutingTable
@@ -124,6 +127,7 @@ class SnapshotBuilder:
         self._routes: dict[tuple[str, str], RoutePlan] = {}
         self._listeners: dict[str, ListenerPlan] = {}
         self._templates: dict[str, Template] = {}
+        self._guards: dict[str, object] = {}
         self._gate_files: dict[str, bytes] = {}
         self._updates: list[Callable[[], object]] = []
 
@@ -156,6 +160,7 @@ class SnapshotBuilder:
             updates=self._updates,
             templates=self._templates,
             gate_files=self._gate_files,
+            guards=self._guards,
             logins=self._logins,
             files=self._files,
         )
@@ -306,11 +311,7 @@ class SnapshotBuilder:
         old = self._old
         routes_before = {} if old is None else {route.name: route for route in old.config.routes}
         shared_before = {} if old is None else {one.name: shared_settings(one) for one in old.config.listeners}
-        # Connections mark requests with the name of this balancer. So if the name changes, no plan of a listener is
-        # reused.
-        same_name = old is not None and _own_name(old.config) == _own_name(self._config)
-        same_name = same_name and old is not None and uses_challenges(old.config) == uses_challenges(self._config)
-        listeners_before = {one.name: one for one in old.config.listeners} if old is not None and same_name else {}
+        listeners_before = self._listeners_before()
         tcp_before = {} if old is None else {one.name: tcp_routes(one) for one in old.config.listeners}
         lookup_tables = yield from self._lookup_tables()
         for place, listener in enumerate(self._config.listeners, start=1):
@@ -324,10 +325,13 @@ class SnapshotBuilder:
             alike = known is not None and listeners_before.get(listener.name) == listener
             alike = alike and known is not None and known.tls is tls and known.column == column
             alike = alike and self._pages_stayed(listener)
-            strict = listener.ambiguous_path == "reject" and listener.is_http
+            sites = self._sites if listener.trusted_proxies else frozenset()
+            alike = alike and known is not None and known.sites == sites
             shared = shared_settings(listener)
-            table: RoutingTable[RoutePlan] = RoutingTable(strict=strict)
-            plain = table if listener.redirect_to_https is None else RoutingTable(strict=strict)
+            table = _empty_table(listener)
+            plain = table if listener.redirect_to_https is None else _empty_table(listener)
+            file_guards = yield from self._file_guards(listener, routes)
+            same_guards = old is not None and old.guards.get(listener.name) == self._guards.get(listener.name)
             own, own_before = routes, routes_before
             if not listener.is_http:
                 own, own_before = tcp_routes(listener), tcp_before.get(listener.name, {})
@@ -336,18 +340,19 @@ class SnapshotBuilder:
                 kept = None if old is None else old.routes.get((listener.name, name))
                 stayed = shared == shared_before.get(listener.name) and self._pools_stayed(route)
                 stayed = stayed and self._pages_stayed(listener if route.error_pages is None else route)
-                stayed = stayed and self._gates_stayed(listener, route)
+                stayed = stayed and self._gates_stayed(listener, route) and (same_guards or not self._has_files(route))
                 # The keys of a cache depend on further settings of the listener, such as certificates of clients.
                 stayed = stayed and (route.cache is None or listeners_before.get(listener.name) == listener)
                 self._gate_files.update({path: self._files[path] for path in gate_files(listener, route)})
                 if kept is None or own_before.get(name) != route or not stayed:
                     alike = False
                     yield from slow_parts(listener, route, self._files)
-                    kept = self._route(listener, route)
+                    kept = self._route(listener, route, file_guards.get(name))
                 self._routes[listener.name, name] = kept
-                table.add(route.match, kept)
-                if plain is not table and name in listener.plain_routes:
-                    plain.add(route.match, kept)
+                for match in kept.guards.spellings():
+                    table.add(match, kept)
+                    if plain is not table and name in listener.plain_routes:
+                        plain.add(match, kept)
                 yield None
             passed = passthrough_routes(listener)
             if alike and known is not None and all(self._pools_stayed(route) for route in passed):
@@ -369,9 +374,45 @@ class SnapshotBuilder:
                 connection_limits=tuple(PerClient(limit) for limit in listener.rate_limits if limit.of_connections),
                 lookup_tables=lookup_tables,
                 passthrough=self._passthrough(listener, passed),
+                sites=sites,
             )
 
-    def _route(self, listener: model.Listener, route: model.Route) -> RoutePlan:
+    def _listeners_before(self) -> dict[str, model.Listener]:
+        """Return the old listeners whose plans may be reused. Their connections mark requests with our name."""
+        if self._old is None:
+            return {}
+        old, new = self._old.config, self._config
+        is_same = _own_name(old) == _own_name(new) and uses_challenges(old) == uses_challenges(new)
+        return {one.name: one for one in old.listeners} if is_same else {}
+
+    @functools.cached_property
+    def _sites(self) -> frozenset[str]:
+        return frozenset(host for route in self._config.routes for host in named_hosts(route.match))
+
+    def _has_files(self, route: model.Route) -> bool:
+        """Whether the balancer chooses files or scripts for a route."""
+        if isinstance(route.action, model.FilesAction):
+            return True
+        return any(self._pools[name].is_fastcgi for name in route.answering_pools)
+
+    def _file_guards(
+        self, listener: model.Listener, routes: Mapping[str, model.Route]
+    ) -> Generator[None, object, dict[str, FileGuards]]:
+        """Return the guards for each route with files, by its name. They depend on the listener's other routes."""
+        with_files = {name for name in listener.routes if self._has_files(routes[name])}
+        guards: dict[str, Guards] = {}
+        for name in listener.routes if with_files else ():
+            own = guards_of(listener, routes[name])
+            if own.checks or own.refuses or name in with_files:
+                guards[name] = own
+            yield None
+        ordered = list(guards.values())
+        if not any(each.refuses or each.checks != ordered[0].checks for each in ordered):
+            return {}
+        self._guards[listener.name] = list(guards.items())
+        return {name: FileGuards(guards[name], ordered) for name in with_files}
+
+    def _route(self, listener: model.Listener, route: model.Route, file_guards: FileGuards | None = None) -> RoutePlan:
         gates = gates_of(
             listener, route, GateSources(self._files, self._pools, self._logins if listener.is_http else None)
         )
@@ -379,7 +420,9 @@ class SnapshotBuilder:
         if (name := cached_pool(route)) is not None:
             rules = CacheRules(listener, route, next(pool for pool in self._config.pools if pool.name == name))
         socket = b"" if route.python is None else self._files[route.python.key]
-        return self._planner(listener).plan(route, gates=gates, cache_rules=rules, function_socket=socket)
+        return self._planner(listener).plan(
+            route, gates=gates, cache_rules=rules, function_socket=socket, file_guards=file_guards
+        )
 
     def _planner(self, listener: model.Listener) -> RoutePlanner:
         return RoutePlanner(listener, self._pools, self._registry, self._templates)
@@ -421,6 +464,11 @@ class SnapshotBuilder:
         """Whether the error pages of a listener or route are unchanged since the old snapshot."""
         old: Templates = {} if self._old is None else self._old.templates
         return all(self._templates[path] is old.get(path) for path in page_files([part]))
+
+
+def _empty_table(listener: model.Listener) -> RoutingTable[RoutePlan]:
+    strict = listener.ambiguous_path == "reject" and listener.is_http
+    return RoutingTable(strict=strict, guards_of=attrgetter("guards"))
 
 
 def with_http2(tls: model.ListenerTls, wanted: bool) -> model.ListenerTls:

@@ -86,6 +86,7 @@ class PoolPlan:
         "fair_by",
         "hedge",
         "host",
+        "index_script",
         "is_fastcgi",
         "is_http2",
         "name",
@@ -123,6 +124,7 @@ class PoolPlan:
         self.host = OF_BACKEND if self.backend_host else None if pool.host == "keep" else pool.host.encode("ascii")
         self.buffer_max = pool.buffer_requests or 0
         self.is_fastcgi = pool.fastcgi is not None
+        self.index_script = b"" if pool.fastcgi is None else pool.fastcgi.index_path
         self.checks_grpc = pool.health_check is not None and pool.health_check.type == "grpc"
         self.is_http2 = pool.protocol == "http2"
         self.reports_clients = pool.proxy_protocol != "off"

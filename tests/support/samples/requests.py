@@ -35,6 +35,11 @@ class FakeRequest:
         return normalise_path(split_query(self._target)[0])
 
     @property
+    def unusual_path(self) -> bytes:
+        """Each path counts as unusual, once it was asked for."""
+        return split_query(self._target)[0] if "path" in self.touched else b""
+
+    @property
     def other_readings(self) -> "list[FakeRequest]":
         """The same with other paths, once the path was asked for."""
         if "path" not in self.touched:
@@ -54,6 +59,10 @@ class FakeRequest:
         """All values of a field."""
         self.touched.add("field")
         return list(self._fields.get(name, ()))
+
+    def with_path(self, path: bytes) -> "FakeRequest":
+        """The same with another path."""
+        return FakeRequest(path, method=self.method, host=self.host, fields=self._fields)
 
     def with_method(self, method: bytes) -> "FakeRequest":
         """The same with another method."""

@@ -59,11 +59,14 @@ class Nothing(Enum):
 
 
 class Found:
-    """A file, and its precompressed forms by content coding."""
+    """A file, and its precompressed forms by content coding. `path` is its decoded path below the folder."""
 
-    __slots__ = ("compressed", "file", "media_type")
+    __slots__ = ("compressed", "file", "media_type", "path")
 
-    def __init__(self, file: StoredFile, media_type: bytes, compressed: dict[bytes, StoredFile]) -> None:
+    def __init__(
+        self, file: StoredFile, media_type: bytes, compressed: dict[bytes, StoredFile], path: bytes = b""
+    ) -> None:
+        self.path = path
         self.file = file
         self.media_type = media_type
         self.compressed = compressed
@@ -244,7 +247,7 @@ class Lookup:
                 is_folder = stat.S_ISDIR(status.mode)
                 return self._folder(disk, path, fact) if is_folder else Look(Nothing.MISSING, (fact,), path)
             file = _stored(disk, descriptor, status, now_ns)
-            found = Found(file, _media_type(disk, path, file, status), {})
+            found = Found(file, _media_type(disk, path, file, status), {}, path)
             if file.descriptor >= 0:
                 descriptor = -1  # the descriptor stays open
         finally:

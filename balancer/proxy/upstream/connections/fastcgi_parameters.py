@@ -36,7 +36,7 @@ class Parameters:
 
     def __init__(self, settings: FastCgi) -> None:
         self._root = (settings.root or "").rstrip("/").encode("utf-8")
-        self._index = b"/" + settings.index.lstrip("/").encode("utf-8")
+        self._index = settings.index_path
         texts = {name.encode("utf-8"): Text(value, for_header) for name, value in settings.params.items()}
         self._constant = {name: text.constant for name, text in texts.items() if text.is_constant}
         self._varying = {name: text for name, text in texts.items() if not text.is_constant}
@@ -81,17 +81,20 @@ class Parameters:
         return params
 
     def _script(self, path: bytes) -> tuple[bytes, bytes]:
-        """Return the script for a path, and the rest of the path after the script. If the path names no script, or
-        could lead out of the folder, return the index script.
-        """
         try:
-            path = unquote_to_bytes(normalise_path(path))
+            return script_of(unquote_to_bytes(normalise_path(path)), self._index)
         except ProtocolError:
             return self._index, b""
-        found = _script_and_rest(path)
-        if found is None or b"/../" in path or b"\0" in path:
-            return self._index, b""
-        return found[1], found[2] or b""
+
+
+def script_of(path: bytes, index: bytes) -> tuple[bytes, bytes]:
+    """Return the script for a decoded path, and the rest of the path after the script. If the path names no script, or
+    could lead out of the folder, return `index`.
+    """
+    found = _script_and_rest(path)
+    if found is None or b"/../" in path or b"\0" in path:
+        return index, b""
+    return found[1], found[2] or b""
 
 
 def _removed_prefix(path: bytes, rewritten: bytes) -> bytes:

@@ -137,3 +137,22 @@ def test_texts_can_use_the_regex_groups_of_a_named_condition() -> None:
     found = problems("path: /x", named, routes)
     assert [problem.path for problem in found] == ["routes[2].redirect"]
     assert "`{2}` is unknown" in found[0].message
+
+
+@pytest.mark.parametrize(
+    ("pattern", "advice"),
+    [
+        (r"/\.git", r".*/\.git.*"),
+        (r".*/\.git", r".*/\.git.*"),
+        (r"/\.git.*", r".*/\.git.*"),
+        ("(?i)/(wp-admin|phpmyadmin)", "(?i).*/(wp-admin|phpmyadmin).*"),
+        *((whole, "") for whole in (r".*/\.git.*", r"^/\.git$", r"/uploads/.*\.php", "/admin(/.*)?")),
+    ],
+)
+def test_a_guard_with_a_pattern_that_was_written_to_search_gets_a_warning(pattern: str, advice: str) -> None:
+    match = f"path_regex: '{pattern}'"
+    assert not problems(match)
+    for own, named in ((match, ""), ("conditions: c", f"c: {{any: [{{{match}}}]}}")):
+        for guard in ("respond: {status: 403}", "respond: {}, allow: 10.0.0.0/8"):
+            found = problems("path: /a", named, f", {{name: b, match: {{{own}}}, {guard}}}")
+            assert [f"write `{advice}`" in each.message for each in found] == ([True] if advice else [])

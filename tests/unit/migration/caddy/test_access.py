@@ -75,8 +75,8 @@ def test_handle_blocks_keep_their_order_unless_each_has_exactly_one_path(site) -
         ("/admin*", {"(?i)/admin.*"}),
         ("/admin/*", {"(?i)/admin/.*"}),
         ("*.php", {r"(?i).*\.php"}),
-        ("/a/*/b", {"(?i)/a/[^/]*/b"}),
-        ("/one /two/*", {"(?i)/one", "(?i)/two/.*"}),
+        ("/a/*/b", {"(?i)^/a/[^/]*/b$"}),
+        ("/one /two/*", {"(?i)^/one$", "(?i)/two/.*"}),
     ],
 )
 def test_refusals_ignore_the_case_of_paths(site, refusal: str, path: str, expected: set[str]) -> None:  # type: ignore[no-untyped-def]
@@ -150,7 +150,7 @@ def test_php_in_a_container_has_a_folder_of_its_own(site) -> None:  # type: igno
 @pytest.mark.parametrize("plugin", ["authorize with users", "crowdsec", "geoip", "something_new"])
 def test_requests_to_a_part_with_an_unknown_directive_are_refused(site, plugin: str) -> None:  # type: ignore[no-untyped-def]
     made: Result = site(f"handle /x {{\n{plugin}\nreverse_proxy a:1\n}}\nreverse_proxy b:1\n")
-    assert (made.routes[0]["match"], made.routes[0]["respond"]["status"]) == ({"path_regex": "(?i)/x"}, "403")
+    assert (made.routes[0]["match"], made.routes[0]["respond"]["status"]) == ({"path_regex": "(?i)^/x$"}, "403")
     assert made.routes[-1]["pool"] == "b"
 
 

@@ -22,7 +22,7 @@ def site(lines: str, folder: Path, address: str = ":80") -> Result:
         ('respond `{"a":1}`', "respond", {"body": '{"a":1}', "content_type": "application/json"}),
         ("# {{ a }};respond {$STATUS:403}", "respond", {"status": "403"}),
         ("respond {$BASE:/api}/* 403", "match", {"path_prefix": "/api/"}),
-        ("respond /v[0-9]/a? 403", "match", {"path_regex": "(?i)/v[0-9]/a[^/]"}),
+        ("respond /v[0-9]/a? 403", "match", {"path_regex": "(?i)^/v[0-9]/a[^/]$"}),
         ("@a header A b*c;respond @a 403", "match", {"headers": {"A": "b*c"}}),
         ("redir /$host", "redirect", {"to": "/$host", "status": "302"}),
         ("redir {$TO:https://b.org}{uri} 301", "redirect", {"to": "${TO:-https://b.org}{target}", "status": "301"}),

@@ -49,7 +49,7 @@ def test_a_route_with_an_impossible_change_of_the_path_answers_403(site, change:
             "route {\nuri strip_prefix /app\nrespond /admin/* 403\nreverse_proxy a:1\n}",
             {"path_regex": "(?i)/app/admin/.*"},
         ),
-        ("uri replace /docs/ /help/\nrespond /docs 403\nreverse_proxy a:1", {"path_regex": "(?i)/docs"}),
+        ("uri replace /docs/ /help/\nrespond /docs 403\nreverse_proxy a:1", {"path_regex": "(?i)^/docs$"}),
         ("rewrite /old /admin/x\nrespond /admin/* 403\nreverse_proxy a:1", {"path_regex": "(?i)/admin/.*"}),
         ("rewrite * /api{uri}\nrespond /api/admin/* 403\nreverse_proxy a:1", {"path_regex": "(?i)/admin/.*"}),
     ],

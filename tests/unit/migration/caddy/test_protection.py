@@ -67,7 +67,7 @@ def test_protected_paths_match_in_upper_and_lower_case(whole) -> None:  # type: 
     made: Result = whole(":80 {\nrespond /admin/* 403\nrespond /x.y 403\nreverse_proxy a:1\n}\n")
     refused = [route["match"] for route in made.routes if "respond" in route]
     assert {"path_regex": "(?i)/admin/.*"} in refused
-    assert {"path_regex": "(?i)/x\\.y"} in refused
+    assert {"path_regex": "(?i)^/x\\.y$"} in refused
 
 
 def test_a_site_with_a_login_of_an_unknown_plugin_answers_403(whole) -> None:  # type: ignore[no-untyped-def]
@@ -167,7 +167,7 @@ def test_a_named_route_answers_403_because_it_may_contain_a_login(whole) -> None
     made: Result = whole(
         ":80 {\nhandle /admin {\ninvoke secret\n}\nreverse_proxy a:1\n}\n&(secret) {\nreverse_proxy b:1\n}\n"
     )
-    assert made.routes[0]["match"] == {"path_regex": "(?i)/admin"}
+    assert made.routes[0]["match"] == {"path_regex": "(?i)^/admin$"}
     assert made.routes[0]["respond"]["status"] == "403"
 
 

@@ -226,7 +226,7 @@ def test_a_path_beg_refusal_also_covers_longer_names_with_the_same_beginning(sit
 
 
 @pytest.mark.parametrize(
-    ("criterion", "pattern"), [("path_beg -i /admin", "(?i)/admin.*"), ("path -i /a.b", "(?i)/a\\.b")]
+    ("criterion", "pattern"), [("path_beg -i /admin", "(?i)/admin.*"), ("path -i /a.b", "(?i)^/a\\.b$")]
 )
 def test_refused_paths_can_ignore_upper_and_lower_case(site, criterion: str, pattern: str) -> None:  # type: ignore[no-untyped-def]
     made: Result = site(f"http-request deny if {{ {criterion} }}")

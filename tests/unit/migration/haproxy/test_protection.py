@@ -302,7 +302,7 @@ def test_certificates_that_haproxy_orders_cause_a_note(tmp_path: Path) -> None:
             {"client": "10.0.0.0/8"},
         ),
         (["redirect location /new", "http-request deny if { path /x }"], {"path": "/x"}),
-        (["http-request deny if { path,lower /x }"], {"path_regex": "(?i)/x"}),
+        (["http-request deny if { path,lower /x }"], {"path_regex": "(?i)^/x$"}),
         (
             ["http-request deny if { path_beg /x } { path_end .php }"],
             {"path_prefix": "/x*", "path_regex": ".*\\.php"},

@@ -744,9 +744,9 @@ def test_everything_that_is_left_out_is_listed(whole) -> None:  # type: ignore[n
     assert [name for names in made.imported.needless.values() for name in names] == ["sendfile"]
 
 
-def test_the_user_of_the_original_processes_causes_a_note(whole) -> None:  # type: ignore[no-untyped-def]
-    made: Result = whole("user www-data;\nhttp { server { location / { return 204; } } }")
-    assert "add `user: www-data`" in made.remarks
+def test_the_user_of_the_original_processes_stays(whole) -> None:  # type: ignore[no-untyped-def]
+    made: Result = whole("user daemon;\nhttp { server { location / { return 204; } } }")
+    assert made.tree["user"] == "daemon"
 
 
 def test_a_line_break_in_a_name_does_not_end_a_comment(whole) -> None:  # type: ignore[no-untyped-def]

@@ -42,12 +42,15 @@ class Exchange:
         self.head = parse_request_head(raw, ListenerLimits())
         self.started = monotonic()
         self.server = SimpleNamespace(files=FileCache(asyncio.get_running_loop()), rng=Random(1), wheel=None)
-        rewritten = None if rewrite is None else lambda head: rewrite_target(rewrite, head.target)
+        rewritten = None if rewrite is None else lambda head, _: rewrite_target(rewrite, head.target)
         edit = lambda lines, ours: (lines + b"\r\nX: 1", ours)  # noqa: E731
         self.edits = RouteEdits(edit, None, None)
         self.route = SimpleNamespace(rewrite=rewritten, edits=self.edits, filter=None)
         self.done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.script = ""
+
+    def function_values(self) -> None:
+        return None
 
     def prepare(self, step: Awaitable[Callable[[], None]]) -> None:
         async def go_on() -> None:

@@ -53,6 +53,9 @@ class Exchange:
         self.route = SimpleNamespace(rewrite=site.rewrite, edits=self.edits, filter=None)
         self.done: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
+    def function_values(self) -> None:
+        return None
+
     def prepare(self, step: Awaitable[Callable[[], None]]) -> None:
         async def go_on() -> None:
             (await step)()
@@ -127,7 +130,7 @@ async def test_names_stay_text_and_their_links_work_behind_a_rewrite(tmp_path: P
     names = ['"><script>x<', "a&amp;b", "javascript:alert(1)", "50%2F", "a?b#c;d", "b\\s", "ü", "\udcff", "a\u202eb"]
     fill(tmp_path, *(f"{folder}/{name}" for name in names))
     site = Site(tmp_path)
-    site.rewrite = lambda head: head.target.removeprefix(b"/pub") or b"/"
+    site.rewrite = lambda head, _: head.target.removeprefix(b"/pub") or b"/"
     assert (await site.ask("/pub"))[:2] == (301, "Location: /pub/")
     [link] = (await site.ask("/pub/")).links
     page = await site.ask(base := urljoin("/pub/", link))

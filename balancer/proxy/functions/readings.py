@@ -1,0 +1,36 @@
+"""The other forms in which a backend may read a request. Nobody knows what a function tests, so it must pass each."""
+
+from balancer.errors import BAD_REQUEST, ProtocolError
+from balancer.protocols.http1.message import RequestHead
+from balancer.protocols.http1.target import (
+    decoded_readings,
+    find_dot_segment,
+    literal_readings,
+    other_readings,
+    url_readings,
+    without_parameters,
+)
+
+READINGS_MAX = 4  # each costs a call; an honest path with both %2F and %40 has three
+
+
+def other_heads(head: RequestHead, reported_host: bytes, *, strict: bool) -> list[RequestHead]:
+    """Without `strict`, only the path as it was sent counts. Raises ProtocolError."""
+    heads = [head.read_as(path) for path in _other_paths(head)] if strict else []
+    if reported_host != head.host:
+        heads += [each.with_host(reported_host) for each in (head, *heads)]
+    return heads
+
+
+def _other_paths(head: RequestHead) -> list[bytes]:
+    normal = head.path
+    received = head.unusual_path
+    if not received:
+        return []
+    if find_dot_segment(head.path_with_parameters):
+        raise ProtocolError(BAD_REQUEST, "its path hides a segment . or .. from the route's function")
+    kinds = other_readings, decoded_readings, literal_readings, url_readings
+    paths = {without_parameters(path) for readings in kinds for path in readings(received)} - {normal}
+    if len(paths) > READINGS_MAX:
+        raise ProtocolError(BAD_REQUEST, f"backends may read its path in more than {READINGS_MAX} other ways")
+    return sorted(paths)

@@ -1,0 +1,97 @@
+"""What a route demands of its clients, and whether a request would get past the demands of another route.
+
+A backend can see another path or host than the one by which the route was chosen. Invariant: the request then passes
+the guards of the route for that path or host too, or it is refused. `file_guards` does the same for files.
+"""
+
+from collections.abc import Callable, Collection
+from functools import cached_property
+
+from msgspec import Struct
+
+from balancer.config.model import Match
+from balancer.errors import BAD_REQUEST, ProtocolError
+from balancer.protocols.http1.target import decoded_readings, literal_readings, url_readings
+from balancer.routing.condition import Condition, Request
+from balancer.routing.host_edits import name_for
+from balancer.routing.match import compile_match, parts_of
+from balancer.routing.spellings import usual_spelling
+
+
+class Guards(Struct, frozen=True, kw_only=True, dict=True):
+    """The guards of one route at one listener."""
+
+    match: Match = Match()
+    checks: tuple[object, ...] = ()  # the settings of its networks, rate limits, logins and function
+    is_personal: bool = False  # a login or a function lets the response depend on the user
+    answers: bool = False  # it has a fixed response or a redirect, so no backend gets its requests
+    refuses: bool = False  # that answer keeps clients out
+
+    def checks_more(self, passed: "Guards") -> bool:
+        return any(check not in passed.checks for check in self.checks)
+
+    def exceeds(self, passed: "Guards") -> bool:
+        return self.refuses or self.checks_more(passed)
+
+    def spellings(self) -> list[Match]:
+        """Return the conditions for the routing table. A guard for `/%40admin` also takes `/@admin`."""
+        usual = usual_spelling(self.match) if self.checks or self.refuses else self.match
+        return [self.match] if usual == self.match else [self.match, usual]
+
+    @cached_property
+    def covers(self) -> Condition:
+        """Whether the route would get a request if no other route came first."""
+        return compile_match(self.match)
+
+
+FindGuards = Callable[[Request, str], Guards | None]
+"""Returns the guards of the route for a request and its client, or None if there is no route."""
+
+
+def check_readings(request: Request, client: str, own: Guards, find: FindGuards) -> None:
+    """Raise ProtocolError if a backend may read the path as one with more guards than `own`."""
+    if own.answers:
+        return
+    path = request.unusual_path
+    # A route for all other paths does not count where `own` is a deliberate exception to it. So a route that asks for
+    # escapes gets them, and `//api/x` is not taken for the page `/x`.
+    kinds = (literal_readings, False), (decoded_readings, _names_escapes(own.match)), (url_readings, True)
+    for readings, is_exception in kinds:
+        for reading in readings(path):
+            other = find(request.with_path(reading), client)
+            if is_exception and (other is None or other.covers(request, client)):
+                continue
+            if other is None or other.answers or other.checks_more(own):
+                raise ProtocolError(BAD_REQUEST, f"read as {ascii(reading)[1:]} its path has other guards")
+
+
+def _names_escapes(match: Match) -> bool:
+    texts = match.path, match.path_prefix, match.path_regex
+    return any("%" in text for text in texts if text) or any(_names_escapes(one) for each in match.any for one in each)
+
+
+def follows_reported_host(host: bytes, own: Guards, other: Guards | None, sites: Collection[str]) -> bool:
+    """Whether a request needs the route of the `host` that a proxy reports, in place of the route of its Host.
+
+    `other` are the guards for `host`, and `sites` the hosts that any route names. A refusal of all unknown hosts does
+    not count, because a proxy that rewrites Host reports such a name. Raises ProtocolError if neither route has the
+    guards of both.
+    """
+    if own.answers:
+        return False
+    if other is None or other.refuses:
+        return name_for(sites, host.decode("latin-1")) is not None
+    if not other.checks_more(own):
+        return False
+    if own.checks_more(other):
+        raise ProtocolError(BAD_REQUEST, f"Host and the reported host {ascii(host)[1:]} have different guards")
+    return True
+
+
+def named_hosts(match: Match) -> set[str]:
+    return set(match.hosts).union(*map(named_hosts, parts_of(match)))
+
+
+def depends_on_client(match: Match) -> bool:
+    own = match.client, match.cookies, match.cookies_regex, match.headers, match.headers_regex
+    return any(own) or any(map(depends_on_client, parts_of(match)))

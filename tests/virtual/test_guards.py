@@ -1,0 +1,167 @@
+"""A guard decides on the path, the host and the file that are really served."""
+
+import json
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from tests.support.logins.virtual_sites import SHOP, Sites
+from tests.support.virtual import daemon
+from tests.support.virtual.backends import Reply
+from tests.support.virtual.daemon import CLIENT, VirtualDaemon
+
+APP: dict[str, Any] = {"pool": "app"}
+OFFICE: dict[str, Any] = {"allow": "10.0.0.0/8", **APP}
+LOGIN: dict[str, Any] = {"forward_auth": "login", **APP}
+REFUSAL: dict[str, Any] = {"respond": {"status": 403}}
+
+
+def text_of(*routes: dict[str, Any], **listener: object) -> str:
+    sections = {
+        "listeners": {"web": {"bind": "127.0.0.1:8080", **listener}},
+        "rate_limits": {"few": {"requests": "1/h", "burst": 3}},
+        "routes": [{"name": f"r{number}", **route} for number, route in enumerate(routes)],
+        "pools": {"app": {"backends": ["10.0.0.1:80"]}, "login": {"backends": ["10.0.0.2:80"]}},
+    }
+    return "\n".join(f"{key}: {json.dumps(value)}" for key, value in sections.items())
+
+
+def at(route: dict[str, Any], **match: object) -> dict[str, Any]:
+    return {"match": match, **route}
+
+
+def statuses(virtual: VirtualDaemon, *targets: str) -> list[int]:
+    return [virtual.ask(target).status for target in targets]
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> dict[str, Any]:
+    root = tmp_path / "www"
+    (root / "x").mkdir(parents=True)
+    for name in ("index.html", "x/index.html", "notes.html"):
+        (root / name).write_text(name)
+    return {"files": {"root": str(root), "default_extension": ".html", "fallback_file": "/index.html"}}
+
+
+@pytest.mark.parametrize(
+    ("routes", "expected"),
+    [
+        ([at(OFFICE, path="/a/@b"), APP], {"/a/%40b": 400, "/a%2F%40b": 400, "/a/@b%3Bx": 400, "/a/%40c%2Fd": 200}),
+        ([at(REFUSAL, path="/%40a:b"), APP], {"/@a:b": 403, "/%40a:b": 403, "/@a%3Ab": 400}),
+        ([at(OFFICE, path_regex=r"^/é %24[%40]\d$"), APP], {"/%C3%A9%20$41": 403, "/%C3%A9%20%2441": 400}),
+        ([at(OFFICE, path_prefix="/a"), APP], {"/a/../b": 400, "//b/a": 400, "/c/../b": 200, "//b/c": 200}),
+        ([at(APP, path="/@a"), APP], {"/%40a": 200}),
+        ([at(APP, path_regex="/[^@].*"), OFFICE], {"/%40a": 400, "/a%40": 200}),
+        ([at(APP, path_regex=r"/a/[\w%]+"), OFFICE], {"/a/b%40c": 200, "//a/b": 200}),
+    ],
+)
+def test_a_path_has_the_guards_of_each_reading(
+    virtual: VirtualDaemon, routes: list[dict[str, Any]], expected: dict[str, int]
+) -> None:
+    virtual.start(text_of(*routes))
+    assert {target: virtual.ask(target).status for target in expected} == expected
+
+
+def test_a_guard_that_a_reload_adds_holds_for_cached_files(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
+    paths = ["/x/index.html", "/notes.html"]
+    virtual.start(text_of(at(APP, path=paths), files))
+    assert statuses(virtual, "/x/", "/x/", "/notes") == [200, 200, 200]
+    virtual.reload(text_of(at(OFFICE, path=paths), files))
+    assert virtual.ask("/x/", source="10.1.1.1").body == b"x/index.html"
+    assert statuses(virtual, "/x/", "/x/?a", "/notes", "/") == [403, 403, 403, 200]
+
+
+def test_a_fallback_has_the_checks_of_its_path_but_no_refusal(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
+    virtual.start(text_of(at(REFUSAL, path_regex=r".*\.html"), files))
+    assert statuses(virtual, "/", "/missing", "/index.html", "/x/") == [200, 200, 403, 403]
+    for guard in (at(OFFICE, path="/index.html"), at(REFUSAL, path="/index.html", client=CLIENT)):
+        virtual.reload(text_of(guard, files))
+        assert statuses(virtual, "/", "/missing", "/x/") == [403, 403, 200]
+
+
+def test_deliberate_exceptions_stay_open(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
+    virtual.start(text_of(at(files, path=["/", "/x/"]), at(files, path_prefix="/public"), OFFICE))
+    assert statuses(virtual, "/", "/x/", "/public/a", "/index.html") == [200, 200, 200, 403]
+    for answer in ({"respond": {"status": 404, "internal": True}}, {"redirect": "/x/"}):
+        virtual.reload(text_of(at(answer, path="/x/index.html"), files))
+        assert virtual.ask("/x/").body == b"x/index.html"
+
+
+def test_an_index_has_its_guards_after_a_rewrite_or_an_exclusion(virtual: VirtualDaemon, files: dict[str, Any]) -> None:
+    moved = at({**files, "rewrite": {"strip_prefix": "/app"}}, hosts="a", path_prefix="/app")
+    others = {"match": {"not": {"path": "/x/index.html"}}, **files}
+    virtual.start(text_of(at(OFFICE, hosts="a", path="/app/x/index.html"), moved, others, OFFICE))
+    assert statuses(virtual, "/app/x/", "/app/", "/x/", "/") == [403, 200, 403, 200]
+
+
+@pytest.mark.parametrize("size", [10, 2_000_000])
+def test_a_login_sees_the_index_and_keeps_it_private(virtual: VirtualDaemon, files: dict[str, Any], size: int) -> None:
+    Path(files["files"]["root"], "x/index.html").write_bytes(bytes(size))
+    virtual.start(text_of(at(LOGIN, path="/x/index.html"), files, rate_limits="few"))
+    login = virtual.backend("10.0.0.2:80")
+    answer = virtual.ask("/x/")
+    assert (len(answer.body), answer.field("cache-control")) == (size, "private")
+    assert login.requests[-1].field("x-forwarded-uri") == "/x/index.html"
+    login.reply = Reply(401)
+    assert statuses(virtual, "/x/?a", "/x/", "/x/") == [401, 401, 429]  # each request counts once
+    assert virtual.logged(target="/x/?a")["route"] == "r0"
+
+
+def test_a_reported_host_has_its_guards(virtual: VirtualDaemon) -> None:
+    others = at(OFFICE, hosts="office"), at(APP, hosts="inner", client="10.0.0.0/8"), at(APP, hosts="open"), REFUSAL
+    virtual.start(text_of(at(APP, hosts="a"), *others, trusted_proxies=CLIENT))
+    expected = {"office": 403, "inner": 403, "open": 200, "public.example": 200}
+    assert {host: virtual.ask("/", f"X-Forwarded-Host: {host}").status for host in expected} == expected
+    assert virtual.ask("/", "X-Forwarded-Host: office", "X-Forwarded-For: 10.1.1.1").status == 200
+    virtual.reload(text_of(at(LOGIN, hosts="a"), *others, trusted_proxies=CLIENT))
+    assert virtual.ask("/", "X-Forwarded-Host: office", "X-Forwarded-For: 10.1.1.1").status == 400
+
+
+def test_a_proxy_can_be_trusted_for_the_address_alone(virtual: VirtualDaemon) -> None:
+    virtual.start(text_of(OFFICE, trusted_proxies=CLIENT, trusted_for="address"))
+    reports = "X-Forwarded-Host: evil", "X-Forwarded-Proto: https", "X-Original-URL: /evil", "X-Forwarded-Port: 4433"
+    assert virtual.ask("/", "X-Forwarded-For: 10.1.1.1", *reports).status == 200
+    assert virtual.ask("/", "Forwarded: for=10.1.1.1;host=evil;proto=https").status == 200
+    for seen in virtual.backend("10.0.0.1:80").requests:
+        assert [seen.field(f"x-forwarded-{name}") for name in ("host", "proto", "port")] == ["a", "http", "80"]
+        assert "evil" not in str(seen.fields)
+
+
+@pytest.mark.parametrize("more", [{}, {"cors": {"origins": ["https://b.test"]}}, {"compress": "on"}])
+def test_a_304_keeps_the_stored_cache_control(virtual: VirtualDaemon, more: dict[str, Any]) -> None:
+    virtual.start(text_of(LOGIN | more))
+    app = virtual.backend("10.0.0.1:80")
+    app.reply = Reply(304, b"", ("Cache-Control: max-age=5",))
+    assert virtual.ask().field("cache-control") == "max-age=5, private"
+    app.reply = Reply(304, b"")
+    assert b"cache-control" not in virtual.ask("/", "Origin: https://b.test").raw_head.lower()
+    virtual.backend("10.0.0.2:80").reply = Reply(fields=("Set-Cookie: a=b",))
+    assert virtual.ask().field("cache-control") == "private, no-cache"
+
+
+@pytest.mark.parametrize("place", ["listener", "route"])
+def test_wrong_codes_are_limited_and_no_problem_of_the_site(virtual: VirtualDaemon, place: str) -> None:
+    sites = Sites(virtual)
+    sites.provider.guard = lambda head: Reply(400, b'{"error": "invalid_grant"}') if head.method == "POST" else None
+    login = {"issuer": sites.provider.base, "client_id": "site", "client_secret": "secret", "domains": "example.com"}
+    limits = {place: {"rate_limits": "few"}}
+    virtual.start(text_of({"oidc": login, **APP, **limits.get("route", {})}, **limits.get("listener", {})))
+    began = sites.ask(f"{SHOP}/oauth2/start")
+    [state] = parse_qs(urlsplit(began.field("location")).query)["state"]
+    cookie = "Cookie: " + began.field("set-cookie").partition(";")[0]
+    answers = [sites.ask(f"{SHOP}/oauth2/callback?code=1&state={state}", cookie).status for _ in range(4)]
+    assert answers == [400, 400, 429, 429]
+    assert sum(head.method == "POST" for head in sites.provider.server.requests) == 2
+    assert "logins_fail" not in sites.problems()
+
+
+def test_the_status_reports_workers_of_root(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(daemon._DEFAULTS, "user")
+    virtual.start(text_of(APP))
+    for uid, kinds in ((0, ["runs_as_root"]), (1000, [])):
+        virtual.advance(5)
+        with monkeypatch.context() as patch:
+            patch.setattr("os.geteuid", lambda uid=uid: uid)
+            assert [problem["kind"] for problem in virtual.admin("/api/v1/status")["problems"]] == kinds
