@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from loadtest.harness.processes import RunError
+from loadtest.private_state import private_state
 
 _SECTIONS = {
     "Published figures": {
@@ -118,4 +119,5 @@ def _stop(signum: int, _frame: FrameType | None) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, _stop)
-    main(prog_name="python -m loadtest")
+    with private_state():
+        main(prog_name="python -m loadtest")

@@ -14,7 +14,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,7 @@ from xdist.remote import Producer
 from xdist.scheduler import Scheduling
 from xdist.workermanage import WorkerController
 
+from loadtest.private_state import private_state
 from tests.support.cluster.engines import DEFAULT, ENGINES, VARIABLE, chosen_engine
 from tests.support.real_parts.programs import require_program as _require_program
 from tests.support.running import tiers
@@ -156,6 +157,9 @@ def pytest_configure(config: pytest.Config) -> None:
     `pytest FILE` also runs the ci tests of the file: its reader wants to know whether the file passes.
     """
     os.environ[VARIABLE] = config.option.engine
+    cleanup = ExitStack()
+    cleanup.enter_context(private_state())
+    config.add_cleanup(cleanup.close)
     if _names_tests(config) and config.option.markexpr == _DEFAULT:
         config.option.markexpr = "not full"
     elif config.option.markexpr == "ci":

@@ -4,7 +4,6 @@ import asyncio
 import functools
 import os
 import stat
-import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,7 +14,7 @@ import click
 import msgspec
 
 from balancer.client.http import Server
-from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LOCK, SYSTEM, is_guarded
+from balancer.daemon.privileges.runtime_dir import ADMIN_URL, LOCK, SYSTEM, is_guarded, temporary_folder
 from balancer.errors import BalancerError
 from balancer.text_encoding import EncodingError, decoded
 from balancer.transport.api.http_client import HttpClientError, Response
@@ -253,7 +252,7 @@ def _line_in(file: Path) -> str:
 
 def _bases() -> tuple[str, ...]:
     """Return the folders in which `runtime_dir.default_path` creates the runtime folders."""
-    return (SYSTEM, f"/run/user/{os.geteuid()}", tempfile.gettempdir())
+    return (SYSTEM, f"/run/user/{os.geteuid()}", temporary_folder())
 
 
 def _token_of(file: Path | None) -> str | None:

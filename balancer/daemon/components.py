@@ -88,6 +88,7 @@ class Components:
         upgrade: Callable[[], Awaitable[str]],
     ) -> None:
         self.config = config
+        self.state = opened.state
         folder, rng, counted = opened.runtime.path, Random(), Aggregate()
         self._counted, self.metrics = counted, MetricsRelay(counted)
         self._make_workers(opened, config_path, rng, accept=not has_predecessor)
@@ -104,11 +105,12 @@ class Components:
             self.standings,
             registered=self._found,
             everywhere=None if coordination is None else coordination.changes,
+            on_saved=self.state.sync,
         )
         self._make_sources(folder, rng)
         loader = Loader(config_path)
         self._automatic = AutomaticCertificates(self.workers, counted, rng, coordination)
-        session_secret = SessionSecret(opened.runtime)
+        session_secret = SessionSecret(opened.runtime, self.state.sync)
         self.reloader = Reloader(
             loader=loader,
             workers=self.workers,
@@ -183,7 +185,7 @@ class Components:
             bindings=opened.bindings,
             memory=self.memory,
             standings=self.standings,
-            private=(os.path.abspath(config_path), os.path.abspath(opened.runtime.path)),
+            private=(os.path.abspath(config_path), os.path.abspath(opened.runtime.path), str(opened.state.path)),
             generation=self._generation,
             on_report=self._worker_reported,
             on_exit=self._worker_exited,

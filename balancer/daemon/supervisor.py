@@ -124,6 +124,7 @@ class Supervisor:
         await self._workers.lending.http3.update()
         self._admin_bindings.own()
         self._runtime.own()
+        self._components.state.own()
         self._keeper.own_sockets()
         for listening in self._admin_bindings.of_slot(0):
             await self._admin.start(listening.sock)

@@ -215,6 +215,13 @@ LIVE_CHANGE_ENDED = _event(
     "A changed entry in the configuration file replaced a weight or drain that an operator had set.",
     "change",
 )
+STATE_NOT_SAVED = _event(
+    "state.not_saved",
+    "The state folder cannot be used. A reboot would end deployments, live changes and the sessions of clients.",
+    "path",
+    "error",
+    "remedy",
+)
 LIVE_CHANGES_NOT_SAVED = _event(
     "live.not_saved",
     "Weights and drains of operators are in use, but could not be saved for the next start.",

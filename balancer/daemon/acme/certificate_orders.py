@@ -31,6 +31,7 @@ from balancer.text_encoding import EncodingError
 
 log = get_logger()
 
+UNUSABLE = "cannot be used:"  # marks the saved error of an order that has failed before it left this machine
 _LOOK_EVERY: Final = HOUR
 """The maximum number of seconds between two checks of the schedules. Without this limit, a renewal could be late if the
 system's clock is changed during a long pause.
@@ -115,11 +116,11 @@ class CertificateOrders:
             storage.write_schedule(wanted, state.schedule)
             order = _question(state)
         except SettingError as error:
-            self._failed(state, f"dns_provider cannot be used: {error}")
+            self._failed(state, f"dns_provider {UNUSABLE} {error}")
             return
         except (OSError, EncodingError) as error:
             path = getattr(error, "filename", None) or wanted.folder
-            self._failed(state, f"{path} cannot be used: {why(error)}")
+            self._failed(state, f"{path} {UNUSABLE} {why(error)}")
             return
         try:
             answer = await self._process.ask(order, self._publish)

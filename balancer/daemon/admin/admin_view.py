@@ -49,6 +49,7 @@ from balancer.clock import cpu_time, monotonic, wall
 from balancer.config.checks.role_advice import ADVICE, pools_without_role
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
+from balancer.daemon.acme.certificate_orders import UNUSABLE
 from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
@@ -300,7 +301,7 @@ class AdminView:
         found += [] if self._refused is None else [self._refused]
         self._count_lost_events()
         found += self._lost_logs.problems(standard_streams.stalled_for())
-        found += [problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text) for text in self._automatic.warnings()]
+        found += [_not_ordered(text) for text in self._automatic.warnings()]
         found += [problem_kinds.FILE_NEEDS_CARE.problem(text) for text in self._file_warnings()]
         found += [problem for source in self._sources for problem in source.problems()]
         found += self._http3.problems(self.config)
@@ -467,6 +468,11 @@ class AdminView:
         labels = self._first_slots.get(slot)
         before = 0 if labels is None else int(self.counted.of_workers(metrics.BACKEND_IN_FLIGHT, labels))
         return self._memory.total(Area.IN_FLIGHT, slot) + before
+
+
+def _not_ordered(text: str) -> Problem:
+    remedy = "Correct this on the balancer's machine. The daemon's user must be able to write to `acme.storage`."
+    return problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text, remedy=remedy if UNUSABLE in text else "")
 
 
 def _refusal(mistakes: list[str]) -> Problem:

@@ -3,6 +3,7 @@
 CLI commands read the admin address of the daemon from a file in the folder.
 """
 
+import errno
 import fcntl
 import hashlib
 import os
@@ -63,14 +64,25 @@ def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path
     has become its owner. For other users, or if /run cannot be used, the folder is in the first of these places that
     can be used: XDG_RUNTIME_DIR, /run/user/UID, and the folder for temporary files.
     """
-    of_file = hashlib.sha256(os.path.realpath(config_path).encode()).hexdigest()[:12]
-    name = f"balancer-{uid}-{of_file}"
+    name = folder_name(config_path, uid)
     if uid == 0 and is_guarded(SYSTEM, uid) and os.access(SYSTEM, os.W_OK):
         return Path(SYSTEM) / name
     for base in (environ.get("XDG_RUNTIME_DIR", ""), f"/run/user/{uid}"):
         if base and os.path.isdir(base) and os.access(base, os.W_OK):
             return Path(base) / name
-    return Path(tempfile.gettempdir()) / name
+    return Path(temporary_folder()) / name
+
+
+def folder_name(config_path: str, uid: int) -> str:
+    of_file = hashlib.sha256(os.path.realpath(config_path).encode()).hexdigest()[:12]
+    return f"balancer-{uid}-{of_file}"
+
+
+def temporary_folder() -> str:
+    try:
+        return tempfile.gettempdir()
+    except FileNotFoundError:
+        return "/dev/shm"  # a container with a read-only root can still write here
 
 
 def is_guarded(folder: str | Path, uid: int) -> bool:
@@ -208,6 +220,15 @@ def folder_problem(path: Path) -> str:
     return ""
 
 
+def claim(path: Path) -> None:
+    """Create or take over a private folder by the rules of `RuntimeDir.take`, but without a lock. Raises OSError."""
+    make_folder(str(path))
+    if problem := folder_problem(path):
+        raise PermissionError(errno.EACCES, problem, str(path))
+    if os.geteuid() not in (0, os.lstat(path).st_uid):
+        _make_ours(path)
+
+
 def _open_lock(path: Path) -> tuple[int, bool]:
     """Create and check the folder. Returns the descriptor of its lock file, and whether another user owns it."""
     try:
@@ -223,7 +244,8 @@ def _open_lock(path: Path) -> tuple[int, bool]:
             f"runtime_dir {path}: this user may not write to it; change its owner or choose another folder"
         ) from None
     except OSError as error:
-        raise RuntimeDirError(f"runtime_dir {path}: {error.strerror}") from error
+        remedy = "; mount a tmpfs or a volume, and name it in runtime_dir" if error.errno == errno.EROFS else ""
+        raise RuntimeDirError(f"runtime_dir {path}: {error.strerror}{remedy}") from error
 
 
 def _lock(descriptor: int) -> bool:
@@ -264,7 +286,7 @@ def _as_root_in(path: Path) -> Iterator[None]:
     """
     with as_starter():
         if not is_out_of_reach(str(path)):
-            raise PermissionError
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
         yield
 
 

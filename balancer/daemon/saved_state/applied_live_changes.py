@@ -101,7 +101,9 @@ class AppliedLiveChanges:
         *,
         registered: Registered | None = None,
         everywhere: ChangesEverywhere | None = None,
+        on_saved: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_saved = on_saved
         self._path = folder / LIVE_CHANGES
         self.owns_file = True
         self._standings = standings
@@ -315,6 +317,7 @@ class AppliedLiveChanges:
             replace_file(self._path, changes.to_bytes() if len(changes) else None)
         except OSError as error:  # if this fails, the changes still stay in effect until the daemon ends
             log.warning(events.LIVE_CHANGES_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
+        self._on_saved()
 
     def _read(self) -> LiveChanges:
         try:

@@ -9,6 +9,7 @@ from balancer.daemon.cluster.early_member import EarlyMember
 from balancer.daemon.handover.former_defaults import Lines
 from balancer.daemon.loading.loader_messages import Included
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
+from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.workers.listening_sockets import ListeningSockets
 
 
@@ -16,6 +17,7 @@ class Opened(msgspec.Struct, frozen=True):
     bindings: ListeningSockets
     admin: ListeningSockets
     runtime: RuntimeDir
+    state: StateFolder
     files: Mapping[str, bytes]
     tokens: Tokens
     # A text that identifies the content of the configuration file (see `early_member.identify`), or "" if unknown.

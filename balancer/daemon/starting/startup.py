@@ -31,6 +31,8 @@ from balancer.daemon.privileges import privileges, runtime_dir
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.privileges.runtime_dir import RuntimeDir, RuntimeDirError
 from balancer.daemon.processes.exit_codes import BAD_CONFIGURATION, CANNOT_BIND, CRASHED, UnableError
+from balancer.daemon.saved_state import state_folder
+from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.change_user import change_user
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.supervisor import Supervisor
@@ -102,7 +104,9 @@ def _supervise(
     privileges.raise_descriptor_limit()
     if len(config.listeners) >= CONNECTION_COLUMNS:
         raise UnableError(f"listeners: at most {CONNECTION_COLUMNS - 1} can be counted", BAD_CONFIGURATION)
-    place = config.runtime_dir or runtime_dir.default_path(config_path, os.environ, os.geteuid())
+    default_place = runtime_dir.default_path(config_path, os.environ, os.geteuid())
+    place = config.runtime_dir or default_place
+    state = StateFolder(state_folder.default_path(config_path, os.environ, os.geteuid()), Path(place), default_place)
     try:
         if predecessor is not None:
             inheritance = predecessor.offer()
@@ -124,6 +128,7 @@ def _supervise(
     try:
         with contextlib.ExitStack() as opened:
             opened.callback(runtime.close)
+            state.restore(None if inheritance.folder is None else Path(inheritance.folder[0]))
             patience = PATIENCE_AFTER_CRASH if runtime.after_crash else 0.0
             bindings = ListeningSockets.open(config, patience=patience, inherited=inheritance.addresses)
             opened.callback(bindings.remove_files)
@@ -135,7 +140,7 @@ def _supervise(
                 Supervisor,
                 config,
                 config_path,
-                Opened(bindings, admin, runtime, files, tokens, source, member, included, lines),
+                Opened(bindings, admin, runtime, state, files, tokens, source, member, included, lines),
                 keeper=keeper,
                 predecessor=predecessor,
             )

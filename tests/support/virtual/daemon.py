@@ -22,6 +22,7 @@ from balancer.daemon.components import Components
 from balancer.daemon.loading import loader_main
 from balancer.daemon.loading.loader_messages import GoodConfig
 from balancer.daemon.privileges.runtime_dir import RuntimeDir
+from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.starting.opened import Opened
 from balancer.telemetry import logs
 from balancer.transport.api.http_message import Request
@@ -104,10 +105,11 @@ class VirtualDaemon:
 
     # ---- the configuration
 
-    def start(self, text: str, *, has_predecessor: bool = False) -> None:
+    def start(self, text: str, *, has_predecessor: bool = False, inherits: Path | None = None) -> None:
         """Serve the YAML `text`. It may leave out the keys of `_DEFAULTS`.
 
-        With `has_predecessor`, the workers wait for `let_accept`, and the daemon never becomes the only one.
+        With `has_predecessor`, the workers wait for `let_accept`, and the daemon never becomes the only one. `inherits`
+        is the runtime folder from which an upgrade takes the saved state.
         """
         self._write(text)
         loaded = loader_main.read(str(self._path))
@@ -115,9 +117,12 @@ class VirtualDaemon:
         config = loaded.config
         assert config.coordination is None, "a virtual daemon has no cluster"
         logs.configure(config.log.level, "json", self._events)
-        runtime = RuntimeDir.take(self._path.with_name("run"))
+        default = self._path.with_name("run")
+        runtime = RuntimeDir.take(Path(config.runtime_dir or default))
+        state = StateFolder(self._path.with_name("state"), runtime.path, default)
+        state.restore(inherits)
         self._stack.callback(runtime.close)
-        opened = Opened(NoSockets(), NoSockets(), runtime, loaded.files, Tokens(None, None))
+        opened = Opened(NoSockets(), NoSockets(), runtime, state, loaded.files, Tokens(None, None))
         self.run(self._start(loaded, opened, has_predecessor))
 
     async def _start(self, loaded: GoodConfig, opened: Opened, has_predecessor: bool) -> None:
@@ -141,6 +146,7 @@ class VirtualDaemon:
             self._background(parts.workers.start())
             await parts.workers.all_prepared()
             return
+        opened.state.own()
         is_sole.set()
         await parts.workers.start()
         parts.view.ready = True

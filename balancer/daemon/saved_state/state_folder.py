@@ -1,0 +1,119 @@
+"""The state folder: a copy on disk of the files that must survive a reboot, for a daemon without `runtime_dir`.
+
+The daemon works with the files in its runtime folder, where a successor of any release finds them. The state folder is
+created when there is something to keep.
+
+Invariant: only the daemon in charge changes the copy, so a failed upgrade leaves it alone.
+"""
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from balancer.atomic_file import replacing
+from balancer.daemon.privileges import runtime_dir
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
+
+log = get_logger()
+
+SYSTEM = Path("/var/lib/balancer-state")  # /var/lib/balancer is the usual `data_dir` of a member
+LASTING = (runtime_dir.LIVE_CHANGES, runtime_dir.SESSION_SECRET)
+REMEDY = "let the daemon's user write to this folder, or name another one in the environment variable STATE_DIRECTORY"
+
+
+def default_path(config_path: str, environ: Mapping[str, str], uid: int) -> Path:
+    return _base(environ, uid) / runtime_dir.folder_name(config_path, uid)
+
+
+def _base(environ: Mapping[str, str], uid: int) -> Path:
+    of_systemd = [Path(each) for each in environ.get("STATE_DIRECTORY", "").split(":") if os.path.isabs(each)]
+    if of_systemd:
+        return next((each for each in of_systemd if each.name == SYSTEM.name), of_systemd[0])
+    if uid == 0:
+        return SYSTEM
+    if os.path.isabs(environ.get("XDG_STATE_HOME", "")):
+        return Path(environ["XDG_STATE_HOME"], "balancer")
+    home = environ.get("HOME") or os.path.expanduser("~")
+    return Path(home, ".local/state/balancer") if os.path.isabs(home) else SYSTEM
+
+
+class StateFolder:
+    """`runtime` is the daemon's runtime folder, and `default_runtime` the one that it has without `runtime_dir`.
+
+    `problem` says why the copy is not up to date, or is "".
+    """
+
+    def __init__(self, path: Path, runtime: Path, default_runtime: Path) -> None:
+        self.path = path
+        self.problem = ""
+        self._runtime = runtime
+        self._is_used = runtime == default_runtime
+        self._earlier = [path] if self._is_used else [path, default_runtime]
+        self._is_restored = False
+        self._is_in_charge = False
+
+    def restore(self, predecessor: Path | None = None) -> None:
+        """Fill the runtime folder: from that of the `predecessor`, or else with the newest files of earlier runs."""
+        try:
+            folders = [self._runtime, *self._claim_earlier()] if predecessor is None else [predecessor]
+            for name in LASTING:
+                files = [folder / name for folder in folders if (folder / name).exists()]
+                _copy(max(files, key=os.path.getmtime, default=folders[0] / name), self._runtime / name)
+        except OSError as error:
+            self._warn(error)
+        else:
+            self._is_restored = True
+
+    def own(self) -> None:
+        """No other daemon runs any more. With a `runtime_dir`, delete the earlier files, or they would come back."""
+        self._is_in_charge = self._is_restored  # otherwise the copy may have the only good files
+        self.sync()
+        if self._is_in_charge and not self._is_used:
+            try:
+                for folder in self._claim_earlier():
+                    for name in LASTING:
+                        (folder / name).unlink(missing_ok=True)
+            except OSError as error:
+                self._warn(error)
+
+    def sync(self) -> None:
+        """Update the copy. This waits for the disk, but only if a file has changed."""
+        if not (self._is_used and self._is_in_charge):
+            return
+        try:
+            if os.path.isdir(self.path) or any((self._runtime / name).exists() for name in LASTING):
+                runtime_dir.claim(self.path)
+                for name in LASTING:
+                    _copy(self._runtime / name, self.path / name)
+        except OSError as error:
+            self._warn(error)
+        else:
+            self.problem = ""
+
+    def _claim_earlier(self) -> list[Path]:
+        existing = [folder for folder in self._earlier if os.path.isdir(folder)]
+        others = [folder for folder in existing if not folder.samefile(self._runtime)]
+        for folder in others:
+            runtime_dir.claim(folder)
+        return others
+
+    def _warn(self, error: OSError) -> None:
+        path = str(error.filename or self.path)
+        problem = f"{path}: {error.strerror}; {REMEDY}"
+        if problem != self.problem:
+            log.warning(events.STATE_NOT_SAVED, path=path, error=error.strerror, remedy=REMEDY)
+        self.problem = problem
+
+
+def _copy(source: Path, target: Path) -> None:
+    """A missing `source` deletes the `target`."""
+    if source == target:
+        return
+    if not source.exists():
+        target.unlink(missing_ok=True)
+        return
+    content = source.read_bytes()
+    if not target.exists() or target.read_bytes() != content:
+        with replacing(target, durable=True, temporary=target.with_suffix(".new")) as file:
+            file.write(content)

@@ -1,0 +1,73 @@
+"""Where the lasting files are, and how they follow the daemon into other folders."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from balancer.daemon.privileges.runtime_dir import SESSION_SECRET
+from balancer.daemon.saved_state.state_folder import StateFolder, default_path
+
+
+def started(root: Path, runtime: str = "run", predecessor: Path | None = None) -> StateFolder:
+    (root / runtime).mkdir(0o700, exist_ok=True)
+    state = StateFolder(root / "disk/state", root / runtime, root / "run")
+    state.restore(predecessor)
+    state.own()
+    return state
+
+
+def with_secret(root: Path) -> StateFolder:
+    state = started(root)
+    (root / "run" / SESSION_SECRET).write_text("secret")
+    state.sync()
+    return state
+
+
+@pytest.mark.parametrize(
+    ("environ", "uid", "base"),
+    [
+        ({"HOME": "/root", "XDG_STATE_HOME": "/home/ann/state"}, 0, "/var/lib/balancer-state"),
+        ({"STATE_DIRECTORY": "/a:/b"}, 0, "/a"),
+        ({"STATE_DIRECTORY": "/a:/b/balancer-state"}, 7, "/b/balancer-state"),
+        ({"XDG_STATE_HOME": "/state"}, 7, "/state/balancer"),
+        ({"XDG_STATE_HOME": "relative", "HOME": "/home/ann"}, 7, "/home/ann/.local/state/balancer"),
+    ],
+)
+def test_each_file_has_its_folder_in_the_usual_place(environ: dict[str, str], uid: int, base: str) -> None:
+    first, second = (default_path(name, environ, uid) for name in ("/a.yaml", "/b.yaml"))
+    assert first != second
+    assert first.parent == second.parent == Path(base)
+
+
+def test_a_daemon_without_state_creates_nothing(tmp_path: Path) -> None:
+    assert not started(tmp_path).path.parent.exists()
+
+
+def test_a_secret_survives_a_reboot_and_stays_private(tmp_path: Path) -> None:
+    assert (with_secret(tmp_path).path / SESSION_SECRET).stat().st_mode & 0o777 == 0o600
+    shutil.rmtree(tmp_path / "run")
+    started(tmp_path)
+    assert (tmp_path / "run" / SESSION_SECRET).read_text() == "secret"
+
+
+@pytest.mark.parametrize("is_upgrade", [False, True])
+def test_a_new_runtime_dir_becomes_the_only_home(tmp_path: Path, is_upgrade: bool) -> None:
+    with_secret(tmp_path)
+    started(tmp_path, "written", tmp_path / "run" if is_upgrade else None)
+    assert list(tmp_path.rglob(SESSION_SECRET)) == [tmp_path / "written" / SESSION_SECRET]
+
+
+def test_a_folder_that_cannot_be_created_gives_one_warning(tmp_path: Path) -> None:
+    (tmp_path / "disk").touch()
+    with capture_logs() as lines:
+        with_secret(tmp_path).sync()
+    assert ["STATE_DIRECTORY" in line["remedy"] for line in lines] == [True]
+
+
+def test_a_folder_that_others_can_change_is_neither_trusted_nor_emptied(tmp_path: Path) -> None:
+    with_secret(tmp_path).path.chmod(0o777)
+    shutil.rmtree(tmp_path / "run")
+    assert "chmod 700" in started(tmp_path).problem
+    assert list(tmp_path.rglob(SESSION_SECRET)) == [tmp_path / "disk/state" / SESSION_SECRET]
