@@ -12,15 +12,17 @@ import click
 
 from balancer.cli.cluster_access import variables_of
 from balancer.cli.cluster_client import Seconds, shown, updating_members, with_client, without_leader
+from balancer.cli.job.command import JobCommand
 from balancer.cli.job.job import FAILED, GRACE, KEY_VARIABLE, Job
 from balancer.cli.job.signals import SignalRelay
 from balancer.client.acquire import Acquisition
-from balancer.client.claim import Grant
 from balancer.client.coordination import Coordination
 from balancer.client.errors import LockLostError, NotAcquiredError, NotReachedError
+from balancer.client.grant import Grant
 from balancer.client.holder import Holder
 from balancer.client.lease import MARGIN_LEAST, MARGIN_SHARE
 from balancer.client.once import Once
+from balancer.client.retries import log
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue
 
@@ -63,7 +65,7 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--timeout",
             type=click.FloatRange(min=0),
-            help="Seconds to wait for NAME; 0 means one try. [default: no limit]",
+            help="Seconds to wait for NAME, also while the cluster is down; 0 means one try. [default: no limit]",
         ),
         click.option(
             "-E",
@@ -90,9 +92,14 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
 
 
 @click.command(
-    "lock", short_help="Run a command while holding a lock.", help=f"Run CMD while holding the lock NAME.\n{_STATUSES}"
+    "lock",
+    cls=JobCommand,
+    short_help="Run a command while holding a lock.",
+    help=f"Run CMD while holding the lock NAME.\n{_STATUSES}",
 )
 @_options
+@click.option("-s", "--shared", is_flag=True, help="Hold NAME together with other commands that have --shared.")
+@click.option("--limit", type=click.IntRange(1, 10**9), metavar="N", help="Let up to N commands hold NAME at a time.")
 @click.option(
     "--delay",
     type=click.FloatRange(min=0),
@@ -117,8 +124,15 @@ async def lock(
     once: float | None,
     **rest: Any,
 ) -> int:
-    margin = _margin(ttl, rest["grace"])
-    acquisition = client.lock(os.fsencode(name), ttl=ttl, timeout=rest["timeout"], margin=margin, delay=delay)
+    if rest["shared"] and rest["limit"]:
+        raise click.UsageError("--shared allows any number of holders; give either --shared or --limit")
+    if (rest["shared"] or rest["limit"]) and (delay or once):
+        raise click.UsageError("--delay and --once need a lock with one holder; leave out --shared and --limit")
+    times = {"ttl": ttl, "timeout": rest["timeout"], "margin": _margin(ttl, rest["grace"])}
+    if rest["limit"]:
+        acquisition = client.semaphore(os.fsencode(name), rest["limit"], **times)
+    else:
+        acquisition = client.lock(os.fsencode(name), delay=delay, shared=rest["shared"], **times)
     async with updating_members(client):
         mark = None if once is None else Once(client, os.fsencode(name), once)
         return await _hold(client, acquisition, words, grace=rest["grace"], conflict=rest["conflict"], once=mark)
@@ -126,6 +140,7 @@ async def lock(
 
 @click.command(
     "elect",
+    cls=JobCommand,
     short_help="Run a command while leading.",
     help=f"Run CMD while being the leader of the election NAME.\n{_STATUSES}",
 )
@@ -166,7 +181,7 @@ async def _hold(
     conflict: int,
     once: Once | None = None,
 ) -> int:
-    logging.getLogger("balancer.client").setLevel(logging.ERROR)  # this command reports a loss itself
+    log.setLevel(logging.ERROR)  # this command reports a loss itself
     context = click.get_current_context()
     job = Job(words, os.environ | variables_of(context), grace)
     signals = SignalRelay(job)
@@ -183,6 +198,7 @@ async def _hold(
             # Many programs exit with 0 when a signal stops them halfway.
             if once is not None and status == 0 and not signals.received:
                 await _mark(once, grant)
+            log.setLevel(logging.WARNING)  # the client warns if the release fails
             return status
 
     try:

@@ -7,6 +7,7 @@ import click
 
 from balancer.cli.cluster_access import variables_of
 from balancer.cli.cluster_client import Seconds, updating_members, with_client
+from balancer.cli.job.command import JobCommand
 from balancer.cli.job.job import Job
 from balancer.cli.job.signals import SignalRelay
 from balancer.client.coordination import Coordination
@@ -28,7 +29,7 @@ def _address(context: click.Context, argument: click.Parameter, address: str) ->
     return value
 
 
-@click.command("register", short_help="Keep a backend in a pool.")
+@click.command("register", cls=JobCommand, short_help="Keep a backend in a pool.")
 @click.argument("key", callback=_key)
 @click.argument("address", callback=_address)
 @click.argument("words", metavar="[-- CMD...]", nargs=-1, type=click.UNPROCESSED)

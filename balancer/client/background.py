@@ -1,17 +1,28 @@
 """Background tasks of a client: lease renewals and cleanups. They end with the client, or with their event loop."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
-from typing import Any, TypeVar
+from collections.abc import Callable, Collection, Coroutine
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
+from balancer.client.errors import CoordinationError
 from balancer.client.loop_local import LoopLocal
+from balancer.client.retries import is_transient, log
 
 T = TypeVar("T")
-Revoke = Callable[[], Coroutine[Any, Any, None]]
 
 LAST_TRY = 1.0
 """Seconds for a cleanup that only spares others the wait for a TTL."""
+
+_PAUSE = 0.25  # seconds between two attempts of a cleanup; each attempt has a backoff of its own
+_REQUESTS_MAX = 16  # of each kind at a time, so that a thousand locks do not need a thousand connections
+
+
+class Cleanup(NamedTuple):
+    """`attempt` is safe to repeat. `subject` names what stays if it fails, or is "" if that harms nobody."""
+
+    attempt: Callable[[], Coroutine[Any, Any, None]]
+    subject: str
 
 
 class _Tasks:
@@ -20,22 +31,45 @@ class _Tasks:
     def __init__(self) -> None:
         self.running: set[asyncio.Task[Any]] = set()
         self.cleanups: set[asyncio.Task[Any]] = set()
-        self.revocations: set[Revoke] = set()  # running or cancelled
+        self.deferred: dict[Cleanup, None] = {}  # not yet due, failed, or cancelled
+        self.renewals = asyncio.Semaphore(_REQUESTS_MAX)
+        self._attempts = asyncio.Semaphore(_REQUESTS_MAX)
 
-    async def finish_revocations(self) -> None:
+    async def attempt(self, cleanup: Cleanup) -> CoordinationError | None:
+        try:
+            async with self._attempts:
+                await cleanup.attempt()
+        except CoordinationError as error:
+            return error
+        return None
+
+    async def finish_deferred(self, timeout: float = LAST_TRY) -> None:
         """`asyncio.run` cancels all tasks at its end. Without this, a key would block its lock for a TTL."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LAST_TRY):
-                await asyncio.gather(*(revoke() for revoke in self.revocations), return_exceptions=True)
+        attempts = {asyncio.create_task(self.attempt(cleanup)): cleanup for cleanup in self.deferred}
+        self.deferred.clear()
+        if not attempts:
+            return
+        try:
+            await asyncio.wait(attempts, timeout=timeout)
+        finally:
+            await cancel_all(attempts)
+        for task, cleanup in attempts.items():
+            if task.cancelled() or task.result():
+                _warn(cleanup, "may stay until its TTL ends: the cluster has not confirmed its release")
 
 
 class Background:
     """A set of tasks. No task runs after `close`."""
 
     def __init__(self) -> None:
-        self._tasks = LoopLocal(_Tasks, _Tasks.finish_revocations)
+        self._tasks = LoopLocal(_Tasks, _Tasks.finish_deferred)
         self.closed = False
         """Whether `close` was called. Tasks that start after that are cancelled at once."""
+
+    @property
+    def renewals(self) -> asyncio.Semaphore:
+        """Limits the periodic requests of leases and held locks."""
+        return self._tasks.get().renewals
 
     def task(self, work: Coroutine[Any, Any, T], name: str) -> "asyncio.Task[T]":
         """Start a task that `close` cancels at once."""
@@ -45,23 +79,38 @@ class Background:
         """Start a cleanup task. `close` gives it some time to finish."""
         return self._started(work, name, self._tasks.get().cleanups)
 
-    def revocation(self, revoke: Revoke, name: str) -> "asyncio.Task[None]":
-        """Start a cleanup task that is repeated if the end of the event loop cancels it."""
-        unfinished = self._tasks.get().revocations
+    def insist(self, cleanup: Cleanup) -> "asyncio.Task[CoordinationError | None]":
+        """Repeat a cleanup until it has worked. The returned task ends with the first attempt, and gives its error.
 
-        def forget(task: asyncio.Task[None]) -> None:
-            if self.closed or not task.cancelled():
-                unfinished.discard(revoke)
+        To wait for the TTL is not enough, because a new leader of the cluster starts each TTL again.
+        """
+        self.defer(cleanup)
+        return self.cleanup(self._attempt_first(cleanup), f"release {cleanup.subject}")
 
-        unfinished.add(revoke)
-        task = self.cleanup(revoke(), name)
-        task.add_done_callback(forget)
-        return task
+    def defer(self, cleanup: Cleanup) -> None:
+        """Try a cleanup when the client or the event loop ends."""
+        self._tasks.get().deferred[cleanup] = None
+
+    def withdraw(self, cleanup: Cleanup) -> bool:
+        """Undo `defer`. Returns False if it is too late."""
+        deferred = self._tasks.get().deferred
+        was_deferred = cleanup in deferred
+        deferred.pop(cleanup, None)
+        return was_deferred
 
     async def flush(self, timeout: float) -> None:
         """Wait at most `timeout` seconds for the cleanup tasks that run now."""
         if cleanups := self._tasks.get().cleanups:
             await asyncio.wait(cleanups, timeout=timeout)
+
+    async def finish(self, grace: float) -> None:
+        """Give all cleanups of this event loop `grace` seconds, also the deferred ones."""
+        tasks = self._tasks.get()
+        now = asyncio.get_running_loop().time
+        until = now() + grace
+        while tasks.cleanups and now() < until:  # a cleanup task may start another cleanup task
+            await asyncio.wait(tasks.cleanups, timeout=until - now())
+        await tasks.finish_deferred(min(until - now(), LAST_TRY))
 
     async def close(self, grace: float) -> None:
         """Cancel all tasks of this event loop. Cleanup tasks have `grace` seconds before they are cancelled."""
@@ -70,26 +119,51 @@ class Background:
             self.closed = True
             return
         await cancel_all(tasks.running)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace):
-                while tasks.cleanups:  # a cleanup task may start another cleanup task
-                    await asyncio.wait(tasks.cleanups)
+        await self.finish(grace)
         self.closed = True
-        await cancel_all(tasks.cleanups)
+        await cancel_all(tasks.cleanups | tasks.running)
+
+    async def _attempt_first(self, cleanup: Cleanup) -> CoordinationError | None:
+        error = await self._tasks.get().attempt(cleanup)
+        if error is not None and is_transient(error) and cleanup.subject:
+            _warn(cleanup, f"is not released yet; the client tries again while it runs: {error}")
+            self.task(self._repeat(cleanup, error), f"release {cleanup.subject}")
+        else:
+            self._conclude(cleanup, error)
+        return error
+
+    async def _repeat(self, cleanup: Cleanup, error: CoordinationError | None) -> None:
+        while error is not None and is_transient(error):
+            await asyncio.sleep(_PAUSE)
+            error = await self._tasks.get().attempt(cleanup)
+        self._conclude(cleanup, error)
+
+    def _conclude(self, cleanup: Cleanup, error: CoordinationError | None) -> None:
+        self.withdraw(cleanup)
+        if error is not None:
+            _warn(cleanup, f"may stay until its TTL ends: {error}")
 
     def _started(self, work: Coroutine[Any, Any, T], name: str, where: "set[asyncio.Task[Any]]") -> "asyncio.Task[T]":
         task = asyncio.get_running_loop().create_task(work, name=name)
         if self.closed:  # a cancelled task may still start a cleanup
             task.cancel()
         where.add(task)
-        task.add_done_callback(where.discard)
-        # If no caller awaits the task, asyncio logs its exception as never retrieved. Reading the exception prevents
-        # that.
-        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        task.add_done_callback(partial(_forget, where))
         return task
 
 
-async def cancel_all(tasks: "set[asyncio.Task[Any]]") -> None:
+def _forget(tasks: "set[asyncio.Task[Any]]", task: "asyncio.Task[Any]") -> None:
+    tasks.discard(task)
+    if not task.cancelled():
+        task.exception()  # if no caller awaits the task, asyncio would log the exception as never retrieved
+
+
+def _warn(cleanup: Cleanup, problem: str) -> None:
+    if cleanup.subject:
+        log.warning("%s %s", cleanup.subject, problem)
+
+
+async def cancel_all(tasks: "Collection[asyncio.Task[Any]]") -> None:
     for task in [*tasks]:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

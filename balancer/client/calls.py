@@ -63,16 +63,26 @@ class Calls:
         self._session = LoopLocal(_Session)
 
     async def read(
-        self, path: str, request: msgspec.Struct | None, answer: type[T], *, timeout: float | None = None
+        self,
+        path: str,
+        request: msgspec.Struct | None,
+        answer: type[T],
+        *,
+        timeout: float | None = None,
+        hedged: bool = False,
     ) -> T:
-        """Make a call that changes nothing."""
-        body = {} if request is None else fields(request)
-        return decoded(await self.endpoints.ask(path, encoded(body), repeatable=True, timeout=timeout), answer)
+        """Make a call that changes nothing. Only a cheap call may be `hedged`."""
+        body = encoded({} if request is None else fields(request))
+        return decoded(await self.endpoints.ask(path, body, repeatable=True, timeout=timeout, hedged=hedged), answer)
 
     async def repeat(self, path: str, request: msgspec.Struct, answer: type[T], *, timeout: float | None = None) -> T:
-        """Make a change that has the same effect if it is applied twice."""
+        """Make a small change whose copies do no harm, even if they arrive after any later change. It is hedged.
+
+        "The same effect twice" is not enough: a late copy of a put would restore an old value.
+        """
         body = encoded(fields(request))
-        return decoded(await self.endpoints.ask(path, body, repeatable=True, change=True, timeout=timeout), answer)
+        response = await self.endpoints.ask(path, body, repeatable=True, change=True, timeout=timeout, hedged=True)
+        return decoded(response, answer)
 
     async def change(self, path: str, request: msgspec.Struct, answer: type[T]) -> T:
         """Make a change that must be applied only once."""
@@ -123,7 +133,7 @@ class Calls:
 
     async def _open_session(self, session: _Session) -> None:
         try:
-            opened = await self.read(_SESSION_PATH, None, _Opened)
+            opened = await self.read(_SESSION_PATH, None, _Opened, hedged=True)
         except RefusedError as error:
             if error.code is not Code.UNIMPLEMENTED:
                 raise

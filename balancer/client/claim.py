@@ -2,8 +2,14 @@
 
 Each key is bound to the lease of its owner. The keys follow etcd's own recipes (client/v3/concurrency), so a lock also
 excludes users of `etcdctl lock` and of etcd's lock service. A client creates NAME/LEASE-IN-HEX if that key does not
-exist. The key with the lowest create_revision under NAME/ holds the lock. A waiting client watches only the key
-directly before its own.
+exist. The keys under NAME/ stand in the order of their create_revision.
+
+Each key has a limit of holders: 1 for a lock, N for a semaphore, and none for a reader. It is a key's turn when the
+keys up to it are within all their limits. Only deletions change that, so a turn never ends, and nobody is overtaken.
+
+A waiter reads the keys before its own, and then follows their deletions. It also sees the deletion of its own key, so
+it needs no further read at its turn (etcd#11408). Each deletion wakes all such waiters. So far back in a long queue,
+the waiter for a lock watches only the key directly before its own, and then reads again.
 
 This client does not use the lock service of the server. If a connection to that service breaks, the service deletes the
 key of the waiting client some time later. By then, the client may already wait with a new key of the same name, and the
@@ -12,46 +18,50 @@ the key.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from numbers import Number
+from uuid import UUID
 
-from balancer.client.errors import (
-    CompactedError,
-    LeaseLostError,
-    LockLostError,
-    NotReachedError,
-    OutcomeUnknownError,
-    RefusedError,
-)
-from balancer.client.kv import TXN, Text, comparison, created_at, delete, get, missing, put, to_bytes, transaction
+from balancer.client.errors import LeaseLostError, NotReachedError, OutcomeUnknownError, RefusedError
+from balancer.client.holder import limit_of
+from balancer.client.kv import TXN, Text, comparison, created_at, get, missing, prefix_range, put, to_bytes, transaction
 from balancer.client.lease import Context, Lease
-from balancer.client.watch import IDLE, Watch, create_request
-from balancer.cluster.store.errors import Code, CoordinationError
+from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import (
     Compare,
     CompareResult,
     CompareTarget,
-    PutRequest,
     RangeRequest,
     SortOrder,
     SortTarget,
     TxnRequest,
-    WatchFilter,
 )
-from balancer.cluster.store.responses import EventType, KeyValue, RangeResponse, ResponseOp, TxnResponse
+from balancer.cluster.store.responses import KeyValue, RangeResponse, ResponseOp, TxnResponse
 
-# The holder of a lock begins to watch its own key only after this many seconds, because most locks are released
-# earlier. A watch that begins late still gets all changes.
-_WATCH_AFTER = 0.1
-_IDLE_IN_QUEUE = 3.0  # seconds of silence before we ask the member whether it still serves
-_PAUSE = 0.5  # seconds to wait after a failed watch
+Name = Text | int | UUID | os.PathLike[str]
+"""The name of a lock or an election. `42` and `"42"` are the same name."""
+
+LONG_QUEUE = 32
+"""Behind this many keys, one watch and one read cost less than an event for each deletion."""
+
+_CHECK_EVERY = 1.5  # seconds; a watch at a member that hangs is silent, so a waiter also asks
+_COMPARISONS_MAX = 100  # a transaction may have 128
+_PAUSE = 0.5  # seconds to wait after a failed read
 
 
-def queue_name(name: Text) -> bytes:
+def queue_name(name: Name) -> bytes:
     """Return the name as bytes.
 
     Raises ValueError if it is empty, because every key that begins with "/" would block such a lock.
     """
+    if isinstance(name, os.PathLike):
+        return os.fsencode(name)
+    if isinstance(name, Number | UUID):
+        return str(name).encode()
+    if not isinstance(name, str | bytes):
+        raise TypeError(f"the name of a lock or an election is a str, bytes, a number, a UUID or a path, not {name!r}")
     if not name:
         raise ValueError("the name of a lock or an election is empty")
     return to_bytes(name)
@@ -59,17 +69,16 @@ def queue_name(name: Text) -> bytes:
 
 def oldest(prefix: bytes) -> RangeRequest:
     """Build a request for the key that holds the lock: the first key created under `prefix`."""
-    return RangeRequest(prefix, _end(prefix), limit=1, sort_order=SortOrder.ASCEND, sort_target=SortTarget.CREATE)
+    return RangeRequest(*prefix_range(prefix), limit=1, sort_order=SortOrder.ASCEND, sort_target=SortTarget.CREATE)
 
 
 def _newest(prefix: bytes, count: int, *, before: int = 0) -> RangeRequest:
-    """Build a request for the last `count` keys created under `prefix`, newest first.
+    """Build a request for the last `count` keys created under `prefix`, newest first. 0 means all keys.
 
     With `before`, only keys that were created before this revision count.
     """
     return RangeRequest(
-        prefix,
-        _end(prefix),
+        *prefix_range(prefix),
         limit=count,
         sort_order=SortOrder.DESCEND,
         sort_target=SortTarget.CREATE,
@@ -81,226 +90,162 @@ class PlaceDeletedError(LeaseLostError):
     """Another client deleted our key in the queue, so we cannot wait for the lock any longer."""
 
 
-class Grant:
-    """A lock or a leadership that this client holds.
+class Ahead:
+    """The keys before a place in the queue, newest first. `limit` is that of the place itself."""
 
-    `token` is the fencing token: the create_revision of `key`. Each holder has a higher token than the holder before
-    it. So a resource can refuse a write if it has already seen a higher token. To protect a write to a key of the
-    cluster, add `guard` to the conditions of the transaction. The cluster then makes the write only while the grant is
-    valid.
-
-    `lost` is set when the grant ended or may have ended, and `why` has the reason. A lost grant never becomes valid
-    again. Code that blocks the event loop must check `held` before each action, because `held` reads the clock.
-    """
-
-    def __init__(self, context: Context, lease: Lease, key: bytes, token: int) -> None:
-        self.key = key
-        self.token = token
-        self.given_up = False
-        self._context = context
-        self._lease = lease
-        self._watching = context.background.task(self._watch(), f"holding {key!r}")
+    def __init__(self, kvs: Sequence[KeyValue], limit: float) -> None:
+        self.kvs = {kv.key: kv for kv in kvs}
+        self._limit = limit
+        self._limits = {kv.key: limit_of(kv) for kv in kvs} if limit > 1 else {}
 
     @property
-    def guard(self) -> Compare:
-        """A condition for transactions that is true while this grant is valid."""
-        return created_at(self.key, self.token)
+    def nearest(self) -> KeyValue:
+        return next(iter(self.kvs.values()))
 
-    @property
-    def lost(self) -> asyncio.Event:
-        """An event that is set when the grant is lost. It is not set when the holder releases the grant."""
-        return self._lease.lost
+    def has_room(self) -> bool:
+        """The test for "my turn", for all kinds of locks."""
+        return len(self.kvs) < self._lowest_limit()
 
-    @property
-    def why(self) -> str:
-        """The reason why the grant is lost, or ""."""
-        return self._lease.why
+    def remove(self, key: bytes) -> None:
+        self.kvs.pop(key, None)
+        self._limits.pop(key, None)
 
-    @property
-    def held(self) -> bool:
-        """Whether the grant is valid now, by the clock of this process."""
-        return self._lease.held
+    def blockers(self) -> list[KeyValue]:
+        """Return a few keys that leave no room while they all exist. Call this only if there is none."""
+        count = int(min(self._lowest_limit(), _COMPARISONS_MAX))
+        strictest_first = sorted(self.kvs, key=lambda key: self._limits.get(key, 1))
+        return [self.kvs[key] for key in strictest_first[:count]]
 
-    @property
-    def remaining(self) -> float:
-        """The seconds for which the grant would stay valid if the cluster became unreachable now."""
-        return self._lease.remaining
-
-    @property
-    def lease(self) -> Lease:
-        """The lease of the grant. Other keys can be bound to it as well."""
-        return self._lease
-
-    @asynccontextmanager
-    async def while_held(self) -> AsyncIterator[None]:
-        """Cancel the code inside the block when the grant is lost, and raise LockLostError."""
-        try:
-            async with self._lease.while_held():
-                yield
-        except LeaseLostError:
-            if self._lease.lost.is_set():
-                raise self.loss() from None
-            raise
-
-    def loss(self) -> LockLostError:
-        return LockLostError(f"{self.key.decode('utf-8', 'replace')} was lost: {self.why or 'it was given up'}")
-
-    async def give_up(self, *also: bytes) -> None:
-        """Release the grant. If it was still valid, delete the keys in `also` as well. Never raises errors of the
-        cluster.
-
-        If the cluster does not answer, the grant ends when the TTL of its lease has passed.
-        """
-        if self.given_up or self._lease.inherited:
-            return
-        self.given_up = True
-        self._watching.cancel()
-        background = self._context.background
-        held = self._lease.held
-        self._lease.retire()
-        try:
-            if held and also:
-                release = transaction([self.guard], [delete(key) for key in (self.key, *also)])
-                releasing = self._context.calls.repeat(TXN, release, TxnResponse)
-                with suppress(CoordinationError):
-                    await asyncio.shield(background.cleanup(releasing, f"release {self.key!r}"))
-        finally:
-            revoking = self._lease.abandon()
-        # Without `also`, only the end of the lease releases the lock, so wait until the lease is revoked.
-        if held and not also:
-            await asyncio.wait([revoking])
-
-    async def write(self, request: PutRequest, *, once: bool = False) -> None:
-        """Write a key if the grant is still valid. Raises LockLostError, NotReachedError and OutcomeUnknownError.
-
-        Set `once` if the caller writes different values while it holds the grant. Otherwise a delayed copy of an
-        earlier request could restore an old value.
-        """
-        calls = self._context.calls
-        send = calls.change if once else calls.repeat
-        answer = await send(TXN, transaction([self.guard], [request]), TxnResponse)
-        if not answer.succeeded:
-            self._lease.lose("its key is gone")
-            raise self.loss()
-
-    async def _watch(self) -> None:
-        """Watch our key, because another client may delete the key while the lease still exists."""
-        await asyncio.sleep(_WATCH_AFTER)
-        start = self.token + 1
-        gone = False
-        while not gone:
-            try:
-                await _until_deleted(self._context, self.key, start, idle=IDLE)
-                gone = True
-            # The cluster was unreachable, or the changes were compacted. Check our key, and watch again.
-            except CoordinationError:
-                await asyncio.sleep(self._context.rng.uniform(0.5, 1) * _PAUSE)
-                with suppress(CoordinationError):
-                    answer = await self._context.calls.read(TXN, comparison([self.guard]), TxnResponse)
-                    gone = not answer.succeeded
-                    start = answer.header.revision + 1
-        self._lease.lose("its key was deleted")
+    def _lowest_limit(self) -> float:
+        return min([self._limit, *self._limits.values()])
 
 
-async def claim(
-    context: Context,
-    lease: Lease,
-    name: bytes,
-    value: bytes,
-    *,
-    on_wait: Callable[[KeyValue], None],
-    timeout: float | None = None,
-) -> tuple[bytes, int]:
-    """Join the queue and wait until our key holds the lock. Returns the key and its create_revision.
-
-    `on_wait` is called with each key that we wait for. `timeout` limits only the time to join the queue, in seconds.
-    Once in the queue, we wait as long as the lease lasts, even if the cluster does not answer.
+class Claim:
+    """One place in the queue of `name`. `token` is the create_revision of `key`, once the key exists.
 
     After a failure or a cancellation the key may still exist: the caller must revoke the lease.
     """
-    prefix = name + b"/"
-    key = prefix + b"%x" % lease.id
-    async with lease.while_held():
-        # The same transaction creates our key and reads the two newest keys, which are our key and its predecessor.
-        entering = transaction([missing(key)], [put(key, value, lease=lease), _newest(prefix, 2)], [get(key)])
-        answer = await _queue(context, entering, timeout)
+
+    def __init__(self, context: Context, lease: Lease, name: bytes, limit: float) -> None:
+        self.key = b"%b/%x" % (name, lease.id)
+        self.token = 0
+        self.is_certain = False
+        """Whether our key was requested only once. Otherwise, a late copy could create it again after its release."""
+        self._context = context
+        self._lease = lease
+        self._prefix = name + b"/"
+        self._limit = limit
+        self._window = LONG_QUEUE + 1 if limit == 1 else 0  # the number of keys to read, or 0 for all
+        self._ahead = Ahead((), limit)
+        self._revision = 0  # of the last read
+        self._is_partial = False  # `_ahead` has only the nearest key of a long queue
+        self._is_deleted = False
+
+    async def join(self, value: bytes, timeout: float) -> None:
+        """Create our key, and read the keys before it in the same transaction."""
+        operations = (put(self.key, value, lease=self._lease), _newest(self._prefix, self._window))
+        answer = await self._create(transaction([missing(self.key)], operations, [get(self.key)]), timeout)
         if answer.succeeded:
-            own = answer.header.revision
-            ahead, seen = _found(answer.responses[1])[1:], own
+            self.token = answer.header.revision
+            self._store(_found(answer.responses[1])[1:], self.token)
         else:
-            own = _only(_found(answer.responses[0]), key).create_revision
-            ahead, seen = await _ahead(context, lease, key, own)
-        while ahead:
-            on_wait(ahead[0])
-            try:
-                with suppress(CompactedError):  # if changes were compacted, read the queue again
-                    await _until_deleted(context, ahead[0].key, seen + 1, idle=_IDLE_IN_QUEUE)
-            except NotReachedError:
-                await asyncio.sleep(context.rng.uniform(0.5, 1) * _PAUSE)
-            # Also after a failed watch, because later waiters may have taken all descriptors for theirs.
-            try:
-                ahead, seen = await _ahead(context, lease, key, own)
-            except NotReachedError:
-                await asyncio.sleep(context.rng.uniform(0.5, 1) * _PAUSE)
-    return key, own
+            self.token = _only(_found(answer.responses[0]), self.key).create_revision
+            await self._read()
 
+    async def try_once(self, value: bytes, timeout: float) -> KeyValue | None:
+        """Take the lock if it has room. Otherwise, return the key of its oldest holder."""
+        if self._limit > 1:  # a transaction cannot count keys
+            await self.join(value, timeout)
+            return None if self._ahead.has_room() else next(reversed(self._ahead.kvs.values()))
+        # This comparison is true only if the queue is empty: every existing key has a create_revision above 0.
+        free = Compare(CompareResult.EQUAL, CompareTarget.CREATE, *prefix_range(self._prefix))
+        request = transaction([free], [put(self.key, value, lease=self._lease)], [oldest(self._prefix)])
+        answer = await self._create(request, timeout)
+        if answer.succeeded:
+            self.token = answer.header.revision
+            return None
+        holder = _only(_found(answer.responses[0]), self._prefix)
+        if holder.key != self.key:
+            return holder
+        self.token = holder.create_revision  # the request was sent twice
+        return None
 
-async def claim_at_once(
-    context: Context, lease: Lease, name: bytes, value: bytes, *, timeout: float
-) -> tuple[bytes, int] | KeyValue:
-    """Try once to acquire the lock. Returns our key and its create_revision, or the key that holds the lock."""
-    prefix = name + b"/"
-    key = prefix + b"%x" % lease.id
-    # This comparison is true only if no key exists under `prefix`: every existing key has a create_revision above 0.
-    free = Compare(CompareResult.EQUAL, CompareTarget.CREATE, prefix, _end(prefix))
-    answer = await _queue(context, transaction([free], [put(key, value, lease=lease)], [oldest(prefix)]), timeout)
-    if answer.succeeded:
-        return key, answer.header.revision
-    holder = _only(_found(answer.responses[0]), prefix)
-    # If the request was sent twice, the first copy may have created our key.
-    return (key, holder.create_revision) if holder.key == key else holder
+    async def wait(self, on_wait: Callable[[KeyValue], None]) -> None:
+        """Wait for our turn, even if the cluster does not answer. `on_wait` gets the key directly before ours."""
+        while not self._ahead.has_room():
+            on_wait(self._ahead.nearest)
+            await self._follow_deletions(on_wait)
+            if self._is_partial or self._is_deleted or not self._ahead.has_room():
+                await self._read_until_answered()
 
+    async def _follow_deletions(self, on_wait: Callable[[KeyValue], None]) -> None:
+        """Return when the known keys leave room, when our key is deleted, or when the watch has failed."""
 
-async def _queue(context: Context, request: TxnRequest, timeout: float | None) -> TxnResponse:
-    """Send the request that creates our key. It is safe to repeat, because it changes nothing if our key exists."""
-    try:
-        return await context.calls.repeat(TXN, request, TxnResponse, timeout=timeout)
-    except OutcomeUnknownError as error:  # if the key was created, it ends with its lease
-        raise error.harmless() from None
-    except RefusedError as error:
-        if error.code is Code.NOT_FOUND:
-            raise LeaseLostError(f"the lease ended before the key was put: {error}") from None
-        raise
+        def on_deleted(keys: list[bytes]) -> bool:
+            self._is_deleted |= self.key in keys
+            for key in keys:
+                self._ahead.remove(key)
+            if self._is_deleted or self._ahead.has_room():
+                return True
+            on_wait(self._ahead.nearest)
+            return False
 
+        watched = (self._ahead.nearest.key, b"") if self._is_partial else prefix_range(self._prefix)
+        with self._context.deletions.follow(watched, self._revision, on_deleted) as ended:
+            while not ended.is_set():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_CHECK_EVERY):
+                        await ended.wait()
+                if not ended.is_set() and await self._has_missed_deletion():
+                    self._context.deletions.close(watched)
+                    return
 
-async def _ahead(context: Context, lease: Lease, key: bytes, own: int) -> tuple[tuple[KeyValue, ...], int]:
-    """Return the predecessor of our `key` in the queue (if there is one), and the store's revision at this read.
+    async def _has_missed_deletion(self) -> bool:
+        blockers = self._ahead.blockers()
+        request = comparison([created_at(kv.key, kv.create_revision) for kv in blockers])
+        try:
+            answer = await self._context.calls.read(TXN, request, TxnResponse, hedged=True)
+        except NotReachedError:
+            return False
+        return not answer.succeeded and all(kv.key in self._ahead.kvs for kv in blockers)
 
-    The transaction that reads the queue also checks that our key still exists (etcd#11408). `own` is the
-    create_revision of our key.
-    """
-    prefix = key[: key.rindex(b"/") + 1]
-    look = transaction([created_at(key, own)], [_newest(prefix, 1, before=own)])
-    answer = await context.calls.read(TXN, look, TxnResponse)
-    if not answer.succeeded:
-        if await lease.exists():
-            raise PlaceDeletedError("the key that waited in the queue was deleted")
-        raise LeaseLostError("the lease ended while its key waited in the queue")
-    return _found(answer.responses[0]), answer.header.revision
+    async def _create(self, request: TxnRequest, timeout: float) -> TxnResponse:
+        """A copy of `request` changes nothing while our key exists, and is refused once the lease is revoked."""
+        calls = self._context.calls
+        unanswered_changes = calls.endpoints.unanswered_changes
+        try:
+            answer = await calls.repeat(TXN, request, TxnResponse, timeout=timeout)
+        except OutcomeUnknownError as error:  # if the key was created, it ends with its lease
+            raise error.harmless() from None
+        except RefusedError as error:
+            if error.code is Code.NOT_FOUND:
+                raise LeaseLostError(f"the lease ended before the key was put: {error}") from None
+            raise
+        self.is_certain = answer.succeeded and calls.endpoints.unanswered_changes == unanswered_changes
+        return answer
 
+    async def _read_until_answered(self) -> None:
+        while True:
+            with suppress(NotReachedError):
+                return await self._read()
+            await asyncio.sleep(self._context.rng.uniform(0.5, 1) * _PAUSE)
 
-async def _until_deleted(context: Context, key: bytes, start: int, *, idle: float) -> None:
-    """Wait until the key is deleted at revision `start` or later."""
-    request = create_request(key, start_revision=start, filters=[WatchFilter.NOPUT])
-    async with Watch(context.calls, request, idle=idle, seen=start - 1) as watch:
-        async for event in watch:
-            if event.type is EventType.DELETE:
-                return
+    async def _read(self) -> None:
+        """Read the keys before ours. The same transaction checks that our key still exists."""
+        keys_ahead = _newest(self._prefix, self._window, before=self.token)
+        request = transaction([created_at(self.key, self.token)], [keys_ahead])
+        answer = await self._context.calls.read(TXN, request, TxnResponse, hedged=True)
+        if not answer.succeeded:
+            if await self._lease.exists():
+                raise PlaceDeletedError("the key that waited in the queue was deleted")
+            raise LeaseLostError("the lease ended while its key waited in the queue")
+        self._store(_found(answer.responses[0]), answer.header.revision)
 
-
-def _end(prefix: bytes) -> bytes:
-    # The prefix ends with a slash. Raise this last byte by one, so that the range has all keys with the prefix.
-    return prefix[:-1] + bytes([prefix[-1] + 1])
+    def _store(self, ahead: Sequence[KeyValue], revision: int) -> None:
+        self._is_partial = bool(self._window) and len(ahead) >= LONG_QUEUE
+        self._is_deleted = False
+        self._ahead = Ahead(ahead[:1] if self._is_partial else ahead, self._limit)
+        self._revision = revision
 
 
 def _found(response: ResponseOp) -> tuple[KeyValue, ...]:

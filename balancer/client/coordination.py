@@ -3,15 +3,20 @@
 import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from random import Random, SystemRandom
 from typing import Self
 
+from balancer.client.acquire import timeout_for
 from balancer.client.addresses import urls_of
 from balancer.client.background import LAST_TRY, Background
 from balancer.client.backup import Backups
 from balancer.client.calls import Calls
+from balancer.client.claim import Name
 from balancer.client.election import Election
 from balancer.client.endpoints import Endpoints
+from balancer.client.grant import CLIENT_CLOSED, abandon_grants
+from balancer.client.holder import SHARED
 from balancer.client.kv import Keys, Text, prefix_range, to_bytes
 from balancer.client.lease import Context, Lease
 from balancer.client.lock import Lock
@@ -67,7 +72,21 @@ class Coordination(Keys, Members, Backups, Users):
         )
         self._calls = Calls(self._endpoints, exactly_once=exactly_once)
         self._background = Background()
-        self._context = Context(self._calls, self._background, clock, drawn)
+        self._context = Context.of(self._calls, self._background, clock, drawn)
+        self._recreate = partial(
+            Coordination,
+            urls,
+            timeout=timeout,
+            exactly_once=exactly_once,
+            user=user,
+            password=password,
+            tls=tls,
+            connect=connect,
+        )
+
+    def __reduce__(self) -> tuple[Callable[[], "Coordination"], tuple[()]]:
+        """A pickled client is a new one with the same settings. It holds nothing."""
+        return self._recreate, ()
 
     async def __aenter__(self) -> Self:
         return self
@@ -76,11 +95,11 @@ class Coordination(Keys, Members, Backups, Users):
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Close the client. If a lease cannot be revoked within `grace` seconds, the lease ends when its TTL has
-        passed.
+        """Close the client, and release its locks as lost. What is left after `grace` seconds ends with its TTL.
 
         By default, `grace` is the `timeout` of the client, but at most 0.25 s if the last request got no answer.
         """
+        abandon_grants(self._context, CLIENT_CLOSED)
         try:
             await self._background.close(self._endpoints.patience if grace is None else grace)
         finally:
@@ -100,22 +119,36 @@ class Coordination(Keys, Members, Backups, Users):
 
     def lock(
         self,
-        name: Text,
+        name: Name,
         *,
         ttl: float = 10.0,
         timeout: float | None = None,
         margin: float | None = None,
         delay: float = 0.0,
+        shared: bool = False,
+        blocking: bool = True,
     ) -> Lock:
         """Create a lock: `async with client.lock("deploy", ttl=10) as grant`.
 
         If the holder stops renewing the lock, another client gets it after `ttl` seconds. `timeout` is the time to wait
-        for the lock in seconds; 0 means one try. For `margin`, see the method `lease`. For `delay`, see the class
-        `Lock`.
-        """
-        return Lock(self._context, name, Lease(self._context, ttl, margin), timeout=timeout, delay=delay)
+        for the lock in seconds; 0 means one try, and so does `blocking=False`. For `margin`, see the method `lease`.
+        For `delay`, see the class `Lock`.
 
-    def election(self, name: Text) -> Election:
+        With `shared`, this is the read side of a read/write lock: readers exclude only holders without `shared`.
+        """
+        lease = Lease(self._context, ttl, margin)
+        timeout = timeout_for(blocking, timeout)
+        return Lock(self._context, name, lease, timeout=timeout, delay=delay, limit=SHARED if shared else 1)
+
+    def semaphore(
+        self, name: Name, limit: int, *, ttl: float = 10.0, timeout: float | None = None, margin: float | None = None
+    ) -> Lock:
+        """Create a lock with up to `limit` holders: `async with client.semaphore("exports", 3) as grant`."""
+        if not isinstance(limit, int) or not 1 <= limit < 2**63:
+            raise ValueError(f"the limit of a semaphore is a whole number of at least 1, not {limit!r}")
+        return Lock(self._context, name, Lease(self._context, ttl, margin), timeout=timeout, limit=limit)
+
+    def election(self, name: Name) -> Election:
         """Create an election, with the methods run, campaign, leader and observe."""
         return Election(self._context, name)
 

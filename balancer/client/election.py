@@ -6,12 +6,13 @@ from contextlib import contextmanager, suppress
 from typing import Self, TypeVar
 
 from balancer.client.acquire import Acquisition
-from balancer.client.claim import Grant, oldest, queue_name
+from balancer.client.claim import Claim, Name, oldest, queue_name
 from balancer.client.errors import ClosedError, CompactedError, CoordinationError, NotReachedError
+from balancer.client.grant import Grant
 from balancer.client.holder import own_identity, printable
 from balancer.client.kv import RANGE, Text, get_prefix, put, to_bytes
-from balancer.client.lease import Context, Lease, log
-from balancer.client.retries import Retries, is_transient
+from balancer.client.lease import Context, Lease
+from balancer.client.retries import Retries, is_transient, log
 from balancer.client.watch import Watch, create_request
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
 
@@ -23,7 +24,7 @@ class Leadership(Grant):
 
     async def proclaim(self, value: Text) -> None:
         """Publish another value. Raises LockLostError, NotReachedError and OutcomeUnknownError."""
-        await self.write(put(self.key, value, lease=self.lease), once=True)
+        await self.write(put(self.key, value, lease=self.lease))
 
     async def resign(self) -> None:
         """Give up the leadership before the block ends. The next candidate then leads."""
@@ -38,7 +39,7 @@ class Campaign(Acquisition[Leadership]):
     def __init__(
         self,
         context: Context,
-        name: Text,
+        name: Name,
         lease: Lease,
         value: Text,
         *,
@@ -51,8 +52,8 @@ class Campaign(Acquisition[Leadership]):
     def _value(self) -> bytes:
         return self._known_by
 
-    def _granted(self, key: bytes, token: int) -> Leadership:
-        return Leadership(self._context, self._lease, key, token)
+    def _granted(self, claim: Claim) -> Leadership:
+        return Leadership(self._context, self._lease, claim.key, claim.token)
 
 
 class Candidacy:
@@ -93,7 +94,7 @@ def _transient_cause(error: Exception) -> CoordinationError | None:
 class Election:
     """One election, identified by its name."""
 
-    def __init__(self, context: Context, name: Text) -> None:
+    def __init__(self, context: Context, name: Name) -> None:
         self._context = context
         self.name = queue_name(name)
 
@@ -142,7 +143,7 @@ class Election:
 
         The value of this key is what the leader published. Its create_revision is the fencing token.
         """
-        answer = await self._context.calls.read(RANGE, oldest(self.name + b"/"), RangeResponse)
+        answer = await self._context.calls.read(RANGE, oldest(self.name + b"/"), RangeResponse, hedged=True)
         return answer.kvs[0] if answer.kvs else None
 
     def observe(self) -> "Observation":

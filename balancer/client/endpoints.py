@@ -1,8 +1,8 @@
 """Sends requests to the servers of a cluster. If a server does not answer, the next server is asked.
 
-Invariant: if a server may have applied a request, the request is sent again only if it is idempotent (`repeatable`).
-For any other change, the caller gets OutcomeUnknownError. etcd's own client follows the same rule ("write at most
-once": learning/api_guarantees.md, client/v3/retry.go).
+Invariant: if a server may have applied a request, the request is sent again only if a copy does no harm, however
+late it arrives (`repeatable`). For any other change, the caller gets OutcomeUnknownError. etcd's own client follows the
+same rule ("write at most once": learning/api_guarantees.md, client/v3/retry.go).
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from random import Random
 from balancer.backoff import exponential
 from balancer.client.connect import OpenSocket
 from balancer.client.errors import ClosedError, NotReachedError, OutcomeUnknownError, RefusedError
+from balancer.client.hedge import HEDGE_AFTER, Hedge, Request
 from balancer.client.http import ExchangeError, Headers, Lines, Server
 from balancer.client.json import ONLY_TLS, refusal
 from balancer.client.login import Login, is_old, without_user
@@ -31,6 +32,8 @@ _ATTEMPT_LEAST = 0.25
 # first, with an error that explains the reason.
 _SLACK = 0.3
 _PATIENCE_LEAST = 0.25
+_COPIES_MAX = 2  # of a hedged request; a cluster of five works while two members hang
+_HEDGE_LOGIN_AFTER = 1.0  # seconds; the check of a password is slow on purpose
 
 _TOKENS = 3
 """A call tries at most this many tokens.
@@ -73,6 +76,8 @@ class Endpoints:
         connect: OpenSocket | None = None,
     ) -> None:
         self.timeout = timeout
+        self.unanswered_changes = 0
+        """Counts the attempts that a member may still apply later."""
         self._login = login
         self._tls = tls
         self._clock = clock
@@ -137,24 +142,34 @@ class Endpoints:
         self._current = self.servers.index(current) if current in self.servers else 0
 
     async def ask(
-        self, path: str, body: bytes, *, repeatable: bool, change: bool = False, timeout: float | None = None
+        self,
+        path: str,
+        body: bytes,
+        *,
+        repeatable: bool,
+        change: bool = False,
+        timeout: float | None = None,
+        hedged: bool = False,
     ) -> bytes:
         """Send a request and return the body of the answer.
 
         `repeatable` means that the request may be applied twice without harm. `change` means that it changes data.
+        `hedged` is for small, repeatable requests that must not wait for a member that hangs.
 
         Raises RefusedError, ClosedError, and NotReachedError if no server answered in time. Raises OutcomeUnknownError
         if `change` is set and a server may have applied the request.
         """
-        until = self._clock() + (self.timeout if timeout is None else timeout)
+        seconds = self.timeout if timeout is None else timeout
+        until = self._clock() + seconds
         doubtful = False
         token: str | None = None
         for left in reversed(range(_TOKENS)):
             token = await self._token(until, token)
+            send = partial(self._ask, path, body, token, until, repeatable=repeatable, change=change, doubtful=doubtful)
             try:
-                return await self._ask(
-                    path, body, token, until, repeatable=repeatable, change=change, doubtful=doubtful
-                )
+                if hedged:
+                    return await self._hedge(send, min(HEDGE_AFTER, seconds / 4), change=change)
+                return await send()
             except RefusedError as error:
                 if not is_old(error) or self._login is None or not left:
                     raise without_user(error) from None
@@ -188,7 +203,10 @@ class Endpoints:
         """Return a token other than `old`, or "" if the client has no user."""
         if self._login is None:
             return ""
-        ask = partial(self._ask, token="", until=until, repeatable=True)
+
+        def ask(path: str, body: bytes) -> Request:
+            return self._hedge(partial(self._ask, path, body, "", until, repeatable=True), _HEDGE_LOGIN_AFTER)
+
         try:
             # Another call may already be logging in, with a longer timeout. This call waits for that log-in only until
             # its own timeout ends.
@@ -196,6 +214,30 @@ class Endpoints:
                 return await self._login.token(ask, old)
         except TimeoutError:
             raise NotReachedError("the cluster was not reached: no answer to the log-in in time") from None
+
+    async def _hedge(
+        self, send: Callable[[], Request], delay: float, *, change: bool = False, copies: int = 0
+    ) -> bytes:
+        """Call `send`, and again for the next member after each `delay`. `copies` were sent before."""
+        silent = self.current
+
+        def copy() -> Request | None:
+            others = sum(server.addresses for server in self.servers) - 1
+            if copies >= min(others, _COPIES_MAX):
+                return None
+            self.unanswered_changes += change
+            self.avoid(silent)
+            if silent.addresses > 1:
+                silent.avoid_last_address()
+            return self._hedge(send, delay, change=change, copies=copies + 1)
+
+        return await Hedge(copy).run(send(), delay)
+
+    def _prefer(self, server: Server) -> None:
+        """Ask `server` first from now on, because it has answered."""
+        self._serving = True
+        with suppress(ValueError):  # `learn` has removed it
+            self._current = self.servers.index(server)
 
     async def _ask(
         self,
@@ -221,21 +263,23 @@ class Endpoints:
                 share = self._share(until, repeatable=repeatable)
                 answer = await server.exchange(path, body, timeout=share, headers=_authorization(token))
                 if answer.status == 200:
-                    self._serving = True
+                    self._prefer(server)
                     return answer.body
                 error = refusal(answer.status, answer.body)
                 failures[server.url] = f"{server.url} answered: {error.message}"
                 if change and error.code is Code.UNKNOWN and not is_old(error):
                     doubtful = True  # the member may have failed after it applied the change
+                    self.unanswered_changes += 1
                     break
                 if not _elsewhere(error):
-                    self._serving = True
+                    self._prefer(server)
                     error.doubtful = doubtful
                     raise error
                 doubtful = doubtful or error.message not in _NOT_HERE
             except ExchangeError as failure:
                 failures[server.url] = failure.reason
                 doubtful = doubtful or failure.sent
+            self.unanswered_changes += change and doubtful
             self._serving = False
             self.avoid(server)
             if (doubtful and not repeatable) or not await self._wait(attempt, until):

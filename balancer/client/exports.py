@@ -1,7 +1,6 @@
 """The public names of this package. Programs import them from the package itself."""
 
 import balancer.client.blocking as blocking  # `from` would ask the package, which asks this module
-from balancer.client.claim import Grant
 from balancer.client.coordination import TIMEOUT, Coordination
 from balancer.client.election import Campaign, Election, Leadership, Observation
 from balancer.client.errors import (
@@ -18,6 +17,7 @@ from balancer.client.errors import (
     RestoredError,
     UnsupportedError,
 )
+from balancer.client.grant import Grant
 from balancer.client.holder import Holder
 from balancer.client.kv import (
     Operation,

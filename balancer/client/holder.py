@@ -1,5 +1,9 @@
-"""Who holds a lock. The value of a lock's key names the host and the process that wrote it."""
+"""Who holds a lock. The value of a lock's key names the host and the process that wrote it.
 
+The value also says how many holders its owner accepts. Any other value, such as that of an older client, means one.
+"""
+
+import math
 import os
 import socket
 from typing import Self
@@ -8,10 +12,18 @@ import msgspec
 
 from balancer.cluster.store.responses import KeyValue
 
+SHARED = math.inf
+"""The limit of a reader, which accepts any number of holders."""
 
-class _Identity(msgspec.Struct):
+
+class _Identity(msgspec.Struct, omit_defaults=True):
     host: str
     pid: int
+    shared: bool = False
+    limit: int = 1
+
+
+_decoder = msgspec.json.Decoder(_Identity)
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -24,10 +36,7 @@ class Holder(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, kv: KeyValue) -> Self:
-        try:
-            identity = msgspec.json.decode(kv.value, type=_Identity)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            return cls(kv.key, kv.create_revision)
+        identity = _identity_in(kv.value)
         return cls(kv.key, kv.create_revision, identity.host, identity.pid)
 
     @property
@@ -39,8 +48,22 @@ class Holder(msgspec.Struct, frozen=True):
         return f"{self.process or 'another client'} ({printable(self.key)})"
 
 
-def own_identity() -> bytes:
-    return msgspec.json.encode(_Identity(socket.gethostname(), os.getpid()))
+def own_identity(limit: float = 1) -> bytes:
+    shared = limit == SHARED
+    return msgspec.json.encode(_Identity(socket.gethostname(), os.getpid(), shared, 1 if shared else int(limit)))
+
+
+def limit_of(kv: KeyValue) -> float:
+    """Return the number of holders that the owner of a key accepts, including itself."""
+    identity = _identity_in(kv.value)
+    return SHARED if identity.shared else max(identity.limit, 1)
+
+
+def _identity_in(value: bytes) -> _Identity:
+    try:
+        return _decoder.decode(value)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return _Identity("", 0)
 
 
 def printable(text: bytes) -> str:

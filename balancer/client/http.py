@@ -18,6 +18,7 @@ from weakref import WeakSet
 import httptools
 
 from balancer.client.connect import Connector, OpenSocket, reason
+from balancer.client.deadline import Deadline
 from balancer.client.loop_local import LoopLocal, at_fork, this_process
 from balancer.client.tls import Tls
 from balancer.transport.api.http_client import BODY_MAX, HEAD_MAX, HttpClientError, Response, host_field, request_head
@@ -25,6 +26,7 @@ from balancer.transport.api.http_client import BODY_MAX, HEAD_MAX, HttpClientErr
 # The client stops reading from the socket if the caller has more than this many unread bytes. TCP then makes the server
 # wait.
 _BUFFER_MAX = 1024 * 1024
+_READ_MAX = 64 * 1024  # for asyncio's 256 KiB, malloc would map and unmap memory at each read
 _IDLE_MAX = 16
 # A connection that was idle for this many seconds is not used again. The idle timeout of servers is longer.
 _IDLE_SECONDS = 30.0
@@ -61,6 +63,7 @@ class _Connection(asyncio.Protocol):
         self.idle_since = 0.0
         self.peer: Any = None
         self.status = 0
+        self.timed_out = False
         self._fields: dict[bytes, bytes] = {}
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
@@ -81,6 +84,8 @@ class _Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self.peer = transport.get_extra_info("peername")
         _connections.add(self)
+        if hasattr(transport, "max_size"):
+            transport.max_size = _READ_MAX
         # With a larger buffer for TLS, uvloop drops the last bytes of a server that closes while reading is paused.
         if hasattr(transport, "set_read_buffer_limits"):
             transport.set_read_buffer_limits(high=1, low=0)
@@ -184,6 +189,11 @@ class _Connection(asyncio.Protocol):
             if len(body) > body_max:
                 raise ExchangeError(f"the answer has more than {body_max} bytes", sent=True)
         return Response(self.status, bytes(body), *(self._fields.get(name, b"") for name in _KEPT_FIELDS))
+
+    def time_out(self) -> None:
+        if not self._answered and not self._error:
+            self.timed_out = True
+            self._fail("no complete answer")
 
     def abort(self) -> None:
         self._closed = True
@@ -305,6 +315,7 @@ class Server:
         self.url = url
         self._connector = Connector(url, tls, connect)
         self._pool = LoopLocal(_Pool, _Pool.aclose)
+        self._last_peer: Any = None
         self._closed = False
 
     @property
@@ -321,10 +332,7 @@ class Server:
         self, path: str, body: bytes, *, timeout: float, method: str = "POST", headers: Headers = ()
     ) -> Response:
         """Send a request and return the whole answer, within `timeout` seconds."""
-        async with (
-            self._exchange(method, path, body, headers, timeout) as (connection, until),
-            _within(until, self.url, timeout),
-        ):
+        async with self._exchange(method, path, body, headers, timeout) as connection:
             return await connection.response(BODY_MAX)
 
     @asynccontextmanager
@@ -335,8 +343,13 @@ class Server:
 
         `timeout` limits the wait for the head. The connection is closed when the block ends.
         """
-        async with self._exchange(method, path, body, headers, timeout, is_stream=True) as (connection, _):
+        async with self._exchange(method, path, body, headers, timeout, is_stream=True) as connection:
             yield connection.status, Lines(connection)
+
+    def avoid_last_address(self) -> None:
+        """Send the next request to another address of the host name."""
+        self._connector.avoid(self._last_peer)
+        self._pool.get().close_idle()
 
     def retire(self) -> None:
         """Start no new exchanges. Exchanges in progress continue."""
@@ -353,9 +366,10 @@ class Server:
     @asynccontextmanager
     async def _exchange(
         self, method: str, path: str, body: bytes, headers: Headers, timeout: float, *, is_stream: bool = False
-    ) -> AsyncIterator[tuple[_Connection, float]]:
-        """Send a request and wait for the head of the answer. Yields the connection and the deadline."""
-        until = asyncio.get_running_loop().time() + timeout
+    ) -> AsyncIterator[_Connection]:
+        """Send a request and wait for the head of the answer. `timeout` includes the block, except for a stream."""
+        now = asyncio.get_running_loop().time
+        until = now() + timeout
         host = host_field(self._connector.host, self._connector.port)
         request = request_head(method, path, host, _HEADERS + headers, len(body)) + body
         pool = self._pool.get()
@@ -363,15 +377,23 @@ class Server:
         idle = None if is_stream and len(pool.idle) <= 1 else pool.take()
         connection = idle or await self._connect(min(timeout, _CONNECT_SECONDS))
         pool.in_use.add(connection)
+        self._last_peer = connection.peer
+        deadline = Deadline(until - now(), connection.time_out)
         try:
             connection.send(request)
-            async with _within(until, self.url, timeout):
-                await connection.head()
-            yield connection, until
-        except ExchangeError:
+            await connection.head()
+            if is_stream:
+                deadline.cancel()
+            yield connection
+        except ExchangeError as error:
             self._connector.avoid(connection.peer)
-            raise
+            if connection.timed_out:
+                raise ExchangeError(f"no complete answer from {self.url}", sent=True, timeout=timeout) from None
+            if is_stream and connection.status:  # the reader of a stream names the server itself
+                raise
+            raise ExchangeError(f"{self.url}: {error}", sent=error.sent) from None
         finally:
+            deadline.cancel()
             pool.give_back(connection, reuse=not self._closed)
 
     async def _connect(self, timeout: float) -> _Connection:
@@ -402,18 +424,3 @@ async def exchange_once(connect: Connect, request: bytes, *, body_max: int) -> R
         raise ExchangeError(reason(error) or "no connection", sent=False) from error
     finally:
         connection.abort()
-
-
-@asynccontextmanager
-async def _within(until: float, url: str, timeout: float) -> AsyncIterator[None]:
-    """Raise ExchangeError if the block is still running at `until`, a time of the event loop.
-
-    The error has `sent=True`, so use this only after the request was sent.
-    """
-    try:
-        async with asyncio.timeout_at(until):
-            yield
-    except TimeoutError:
-        raise ExchangeError(f"no complete answer from {url}", sent=True, timeout=timeout) from None
-    except ExchangeError as error:
-        raise ExchangeError(f"{url}: {error}", sent=error.sent) from None

@@ -8,35 +8,40 @@ slower than the cluster's clock, by at most margin / TTL (10 % by default).
 A process may be suspended after it has checked the lease and before it acts. A clock cannot protect against such a
 pause. Use the fencing tokens of `balancer.client.claim` for that.
 
-A lease that was treated as lost stays lost, even if the cluster renews it later.
+A lease that was treated as lost stays lost, even if the cluster renews it later. But if this process has
+stalled, it first reads the answer to a renewal that it has sent in time.
 """
 
 import asyncio
-import logging
+import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import ceil
 from random import Random
-from typing import NamedTuple, Self
+from typing import NamedTuple, NoReturn, Self
 
-from balancer.client.background import LAST_TRY, Background
+from balancer.client.background import LAST_TRY, Background, Cleanup
 from balancer.client.calls import Calls
-from balancer.client.errors import ClosedError, LeaseLostError, OutcomeUnknownError, RefusedError
+from balancer.client.deadline import Deadline
+from balancer.client.deletions import Deletions
+from balancer.client.errors import ClosedError, LeaseLostError, NotReachedError, OutcomeUnknownError, RefusedError
 from balancer.client.json import StreamItem, decoded
 from balancer.client.loop_local import Process, running_loop, this_process
+from balancer.client.retries import log
+from balancer.client.spare_leases import Spare, SpareLeases
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.requests import LeaseGrantRequest, LeaseRevokeRequest
 from balancer.cluster.store.responses import LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse
-
-log = logging.getLogger("balancer.client")
 
 MARGIN_LEAST = 0.5
 MARGIN_SHARE = 0.1
 """The margin is this share of the TTL, but at least MARGIN_LEAST seconds."""
 
+_RECYCLED = -1  # an id that no cluster chooses, so a former holder cannot reach the lease of the next lock
 _RENEWALS = 3  # a lease is renewed this many times per TTL
 _RETRY_SHARE = 20  # a failed renewal is repeated after 1/20 of the TTL
+_CATCH_UP = 0.25  # seconds that another thread leaves to a stalled event loop, before it declares a loss
 _ANSWER_MAX = 1.0
 """A working member answers a renewal within this many seconds.
 
@@ -53,6 +58,15 @@ class Context(NamedTuple):
     background: Background
     clock: Callable[[], float]
     rng: Random
+    spares: SpareLeases
+    deletions: Deletions
+
+    @classmethod
+    def of(cls, calls: Calls, background: Background, clock: Callable[[], float], rng: Random) -> Self:
+        return cls(calls, background, clock, rng, SpareLeases(background), Deletions(calls, background))
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("only a client or a blocking lock can be pickled; pass the client, or the token of a grant")
 
 
 class Lease:
@@ -81,10 +95,12 @@ class Lease:
         self._ttl_asked = ttl
         self._margin_asked = margin
         self._context = context
+        self._renewed_at = 0.0
         self._deadline = 0.0
         self._ended = False
+        self._is_revoked = False
         self._watchers: list[Callable[[], None]] = []
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Deadline | None = None
         self._renewing: asyncio.Task[None] | None = None
 
     @property
@@ -104,7 +120,9 @@ class Lease:
         """Whether the lease is valid now: granted, and neither lost nor revoked."""
         if self._ended or not self._deadline or self.inherited:
             return False
-        if self.why or self._context.clock() >= self._deadline:
+        if self._is_overdue():
+            self._let_loop_catch_up()
+        if self.why or self._is_overdue():
             self.why = self.why or "it was not renewed in time"
             if running_loop() is self._loop:  # another thread leaves this to the timer
                 self.lose(self.why)
@@ -116,31 +134,39 @@ class Lease:
         """Seconds until the lease is treated as lost if it is not renewed. This is 0 if the lease is not valid now."""
         return max(0.0, self._deadline - self._context.clock()) if self.held else 0.0
 
-    async def start(self, *, timeout: float | None = None) -> Self:
+    async def start(self, *, timeout: float | None = None, reuse: bool = False) -> Self:
         """Request the lease and renew it from then on. `timeout` is in seconds; None means the timeout of the client.
 
         The cluster may grant a longer TTL. `ttl` then has the granted value. Raises NotReachedError, RefusedError, and
-        LeaseLostError if the answer arrived too late. If the call is cancelled, the lease is revoked.
+        LeaseLostError if the answer arrived too late. If the call is cancelled, the lease is revoked. With `reuse`, a
+        spare lease is taken if there is one.
         """
         if self._context.background.closed:
             raise ClosedError
-        if self.id:
+        if self._process is not None:
             raise RuntimeError(
                 "a lease, lock or campaign can be used only once: create a new one for each `async with`"
             )
         self._process = this_process()
         self._loop = asyncio.get_running_loop()
-        self.id = self._shared_id or self._context.rng.getrandbits(62) + 1
-        granting = self._context.background.cleanup(self._grant(timeout), f"grant {self.id:x}")
+        spare = self._context.spares.take(self._ttl_asked) if reuse else None
+        granting = None
         try:
-            await asyncio.shield(granting)
+            if spare is None:
+                granting = self._context.background.cleanup(self._grant(timeout), "grant a lease")
+                await asyncio.shield(granting)
+            else:
+                self.id = spare.id
+                self.ttl = spare.ttl
+                self._renewed_at = spare.renewed_at
+            if self._until_renewal() <= 0:  # an old spare, or a slow answer
+                await self._refresh(timeout)
+            self._extend(self._renewed_at)
             if not self.held:
                 raise self.loss()  # noqa: TRY301
-        except BaseException as error:
+        except BaseException:
             self.retire()
-            # After a clear refusal there is no lease to revoke.
-            if not (isinstance(error, RefusedError) and not error.doubtful):
-                self._context.background.cleanup(self._take_back(granting), f"revoke {self.id:x}")
+            self._context.background.cleanup(self._take_back(granting), "take back a lease")
             raise
         self._renewing = self._context.background.task(self._renew(), f"lease {self.id:x}")
         return self
@@ -151,26 +177,39 @@ class Lease:
 
     async def exists(self) -> bool:
         """Ask the cluster whether the lease still exists. Raises NotReachedError and RefusedError."""
-        return await self._keep_alive() > 0
+        return await self._keep_alive(None) > 0
 
     async def revoke(self) -> None:
         """Revoke the lease, which deletes its keys.
 
-        After a NotReachedError or an OutcomeUnknownError, the lease ends when its TTL has passed.
+        After a NotReachedError or an OutcomeUnknownError, the client goes on trying in the background.
         """
         if self.inherited:
             return
-        self.retire()
-        revoke = partial(self._revoke, quiet=False)
-        await asyncio.shield(self._context.background.revocation(revoke, f"revoke {self.id:x}"))
+        if error := await asyncio.shield(self.abandon()):
+            raise error
 
-    def abandon(self) -> "asyncio.Task[None]":
-        """Revoke the lease in a background task, which raises no errors of the cluster."""
+    def abandon(self) -> "asyncio.Task[CoordinationError | None]":
+        """Revoke the lease in the background, until that has worked. The task ends with the first attempt."""
         self.retire()
-        timeout = LAST_TRY if self.lost.is_set() else None  # after a loss, the cluster may be unreachable
-        return self._context.background.revocation(partial(self._revoke, timeout=timeout), f"revoke {self.id:x}")
+        return self._context.background.insist(Cleanup(self.send_revocation, self._title()))
 
-    def lose(self, why: str) -> None:
+    async def send_revocation(self) -> None:
+        """Make one attempt to revoke a retired lease. Raises the errors of a change."""
+        if self.id not in (0, _RECYCLED) and not self._shared_id and not self._is_revoked:
+            await self._revoke(self.id)
+            self._is_revoked = True
+
+    def recycle(self) -> bool:
+        """Leave a retired lease without keys to the next lock. Returns False if it must be revoked instead."""
+        revocation = Cleanup(partial(self._revoke, self.id), "")
+        spare = Spare(self.id, self._ttl_asked, self.ttl, self._renewed_at, revocation)
+        is_kept = self._context.spares.keep(spare, self._deadline - self._context.clock())
+        if is_kept:
+            self.id = _RECYCLED
+        return is_kept
+
+    def lose(self, why: str, *, warn: bool = True) -> None:
         """Treat the lease as lost. Only the first reason is kept."""
         if self._ended:
             return
@@ -179,7 +218,17 @@ class Lease:
         self.lost.set()
         for on_loss in [*self._watchers]:
             on_loss()
-        log.warning("%s was lost: %s", self.subject or f"the lease {self.id:x}", why)
+        if warn:
+            log.warning("%s was lost: %s", self._title(), why)
+
+    def lose_from_any_thread(self, why: str) -> None:
+        """Like `lose` without a warning. The event loop of the lease may run in another thread, or may have ended."""
+        self.why = self.why or why
+        if self._loop is running_loop():
+            self.lose(self.why, warn=False)
+        elif self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(partial(self.lose, self.why, warn=False))
 
     def on_loss(self, callback: Callable[[], None]) -> None:
         """Call `callback` at least once when the lease is lost. Any thread may call this."""
@@ -216,102 +265,114 @@ class Lease:
         await self.give_up()
 
     async def give_up(self) -> None:
-        """Revoke the lease if possible. If the cluster does not answer, the lease ends with its TTL. Never raises."""
+        """Revoke the lease. If the cluster does not answer, warn and go on trying in the background. Never raises."""
         if self.inherited:
             return
         revoking = self.abandon()
         if not self.lost.is_set():
             await asyncio.wait([revoking])
 
+    def _title(self) -> str:
+        return self.subject or f"the lease {self.id:x}"
+
+    def _is_overdue(self) -> bool:
+        return self._context.clock() >= self._deadline
+
+    def _let_loop_catch_up(self) -> None:
+        """The calling thread may have kept the GIL, so that the answer to a renewal is still unread."""
+        if self._loop is None or self._loop is running_loop() or not self._loop.is_running():
+            return
+        until = time.monotonic() + _CATCH_UP
+        while self._is_overdue() and not self.why and time.monotonic() < until:
+            time.sleep(_CATCH_UP / 50)
+
     async def _grant(self, timeout: float | None) -> None:
-        began = self._context.clock()
-        request = LeaseGrantRequest(self.ttl, self.id)
+        """The cluster chooses the id. With an id of ours, a late copy of the request would revive a revoked lease."""
+        self._renewed_at = self._context.clock()
+        self.id = self._shared_id
+        request = LeaseGrantRequest(self.ttl, self._shared_id)
         try:
             answer = await self._context.calls.repeat("/v3/lease/grant", request, LeaseGrantResponse, timeout=timeout)
-            self.ttl = answer.TTL or self.ttl
-        except OutcomeUnknownError as error:  # if the lease was created, it has no keys yet
+        except OutcomeUnknownError as error:  # if a lease was created, it never gets keys
             raise error.harmless() from None
         except RefusedError as error:
-            exists = error.code is Code.FAILED_PRECONDITION
-            if exists and self._shared_id:
-                await self._join()
-            # A lease with our random id must come from an earlier attempt of this call. Its TTL began after `began`.
-            elif not exists or not error.doubtful:
+            if error.code is not Code.FAILED_PRECONDITION or not self._shared_id:
                 raise
-        self._extend(began)
+            await self._refresh(timeout)  # another process was granted the lease, so its remaining time is unknown
+        else:
+            self.id = self._shared_id or answer.ID
+            self.ttl = answer.TTL or self.ttl
 
-    async def _join(self) -> None:
-        """Renew a lease that another process was granted, because its remaining time is unknown."""
-        if not await self.exists():
-            raise LeaseLostError("the shared lease has just ended")
+    async def _refresh(self, timeout: float | None) -> None:
+        """Renew the lease before its first use."""
+        self._renewed_at = self._context.clock()
+        if await self._keep_alive(timeout) <= 0:
+            raise LeaseLostError("the lease has ended before its use")
 
     def _extend(self, began: float) -> None:
         """Move the deadline of the lease. The cluster has renewed the lease at the time `began` or later."""
-        self._deadline = max(self._deadline, began + self.ttl - self.margin)
-        if self._timer is None:
-            self._arm()  # does nothing if the lease was given up in the meantime
+        self._renewed_at = began
+        self._deadline = began + self.ttl - self.margin
+        self._arm()
 
     def _arm(self) -> None:
-        """Start the timer for the deadline. If the deadline has moved when the timer fires, start the timer again.
+        """Start the timer for the deadline, or lose the lease if the deadline has passed."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self.held:
+            self._timer = Deadline(self._deadline - self._context.clock(), self._arm)
 
-        This is cheaper than a new timer for each renewal.
-        """
-        if self._ended:
-            return
-        left = self._deadline - self._context.clock()
-        if left <= 0:
-            self.lose("it was not renewed in time")
-            return
-        self._timer = asyncio.get_running_loop().call_later(left, self._arm)
+    def _until_renewal(self) -> float:
+        """Seconds until the next renewal. They count from the last request, so a slow answer delays nothing."""
+        interval = min(self.ttl / _RENEWALS, (self.ttl - self.margin) / 2)
+        return self._renewed_at + interval - self._context.clock()
 
     async def _renew(self) -> None:
-        wait = self.ttl / _RENEWALS
+        wait = self._until_renewal()
         while self.held:
-            await asyncio.sleep(min(wait, self.remaining))
-            if not self.held:
-                return
-            began = self._context.clock()
+            if wait > 0:
+                await asyncio.sleep(min(wait, self.remaining))
             try:
-                ttl = await self._keep_alive()
+                async with self._context.background.renewals:
+                    await self._renew_once()
+                wait = self._until_renewal()
             except CoordinationError:
                 # Pause after each failure, even if the refusal arrived at once.
                 wait = self.ttl / _RETRY_SHARE * self._context.rng.uniform(0.5, 1)
-                continue
-            if ttl <= 0:
-                self.lose("the cluster does not know it any more")
-                return
-            if self.held:  # an answer after the deadline does not make the lease valid again
-                self.ttl = ttl
-                self._extend(began)
-            wait = self.ttl / _RENEWALS
 
-    async def _keep_alive(self) -> int:
+    async def _renew_once(self) -> None:
+        began = self._context.clock()
+        left = self.remaining
+        if not left:
+            return
+        ttl = await self._keep_alive(left / 2 if left > 2 * _ANSWER_MAX else left)
+        if ttl <= 0:
+            self.lose("the cluster does not know it any more")
+            return
+        self.ttl = ttl
+        self._extend(began)
+
+    async def _keep_alive(self, timeout: float | None) -> int:
         """Renew the lease and return its TTL; 0 means that the lease no longer exists."""
-        calls = self._context.calls
-        left = self.remaining if self._deadline else calls.endpoints.timeout
-        patience = left / 2 if left > 2 * _ANSWER_MAX else left
-        item = await calls.read("/v3/lease/keepalive", LeaseRevokeRequest(self.id), StreamItem, timeout=patience)
+        request = LeaseRevokeRequest(self.id)
+        item = await self._context.calls.read("/v3/lease/keepalive", request, StreamItem, timeout=timeout, hedged=True)
         if item.error is not None:
-            raise RefusedError(Code.UNAVAILABLE, item.error.message)
+            raise NotReachedError(f"the lease was not renewed: {item.error.message}")
         return decoded(item.result, LeaseKeepAliveResponse).TTL
 
-    async def _take_back(self, granting: "asyncio.Task[None]") -> None:
-        """Revoke a lease that the cluster is still granting.
+    async def _take_back(self, granting: "asyncio.Task[None] | None") -> None:
+        """Revoke a lease that was never used. Its id comes with the answer to `granting`."""
+        if granting is not None:
+            await asyncio.wait([granting])
+        await self.send_revocation()
 
-        Wait for the answer first, so that the revocation cannot overtake the grant.
-        """
-        await asyncio.wait([granting])
-        await self._revoke()
-
-    async def _revoke(self, *, quiet: bool = True, timeout: float | None = None) -> None:
-        if self._shared_id:
-            return
+    async def _revoke(self, lease_id: int) -> None:
+        timeout = LAST_TRY if self.lost.is_set() else None  # after a loss, the cluster may be unreachable
+        request = LeaseRevokeRequest(lease_id)
         try:
-            request = LeaseRevokeRequest(self.id)
             await self._context.calls.repeat("/v3/lease/revoke", request, LeaseRevokeResponse, timeout=timeout)
-        except CoordinationError as error:
-            is_gone = isinstance(error, RefusedError) and error.code is Code.NOT_FOUND
-            if not is_gone and not quiet:
+        except RefusedError as error:
+            if error.code is not Code.NOT_FOUND:
                 raise
 
     def retire(self) -> None:

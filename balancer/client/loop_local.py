@@ -68,13 +68,14 @@ class _Scope:
                 del self.values[local]
 
 
-_forks = 0
+_process = Process(os.getpid(), 0)
 _scopes: WeakSet[_Scope] = WeakSet()
 _inherited: list[_Scope] = []  # kept, because a garbage collection would run the `finally` blocks of the parent's tasks
 
 
 def this_process() -> Process:
-    return Process(os.getpid(), _forks)
+    pid = os.getpid()
+    return _process if pid == _process.pid else Process(pid, _process.forks)
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
@@ -101,8 +102,8 @@ def _scope_of(loop: asyncio.AbstractEventLoop) -> _Scope:
 
 
 def _begin_child() -> None:
-    global _forks
-    _forks += 1
+    global _process
+    _process = Process(os.getpid(), _process.forks + 1)
     _inherited[:] = _scopes
 
 

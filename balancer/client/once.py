@@ -12,8 +12,9 @@ from typing import Final
 
 import msgspec
 
-from balancer.client.claim import Grant, queue_name
+from balancer.client.claim import queue_name
 from balancer.client.coordination import Coordination
+from balancer.client.grant import Grant
 from balancer.client.kv import Text, put
 
 SUFFIX: Final = b".done"

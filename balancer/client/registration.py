@@ -19,12 +19,13 @@ from typing import Self
 
 import msgspec
 
+from balancer.client.background import Cleanup
 from balancer.client.errors import ClosedError, CompactedError, CoordinationError
 from balancer.client.holder import printable
 from balancer.client.kv import RANGE, TXN, Operation, Text, delete, get, modified_at, put, to_bytes, transaction
-from balancer.client.lease import Context, Lease, log
+from balancer.client.lease import Context, Lease
 from balancer.client.loop_local import this_process
-from balancer.client.retries import Retries, is_transient
+from balancer.client.retries import Retries, is_transient, log
 from balancer.client.watch import Watch, create_request
 from balancer.cluster.store.responses import KeyValue, RangeResponse, TxnResponse
 
@@ -81,17 +82,13 @@ class Registration:
         return self
 
     async def stop(self) -> None:
-        """Delete the key unless another process keeps it. During an outage, the key ends with its TTL."""
+        """Delete the key unless another process keeps it. During an outage, the attempts go on in the background."""
         keeping = self._running()
         if keeping is None:
             return
         keeping.cancel()
         await asyncio.wait([keeping])
-        try:
-            # The caller may have been cancelled. In such a task, a timeout of Python 3.11.2 raises CancelledError.
-            await asyncio.create_task(self._delete_if_last())
-        except CoordinationError as error:
-            log.warning("%s may stay until its TTL ends: %s", self._subject, error)
+        await asyncio.wait([self._context.background.insist(Cleanup(self._delete_if_last, self._subject))])
 
     async def __aenter__(self) -> Self:
         return await self.start()
@@ -160,7 +157,7 @@ class Registration:
 
     async def _read(self) -> tuple[KeyValue, int]:
         """Return the key, with version 0 if it is missing, and the revision of the store."""
-        answer = await self._context.calls.read(RANGE, get(self._key), RangeResponse)
+        answer = await self._context.calls.read(RANGE, get(self._key), RangeResponse, hedged=True)
         return answer.kvs[0] if answer.kvs else KeyValue(), answer.header.revision
 
     async def _write(self, replaced: KeyValue) -> TxnResponse:
@@ -168,7 +165,10 @@ class Registration:
 
     async def _unless_changed(self, mod_revision: int, operation: Operation) -> TxnResponse:
         request = transaction([modified_at(self._key, mod_revision)], [operation])
-        return await self._context.calls.repeat(TXN, request, TxnResponse)
+        calls = self._context.calls
+        # A revision never returns. But a key can be missing again, and a late copy would then revive it.
+        send = calls.repeat if mod_revision else calls.change
+        return await send(TXN, request, TxnResponse)
 
     async def _until_changed(self, revision: int) -> None:
         request = create_request(self._key, start_revision=revision + 1)

@@ -1,9 +1,11 @@
 """The retries of work that outlasts outages: a place in a queue, a leader's function, a registration."""
 
+import logging
 import random
 
 from balancer.client.errors import Code, CoordinationError, LeaseLostError, NotReachedError, OutcomeUnknownError
-from balancer.client.lease import log
+
+log = logging.getLogger("balancer.client")
 
 _PAUSE = 1.0  # seconds, at most
 

@@ -12,6 +12,10 @@ from balancer.transport.tls.key_pairs import Files, UnusableFileError, content, 
 from balancer.transport.tls.x509 import certificate_blocks
 
 
+def _read_file(path: str) -> bytes:
+    return Path(path).read_bytes()
+
+
 class Tls:
     """Settings for `https://` addresses. All files are PEM.
 
@@ -28,7 +32,7 @@ class Tls:
         cert: str | None = None,
         key: str | None = None,
         server_name: str | None = None,
-        read: Callable[[str], bytes] = lambda path: Path(path).read_bytes(),
+        read: Callable[[str], bytes] = _read_file,
     ) -> None:
         if (cert is None) != (key is None):
             raise ValueError("a certificate needs its key, and a key its certificate: give both or neither")
@@ -40,6 +44,10 @@ class Tls:
         self._read = read
         self._files: dict[str, bytes] = {}
         self._context: ssl.SSLContext | None = None
+
+    def __getstate__(self) -> dict[str, object]:
+        """A copy in another process reads the files itself."""
+        return vars(self) | {"_files": {}, "_context": None}
 
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection.

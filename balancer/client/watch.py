@@ -77,6 +77,10 @@ class Watch:
         """The caller has received all changes up to this revision. A later watch can start at this revision + 1."""
         return self._delivered
 
+    def ends_revision(self, event: Event) -> bool:
+        """Whether `event`, which the iteration has just returned, is the last one of its revision."""
+        return not self._events or self._events[0].kv.mod_revision > event.kv.mod_revision
+
     async def __aenter__(self) -> Self:
         attempt = 0
         while not self._streams:

@@ -12,7 +12,7 @@ import click
 
 from balancer import clock, python_process
 from balancer.cli.job import reaper
-from balancer.client.claim import Grant
+from balancer.client.grant import Grant
 
 TOKEN_VARIABLE = "BALANCER_FENCING_TOKEN"
 KEY_VARIABLE = "BALANCER_LOCK_KEY"

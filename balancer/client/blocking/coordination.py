@@ -5,11 +5,13 @@ from contextlib import aclosing
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from balancer.client.acquire import timeout_for
 from balancer.client.blocking.election import Election
 from balancer.client.blocking.lease import Lease, Registration
 from balancer.client.blocking.lock import Grant, Lock
 from balancer.client.blocking.portal import Portal
 from balancer.client.blocking.stream import Stream, Watch
+from balancer.client.claim import Name
 from balancer.client.coordination import TIMEOUT
 from balancer.client.coordination import Coordination as AsyncCoordination
 from balancer.client.kv import Text
@@ -71,17 +73,26 @@ class Coordination:
 
     def lock(
         self,
-        name: Text,
+        name: Name,
         *,
         ttl: float = 10.0,
         timeout: float | None = None,
         margin: float | None = None,
         delay: float = 0.0,
+        shared: bool = False,
+        blocking: bool = True,
     ) -> Lock:
-        create = partial(self._client.lock, name, ttl=ttl, timeout=timeout, margin=margin, delay=delay)
+        timeout = timeout_for(blocking, timeout)
+        create = partial(self._client.lock, name, ttl=ttl, timeout=timeout, margin=margin, delay=delay, shared=shared)
         return Lock(self._portal, create, Grant)
 
-    def election(self, name: Text) -> Election:
+    def semaphore(
+        self, name: Name, limit: int, *, ttl: float = 10.0, timeout: float | None = None, margin: float | None = None
+    ) -> Lock:
+        create = partial(self._client.semaphore, name, limit, ttl=ttl, timeout=timeout, margin=margin)
+        return Lock(self._portal, create, Grant)
+
+    def election(self, name: Name) -> Election:
         return Election(self._portal, self._client.election(name))
 
     def register(self, key: Text, value: Text | Mapping[str, object], *, ttl: float = 10.0) -> Registration:

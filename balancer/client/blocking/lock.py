@@ -1,17 +1,20 @@
 """Locks for blocking code. Each use is an acquisition of its own, so threads exclude each other as processes do."""
 
 import inspect
-from collections.abc import Callable, Sequence
+import sys
+from collections.abc import Callable
 from functools import partial, wraps
-from types import EllipsisType
-from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
+from types import FrameType
+from typing import Any, Generic, Literal, NamedTuple, ParamSpec, TypeVar, overload
 
 from balancer.client.acquire import Acquisition as AsyncAcquisition
+from balancer.client.acquire import Timeout, timeout_for
 from balancer.client.blocking.lease import Lease
-from balancer.client.blocking.portal import Portal
-from balancer.client.claim import Grant as AsyncGrant
+from balancer.client.blocking.portal import Portal, end_thread_at_exit
+from balancer.client.errors import NotAcquiredError
+from balancer.client.grant import Grant as AsyncGrant
 from balancer.client.holder import Holder, printable
-from balancer.client.threads import caller_id
+from balancer.client.threads import ThreadEvent, caller_id
 from balancer.cluster.store.requests import PutRequest
 
 P = ParamSpec("P")
@@ -26,11 +29,19 @@ class Grant:
         self._portal = portal
         self._grant = grant
         self._given_up = False
+        self._lease: Lease | None = None
         self.key = grant.key
         self.token = grant.token
         self.guard = grant.guard
-        self.lease = Lease(portal, grant.lease)
-        self.lost = self.lease.lost
+        self.lost = ThreadEvent()
+        grant.on_loss(self.lost.set)
+
+    @property
+    def lease(self) -> Lease:
+        """The lease of the grant. Other keys can be bound to it as well."""
+        if self._lease is None:
+            self._lease = Lease(self._portal, self._grant.lease)
+        return self._lease
 
     @property
     def held(self) -> bool:
@@ -54,13 +65,21 @@ class Grant:
         self._portal.call(self._grant.give_up)
 
     def _raise_if_lost(self) -> None:
-        if self.why and not self._given_up and not self.lease.inherited:
+        if self.why and not self._given_up and not self._grant.inherited:
+            end_thread_at_exit()
             raise self._grant.loss()
 
 
 class _Use(NamedTuple, Generic[G]):
     acquisition: AsyncAcquisition[Any]
     grant: G
+
+
+class _Block(NamedTuple, Generic[G]):
+    """An open `with` block, and the frame that has entered it."""
+
+    use: _Use[G]
+    frame: FrameType
 
 
 class Acquisition(Generic[G]):
@@ -73,8 +92,13 @@ class Acquisition(Generic[G]):
         self._portal = portal
         self._create = create
         self._grant_type = grant_type
-        self._uses: list[_Use[G]] = []  # several, if a thread still works after it has lost the lock
+        self._uses: list[_Use[G]] = []
+        self._blocks: list[_Block[G]] = []
         self.name = create().name  # this also checks the arguments
+
+    def __getstate__(self) -> dict[str, object]:
+        """A copy in another process holds nothing."""
+        return vars(self) | {"_uses": [], "_blocks": []}
 
     @property
     def grant(self) -> G:
@@ -82,32 +106,42 @@ class Acquisition(Generic[G]):
         return self._own_use().grant
 
     def holder(self) -> Holder | None:
-        """Return who holds the lock now, or None if it is free."""
+        """Return the oldest holder, or None if the lock is free."""
         return self._portal.call(self._create().holder)
 
-    def acquire(self, *, timeout: float | EllipsisType | None = ...) -> G:
-        """Wait for the lock. `timeout` replaces that of the lock. Raises NotAcquiredError when it has passed."""
-        acquisition = self._create() if timeout is ... else self._create(timeout=timeout)
-        acquisition.owner = caller_id()
+    def locked(self) -> bool:
+        """Whether an acquisition would have to wait now."""
+        return self._portal.call(self._create().locked)
+
+    @overload
+    def acquire(self, blocking: Literal[True] = True, timeout: Timeout = ...) -> G: ...
+    @overload
+    def acquire(self, blocking: bool, timeout: Timeout = ...) -> G | Literal[False]: ...
+    def acquire(self, blocking: bool = True, timeout: Timeout = ...) -> G | Literal[False]:
+        """Wait for the lock. `timeout` replaces that of the lock. Raises NotAcquiredError when it has passed.
+
+        With `blocking=False`, return False if the lock is taken.
+        """
         try:
-            grant = self._grant_type(self._portal, self._portal.enter(acquisition))
-            self._uses.append(_Use(acquisition, grant))
-        except BaseException:
-            self._portal.leave(acquisition)
-            raise
-        return grant
+            return self._begin(timeout_for(blocking, timeout))
+        except NotAcquiredError:
+            if blocking:
+                raise
+            return False
 
     def release(self) -> None:
         """Release the lock of the calling thread. Raises LockLostError if it was lost."""
         self._end(self._own_use(), check=True)
 
     def __enter__(self) -> G:
-        return self.acquire()
+        return self._begin(..., sys._getframe(1))
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        # A block in a generator may end in another thread, as FastAPI's dependencies do.
-        local_uses = [use for use in self._uses.copy() if not use.grant.lease.inherited]
-        use = self._own_use(fallback=local_uses[:1])
+        block = self._ending_block(sys._getframe(1))
+        if block is not None:
+            self._blocks.remove(block)
+        # The block may have called `release`, and perhaps `acquire` again.
+        use = block.use if block is not None and block.use in self._uses else self._own_use()
         self._end(use, check=kind is None)
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
@@ -121,16 +155,43 @@ class Acquisition(Generic[G]):
 
         return locked
 
-    def _own_use(self, fallback: Sequence[_Use[G]] = ()) -> _Use[G]:
-        own = [use for use in self._uses.copy() if use.acquisition.owner == caller_id()]
-        uses = own or fallback
+    def _begin(self, timeout: Timeout, frame: FrameType | None = None) -> G:
+        acquisition = self._create() if timeout is ... else self._create(timeout=timeout)
+        acquisition.owner = caller_id()
+        try:
+            use = _Use(acquisition, self._grant_type(self._portal, self._portal.enter(acquisition)))
+            self._uses.append(use)
+            if frame is not None:
+                self._blocks.append(_Block(use, frame))
+        except BaseException:
+            self._portal.leave(acquisition)
+            raise
+        return use.grant
+
+    def _ending_block(self, frame: FrameType) -> _Block[G] | None:
+        """A block in a generator may end in another thread, as FastAPI's dependencies do, but it keeps its frame.
+
+        With an ExitStack the frames differ. Then the thread decides, unless there is only one block.
+        """
+        blocks = self._blocks.copy()
+        matches = [block for block in blocks if block.frame is frame]
+        matches = matches or [block for block in blocks if block.use.acquisition.owner == caller_id()]
+        if matches:
+            return matches[-1]
+        return blocks[0] if len(blocks) == 1 else None
+
+    def _own_use(self) -> _Use[G]:
+        uses = [use for use in self._uses.copy() if use.acquisition.owner == caller_id()]
         if not uses:
             raise RuntimeError(f"this thread has not acquired {printable(self.name)}")
         return uses[-1]
 
     def _end(self, use: _Use[G], *, check: bool) -> None:
         self._uses.remove(use)
-        self._portal.leave(use.acquisition)
+        try:
+            _ = use.grant.held  # in this thread, the check waits for a renewal that this thread has delayed
+        finally:
+            self._portal.leave(use.acquisition)
         if check:
             use.grant._raise_if_lost()
 

@@ -4,6 +4,7 @@ Invariant: callers take no lock. So a fork or a signal handler in the middle of 
 """
 
 import asyncio
+import selectors
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -15,6 +16,8 @@ from balancer.client.threads import ThreadEvent, start_thread
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, T]]
+
+_SKIPS_MAX = 8  # turns of the event loop without a poll; enough to pass an answer on to its caller
 
 _loops: dict[Process, asyncio.AbstractEventLoop] = {}
 _tasks: set[asyncio.Task[Any]] = set()  # a loop refers to its tasks only weakly
@@ -63,7 +66,30 @@ def is_running() -> bool:
     return not sys.is_finalizing() and this_process() in _loops
 
 
+def _lazy_selector() -> selectors.BaseSelector:
+    """Return a selector that lets ready callbacks run without a poll between them.
+
+    Each poll gives the GIL away, and a busy program may keep it for seconds. The class is made here, because gevent
+    replaces its base.
+    """
+
+    class LazySelector(selectors.DefaultSelector):
+        _skips = 0
+
+        def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+            if timeout == 0 and self._skips < _SKIPS_MAX:
+                self._skips += 1
+                return []
+            self._skips = 0
+            return super().select(timeout)
+
+    return LazySelector()
+
+
 def _start_loop() -> asyncio.AbstractEventLoop:
+    eventlet = sys.modules.get("eventlet.patcher")
+    if eventlet is not None and eventlet.is_monkey_patched("thread"):
+        raise RuntimeError("eventlet is not supported, because renewals need a real thread; use gevent or threads")
     process = this_process()
     started = ThreadEvent()
     failure = OSError("the process has forked or is ending")
@@ -71,7 +97,8 @@ def _start_loop() -> asyncio.AbstractEventLoop:
     def serve() -> None:
         nonlocal failure
         try:
-            loop = asyncio.SelectorEventLoop()  # made here, because gevent binds sockets to their thread
+            # The loop is made here, because gevent binds sockets to their thread.
+            loop = asyncio.SelectorEventLoop(_lazy_selector())
             winner = _loops.setdefault(process, loop)  # several callers may start a thread at once
         except OSError as error:
             failure = error

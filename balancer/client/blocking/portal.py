@@ -5,6 +5,9 @@ and gevent's timeouts are such interruptions.
 """
 
 import asyncio
+import atexit
+import sys
+import threading
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
@@ -13,14 +16,17 @@ from typing import Any, NamedTuple, TypeVar
 
 from balancer.client.background import cancel_all
 from balancer.client.blocking.loop_thread import Call, Work, is_running
-from balancer.client.claim import Grant
 from balancer.client.coordination import Coordination
 from balancer.client.errors import ClosedError, LockLostError
+from balancer.client.grant import CLIENT_CLOSED, PROGRAM_ENDS, Grant, abandon_grants
 from balancer.client.lease import Lease
-from balancer.client.loop_local import LoopLocal
+from balancer.client.loop_local import LoopLocal, Process, this_process
+from balancer.client.threads import caller_id
 
 T = TypeVar("T")
 Block = AbstractAsyncContextManager[T]
+
+_exiting_threads: dict[Process, int] = {}  # the thread that runs the exit handlers, once the program ends
 
 
 class _Entered(NamedTuple):
@@ -39,6 +45,9 @@ class Portal:
         finalizer = weakref.finalize(self, _close_unused, client)
         finalizer.atexit = False
 
+    def __reduce__(self) -> tuple[type["Portal"], tuple[Coordination]]:
+        return Portal, (self._client,)
+
     def call(self, work: Work[T]) -> T:
         """Run work that has a time limit of its own."""
         if self._closed:
@@ -53,7 +62,11 @@ class Portal:
 
     def wait(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run work that may wait for ever. `close` ends it with ClosedError."""
-        return self.call(partial(self._until_closed, work))
+        try:
+            return self.call(partial(self._until_closed, work, caller_id()))
+        except ClosedError:
+            end_thread_at_exit()
+            raise
 
     def enter(self, block: Block[T]) -> T:
         entered = False
@@ -87,9 +100,10 @@ class Portal:
         if is_running():
             Call(partial(self._close, grace)).run()
 
-    async def _until_closed(self, work: Callable[[], Awaitable[T]]) -> T:
-        if self._closed:
+    async def _until_closed(self, work: Callable[[], Awaitable[T]], caller: int) -> T:
+        if self._closed or _outlives_program(caller):
             raise ClosedError
+        _portals.get().add(self)
         task = asyncio.current_task()
         assert task is not None
         waits = self._waits.get()
@@ -108,11 +122,55 @@ class Portal:
         for value, _ in blocks.values():
             lease = value.lease if isinstance(value, Grant) else value
             if isinstance(lease, Lease):
-                lease.lose("its client was closed")  # another thread may still work under it
+                lease.lose(CLIENT_CLOSED)  # another thread may still work under it
         with suppress(TimeoutError):
             async with asyncio.timeout(grace):
                 await asyncio.gather(*map(self._leave, blocks))
         await self._client.close(grace)
+
+    async def _release_all(self) -> None:
+        """Unlike `_close`, this leaves the client usable for later exit handlers."""
+        await cancel_all(self._waits.get())
+        context = self._client._context
+        abandon_grants(context, PROGRAM_ENDS)
+        await context.background.finish(context.calls.endpoints.patience)
+
+
+def end_thread_at_exit() -> None:
+    """End a daemon thread without a traceback, if its lock or its wait has ended with the program."""
+    if _outlives_program(caller_id()):
+        raise SystemExit
+
+
+def _outlives_program(thread: int) -> bool:
+    return bool(_exiting_threads) and _exiting_threads.get(this_process(), thread) != thread
+
+
+@atexit.register
+def _release_at_exit() -> None:
+    async def release() -> None:
+        await asyncio.gather(*(portal._release_all() for portal in _portals.get()))
+
+    if is_running():
+        _exiting_threads[this_process()] = caller_id()
+        Call(release).run()
+
+
+def _release_at_end_of_child() -> None:
+    """multiprocessing calls this before it waits for the child's threads, which may still need their locks."""
+    if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
+        _release_at_exit()
+
+
+def _track_portals() -> weakref.WeakSet[Portal]:
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        # A forked child of multiprocessing runs no handlers of atexit.
+        multiprocessing.util.Finalize(None, _release_at_end_of_child, exitpriority=-1000)
+    return weakref.WeakSet()
+
+
+_portals = LoopLocal(_track_portals)  # those that this process has used
 
 
 def _close_unused(client: Coordination) -> None:

@@ -10,8 +10,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from balancer.admin.status import time_text
-from balancer.client.claim import Grant
 from balancer.client.errors import NotAcquiredError
+from balancer.client.grant import Grant
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.daemon.acme import storage

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from balancer.client.claim import Grant
+from balancer.client.grant import Grant
 from balancer.client.kv import put
 from balancer.client.lease import Lease
 from balancer.client.lock import Lock

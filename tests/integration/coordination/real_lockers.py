@@ -13,8 +13,8 @@ from time import monotonic
 from typing import Any
 
 from balancer.client import Coordination
-from balancer.client.claim import Grant
 from balancer.client.errors import LockLostError
+from balancer.client.grant import Grant
 from balancer.client.http import ExchangeError, Server
 from balancer.client.json import decoded, encoded, fields
 from balancer.client.kv import created_at, put, transaction

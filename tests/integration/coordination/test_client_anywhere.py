@@ -67,3 +67,11 @@ def test_forked_children_share_nothing_with_their_parent(url: str) -> None:
     program = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking_program.py"), url]
     done = subprocess.run(program, capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_program_that_ends_gives_up_all_that_it_holds(url: str) -> None:
+    program = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("ending_program.py"), url]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "the program ends\n", "")
+    with blocking.Coordination(url) as client:
+        assert client.get_prefix("ending/").kvs == ()

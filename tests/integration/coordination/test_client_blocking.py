@@ -3,16 +3,20 @@
 import gc
 import inspect
 import os
+import pickle
 import signal
 import socket
+import sys
 import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from queue import Queue
+from types import SimpleNamespace
 
 import pytest
 
-from balancer.client import ClosedError, Coordination, EventType, LockLostError, NotAcquiredError, blocking, put
+from balancer.client import ClosedError, Coordination, EventType, LockLostError, NotAcquiredError, Tls, blocking, put
+from balancer.client.blocking import loop_thread
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.queries import PATIENCE
 
@@ -101,6 +105,67 @@ def test_a_block_may_end_in_another_thread(client: blocking.Coordination, thread
     threads.submit(next, steps).result()
     assert list(steps) == []
     assert client.lock("l").holder() is None
+
+
+def test_the_end_of_a_block_never_releases_the_lock_of_another_thread(
+    client: blocking.Coordination, threads: ThreadPoolExecutor
+) -> None:
+    lock = client.lock("l")
+    with pytest.raises(RuntimeError, match="this thread has not acquired l"), lock:
+        lock.release()
+        other = threads.submit(lock.__enter__).result()
+    assert other.held
+
+
+def test_a_block_may_release_its_lock_for_a_while(client: blocking.Coordination) -> None:
+    lock = client.lock("l")
+    with lock:
+        lock.release()
+        lock.acquire()
+    assert not lock.locked()
+
+
+def test_each_block_of_a_semaphore_releases_its_own_grant(client: blocking.Coordination) -> None:
+    semaphore = client.semaphore("l", 2)
+
+    def dependency() -> Iterator[blocking.Grant]:
+        with semaphore as grant:
+            yield grant
+
+    first, second = dependency(), dependency()
+    grants = [next(first), next(second)]
+    assert semaphore.locked()
+    assert semaphore.acquire(blocking=False) is False
+    first.close()
+    assert [grant.held for grant in grants] == [False, True]
+    second.close()
+
+
+def test_a_reader_does_not_overtake_a_writer(client: blocking.Coordination, threads: ThreadPoolExecutor) -> None:
+    read = client.lock("l", shared=True)
+    with read, read as last:
+        writer = threads.submit(client.lock("l").acquire, timeout=-1)
+        wait_for_queue(client, 3)
+        assert read.acquire(False) is False
+        assert not writer.done()
+    assert writer.result(PATIENCE).token > last.token
+
+
+def test_a_pickled_lock_holds_nothing(url: str) -> None:
+    with blocking.Coordination(url, tls=Tls()) as client, (lock := client.lock("pickled")) as grant:
+        copy = pickle.loads(pickle.dumps(lock))
+        assert copy.holder().token == grant.token
+        with pytest.raises(RuntimeError, match="has not acquired"):
+            copy.release()
+        with pytest.raises(TypeError, match="only a client or a blocking lock can be pickled"):
+            pickle.dumps(grant)
+
+
+def test_eventlet_is_refused_by_name(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "eventlet.patcher", SimpleNamespace(is_monkey_patched=lambda _: True))
+    monkeypatch.setattr(loop_thread, "_loops", {})
+    with pytest.raises(RuntimeError, match="eventlet is not supported"):
+        blocking.Coordination(url).lock("l").acquire()
 
 
 def test_a_nested_lock_says_that_it_waits_for_itself(

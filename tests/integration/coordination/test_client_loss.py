@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from balancer.client import Coordination
-from balancer.client.claim import Grant
 from balancer.client.errors import LockLostError, NotReachedError, OutcomeUnknownError
+from balancer.client.grant import Grant
 from balancer.client.kv import put
 from balancer.clock import monotonic
 from tests.support.cluster.coordination_etcd import Etcd

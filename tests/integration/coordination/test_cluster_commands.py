@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
-from balancer.client import Coordination
+from balancer.client import Coordination, blocking
 from balancer.cluster.store.responses import KeyValue
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_fake import CUT, SILENCE, FakeGateway, ok, refused
@@ -434,6 +434,27 @@ def test_an_interrupted_command_leaves_the_queue_of_the_lock(etcd: Etcd, number:
             waiting.send_signal(number)
             assert ended(waiting) == (code, "", "")
         assert len(keys(etcd)) == 1
+
+
+@pytest.mark.parametrize("command", ["lock -s l --ttl 60", "elect --ttl=60 l -E3", "register /s/a 127.0.0.1:80"])
+def test_the_options_after_the_name_of_a_program_belong_to_it(etcd: Etcd, command: str) -> None:
+    with started(etcd, *command.split(), "echo", "--ttl", "1", "--", "--help") as running:
+        assert ended(running) == (0, "--ttl 1 -- --help\n", "")
+
+
+@pytest.mark.parametrize(("option", "status"), [("--shared", 0), ("--limit=3", 0), ("--limit=2", 124)])
+def test_a_command_joins_two_readers_if_it_accepts_them(etcd: Etcd, option: str, status: int) -> None:
+    with blocking.Coordination(etcd.urls) as client:
+        read = client.lock("l", ttl=600, shared=True)
+        with read, read, started(etcd, "lock", option, "--timeout", "0", "l", "true") as running:
+            assert ended(running)[0] == status
+
+
+@pytest.mark.parametrize("options", ["--shared --limit 2", "--shared --once 5", "--limit 2 --delay 1", "--limit 0"])
+def test_options_that_contradict_a_shared_lock_are_refused(etcd: Etcd, options: str) -> None:
+    result = run(etcd, "lock", *options.split(), "l", "true")
+    assert result.exit_code == 2
+    assert "--limit" in result.output
 
 
 @pytest.mark.ci

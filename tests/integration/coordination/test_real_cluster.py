@@ -18,7 +18,7 @@ from typing import cast
 
 import pytest
 
-from balancer.client.claim import Grant
+from balancer.client.grant import Grant
 from balancer.cluster.store.responses import KeyValue, RangeResponse, ResponseHeader
 from balancer.cluster.store.revision_log import FIRST, Changes
 from tests.integration.coordination.real_clients import History

@@ -62,27 +62,32 @@ def test_the_client_has_the_lower_bounds_of_the_daemon(project: Path) -> None:
     assert set(client["project"]["dependencies"]) < set(daemon["project"]["dependencies"])
 
 
-def test_the_released_client_and_this_one_exclude_each_other(tmp_path: Path) -> None:
-    Installation(tmp_path).put_commit("ff1f140")
+@pytest.mark.parametrize("commit", ["ff1f140", "de44315"])
+def test_the_released_client_and_this_one_exclude_each_other(tmp_path: Path, commit: str) -> None:
+    Installation(tmp_path).put_commit(commit)
     code = """
 import asyncio, sys
 import balancer.client
 from balancer.client.errors import NotAcquiredError
-assert not hasattr(balancer.client, "blocking")
+assert not hasattr(balancer.client.Coordination, "semaphore")
 async def main():
     async with balancer.client.Coordination(sys.argv[1]) as client, client.lock("old", ttl=600):
-        try:
-            async with client.lock("new", timeout=0):
-                print("acquired", flush=True)
-        except NotAcquiredError:
-            print("excluded", flush=True)
+        for name in ("new", "shared", "semaphore"):
+            try:
+                async with client.lock(name, timeout=0.05):
+                    print("acquired", flush=True)
+            except NotAcquiredError:
+                print("excluded", flush=True)
         sys.stdin.read()
 asyncio.run(main())
 """
     with ThreadedEtcd() as etcd, blocking.Coordination(etcd.url) as client, client.lock("new"):
+        client.lock("shared", shared=True).acquire()
+        client.semaphore("semaphore", 3).acquire()
         program = [sys.executable, "-c", code, etcd.url]
         with subprocess.Popen(program, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as released:
-            assert released.stdout.readline() == b"excluded\n"
-            with pytest.raises(NotAcquiredError):
-                client.lock("old", timeout=0).acquire()
+            assert [released.stdout.readline() for _ in range(3)] == 3 * [b"excluded\n"]
+            for lock in (client.lock("old"), client.lock("old", shared=True), client.semaphore("old", 3)):
+                with pytest.raises(NotAcquiredError):
+                    lock.acquire(timeout=0)
         assert client.lock("old").holder() is None

@@ -2,13 +2,14 @@
 
 import asyncio
 import itertools
+from base64 import b64encode
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from balancer.client import Coordination
+from balancer.client import Coordination, put
 from balancer.client.errors import CoordinationError
 from tests.simulation.cluster.history import Operation
-from tests.simulation.operations.laws import PREFIX
+from tests.simulation.operations.laws import POSITION, PREFIX
 
 if TYPE_CHECKING:
     from tests.simulation.operations.world import World
@@ -28,6 +29,7 @@ class Clients:
 
     def start(self) -> None:
         self.active.set()
+        self._world.network.lateness = self._lateness
         for work in (self._write, self._write, self._lock, self._lock):
             asyncio.get_running_loop().create_task(work())
 
@@ -44,6 +46,15 @@ class Clients:
         except CoordinationError:
             return False
         return True
+
+    def _lateness(self, request: bytes) -> float:
+        """Some requests about the lock arrive after their client has sent them to another member."""
+        rng = self._world.rng
+        is_about_lock = b64encode(LOCK + b"/") in request or request.startswith(b"POST /v3/lease/")
+        if not is_about_lock or rng.random() > 0.1:
+            return 0.0
+        self._world.counts["late requests"] += 1
+        return rng.uniform(2.5, 4.0)
 
     async def _turn(self, pause: float) -> None:
         await asyncio.sleep(self._world.rng.expovariate(1 / pause))
@@ -81,4 +92,6 @@ class Clients:
                     with suppress(CoordinationError):
                         async with client.lock(LOCK, ttl=4, timeout=4) as grant:
                             world.laws.granted(grant)
+                            for _ in range(2):
+                                await grant.write(put(POSITION, b"%d" % next(self._numbers)))
                             await asyncio.sleep(world.rng.expovariate(1 / world.dials.pause))

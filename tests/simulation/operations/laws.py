@@ -5,6 +5,7 @@ members   the membership changes only as the operator's commands allow. A confir
 keys      all members make the same changes in a revision, and only clients cause them: `status` writes nothing
 writes    an acknowledged write stays, unless a restore goes back to a backup from before the write
 locks     a lock has one holder, and fencing tokens rise, also after a restore
+late      a late copy of a holder's write does not undo a later write
 ends      a member stays down only if it was removed, or if its data was lost or is an old copy
 
 steps.py checks what must happen in time.
@@ -14,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal
 
-from balancer.client.claim import Grant
+from balancer.client.grant import Grant
 from balancer.cluster.engine.log_entry import Membership
 from balancer.cluster.member.bootstrap_rules import decode_members
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 Role = Literal["absent", "learner", "voter"]
 PREFIX = b"client/"
 """All keys of the clients begin with this."""
+POSITION = PREFIX + b"position"
+"""The holders of the lock write rising numbers to this key."""
 
 
 class Laws:
@@ -44,6 +47,7 @@ class Laws:
         self._changes: dict[int, Changes] = {}
         self._holder: Grant | None = None
         self._token = 0
+        self._position = 0
 
     def founded(self, names: Iterable[str]) -> None:
         """Called before a new cluster begins. The holder of a lock may notice a restore late."""
@@ -94,11 +98,19 @@ class Laws:
 
     def applied(self, machine: "Machine", changes: Changes, revision: int) -> None:
         """Called when a member has made the changes of a revision."""
+        if revision > self.revision:
+            self._check_position(changes)
         self.revision = max(self.revision, revision)
         if self._changes.setdefault(revision, changes) != changes:
             self._world.broken(f"{machine.name} made other changes in revision {revision}: {changes}")
         if not all(kv.key.startswith(PREFIX) for kv in changes):
             self._world.broken(f"no client caused revision {revision}: {changes}")
+
+    def _check_position(self, changes: Changes) -> None:
+        for position in (int(kv.value) for kv in changes if kv.key == POSITION):
+            if position < self._position:
+                self._world.broken(f"the position went back from {self._position} to {position}")
+            self._position = position
 
     def written(self, key: bytes, revision: int) -> None:
         self.acknowledged[key] = revision

@@ -117,8 +117,10 @@ class End(asyncio.Transport):
         network = self._network
         self._outgoing.append(segment)
         if not self._held:
-            self._arrives_at = max(self._arrives_at, network.timeline.now + network.delay(self.link))
+            lateness = network.lateness(segment) if segment and self.process.host == OUTSIDE else 0.0
+            self._arrives_at = max(self._arrives_at, network.timeline.now + network.delay(self.link) + lateness)
             network.timeline.at(self._arrives_at, self._transmit)
+            self._arrives_at += lateness  # the member must not learn at once that the client has given up
 
     @property
     def link(self) -> Link:
@@ -228,6 +230,8 @@ class Network:
         self.cuts: list[frozenset[Link]] = []
         self.slow: list[frozenset[Link]] = []
         self.off: set[int] = set()
+        self.lateness: Callable[[bytes], float] = lambda _: 0.0
+        """Draws the additional seconds for a request of a client."""
         self._delay_mean = delay_mean
         self._probe()
 

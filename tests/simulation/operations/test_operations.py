@@ -32,6 +32,7 @@ RARE = (
     *(f"fault: {fault}" for fault in FAULTS),
     *(f"{command}: outcome unknown" for command in ("add", "promote", "remove")),
     *("stayed down with 77", "stayed down with 78", "outages in an idle cluster", "snapshots received"),
+    "late requests",
 )
 
 

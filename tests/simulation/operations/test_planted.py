@@ -10,10 +10,13 @@ from typing import NamedTuple
 import pytest
 
 from balancer.cli import cluster_status
+from balancer.client import Grant, TxnResponse, transaction
+from balancer.client.kv import TXN
 from balancer.cluster.engine.interface import EngineName
 from balancer.cluster.member import membership_changes
 from balancer.cluster.peers.peers import Peers
 from balancer.cluster.storage.writer import Writer
+from balancer.cluster.store.requests import PutRequest
 from tests.simulation.cluster.world import HistoryFailedError
 from tests.simulation.operations.world import play
 from tests.support.cluster.engines import ENGINES
@@ -49,6 +52,15 @@ def forget_connected_members(patches: pytest.MonkeyPatch) -> None:
     patches.setattr(Peers, "_relink", forgetful)
 
 
+def repeat_guarded_writes(patches: pytest.MonkeyPatch) -> None:
+    """A write under a lock is repeated without a session, so a late copy is applied too."""
+
+    async def write(grant: Grant, request: PutRequest) -> None:
+        await grant._context.calls.repeat(TXN, transaction([grant.guard], [request]), TxnResponse)
+
+    patches.setattr(Grant, "write", write)
+
+
 class Bug(NamedTuple):
     plant: Callable[[pytest.MonkeyPatch], None]
     words: str  # in the broken law
@@ -58,7 +70,8 @@ class Bug(NamedTuple):
 BUGS = (
     Bug(confirm_by_index, "was confirmed", {"raft": 17, "paxos": 6}),
     Bug(overlook_hung_disks, "status exits with 0, although writes have been impossible", {"raft": 2, "paxos": 2}),
-    Bug(forget_connected_members, "catches up", {"raft": 31, "paxos": 49}),
+    Bug(forget_connected_members, "catches up", {"raft": 31, "paxos": 36}),
+    Bug(repeat_guarded_writes, "the position went back", {"raft": 11, "paxos": 26}),
 )
 
 

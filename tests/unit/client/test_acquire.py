@@ -42,7 +42,7 @@ def against(scenario: Callable[[FakeGateway, Coordination], Awaitable[None]], *,
             async with Coordination([gateway.url], timeout=0.3) as client:
                 await scenario(gateway, client)
             if revoked:
-                assert gateway.bodies(REVOKE)[-1]["ID"] == gateway.bodies(GRANT)[-1]["ID"]
+                assert gateway.bodies(REVOKE)[-1]["ID"] == 1
             else:
                 assert not gateway.bodies(REVOKE)
         assert len(asyncio.all_tasks()) == 1
@@ -76,17 +76,17 @@ def test_a_client_without_a_lease_cannot_acquire_a_lock() -> None:
             async with client.lock("l"):
                 raise AssertionError
 
-    against(scenario)
+    against(scenario, revoked=False)
 
 
-def test_a_client_recognises_its_own_lease_after_a_lost_answer() -> None:
+def test_a_client_asks_for_another_lease_after_a_lost_answer() -> None:
     async def scenario(gateway: FakeGateway, client: Coordination) -> None:
-        gateway.on(GRANT, CUT, refused(412, 9, "etcdserver: lease already exists"))
+        gateway.on(GRANT, CUT, ok(ID="1", TTL="10"))
         async with client.lease(10) as lease:
             assert lease.held
             assert 8 < lease.remaining <= 9
         first, second = gateway.bodies(GRANT)
-        assert first == second
+        assert first == second == {"TTL": 10}
 
     against(scenario)
 
@@ -123,7 +123,7 @@ def test_a_client_sends_three_requests_to_use_a_free_lock() -> None:
         gateway.on(TXN, ok(succeeded=True, header={"revision": "7"}, responses=[{}, {"response_range": {"kvs": [{}]}}]))
         async with client.lock("l") as grant:
             assert grant.token == 7
-        assert [path for path, _ in gateway.asked] == [GRANT, TXN, REVOKE]
+        assert [path for path, _ in gateway.asked] == [GRANT, TXN, TXN]
 
     against(scenario)
 

@@ -43,6 +43,7 @@ class Cluster(Calls):
     async def repeat(self, path: str, request: Any, answer: Any, *, timeout: float | None = None) -> Any:
         await self._travel(self.there, 5.0)
         if isinstance(request, LeaseGrantRequest):
+            request = LeaseGrantRequest(request.TTL, len(self.ttls) + 1)
             self.ttls[request.ID] = max(request.TTL, self.least_ttl)
             self.ends[request.ID] = self.now() + self.ttls[request.ID]
             found: Any = LeaseGrantResponse(ID=request.ID, TTL=self.ttls[request.ID])
@@ -54,9 +55,9 @@ class Cluster(Calls):
         await self._travel(self.back, 5.0)
         return found
 
-    async def read(self, path: str, request: Any, answer: Any, *, timeout: float | None = None) -> Any:
+    async def read(self, path: str, request: Any, answer: Any, *, timeout: float | None = None, **_: bool) -> Any:
         assert path == "/v3/lease/keepalive"
-        assert timeout is not None
+        timeout = timeout or 5.0
         self.renewals += 1
         until = asyncio.get_running_loop().time() + timeout
         await self._travel(self.there, timeout)
@@ -82,7 +83,7 @@ def scenario(run: Scenario, cluster: Cluster | None = None, seed: int = 1) -> No
     async def running() -> None:
         there = cluster or Cluster()
         background = Background()
-        context = Context(there, background, asyncio.get_running_loop().time, random.Random(seed))
+        context = Context.of(there, background, asyncio.get_running_loop().time, random.Random(seed))
         await run(there, context)
         await background.close(5.0)
         assert len(asyncio.all_tasks()) == 1

@@ -46,6 +46,7 @@ class Deployment:
         self._serve("redis", f"redis-server --bind 127.0.0.1 --port {broker_port}")
         self._serve("celery", "celery --app shop.worker worker --beat --pool prefork -c 3 --without-mingle")
         self._serve("uvicorn", f"uvicorn shop.api:app --workers 2 --host 127.0.0.1 --port {api_port}")
+        self._serve("sharing", "python -m shop.sharing")
         subprocess.run(["python", "-m", "shop.wsgi"], cwd=self.folder, env=self._environ, check=True)
         for (name, options), port in zip(GUNICORNS.items(), ports, strict=True):
             self._serve(name, f"gunicorn shop.wsgi --workers 2 --bind 127.0.0.1:{port} {options}")

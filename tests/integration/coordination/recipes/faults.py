@@ -12,6 +12,7 @@ from tests.support.cluster.coordination_own import Own
 from tests.support.daemons.pausing import resume
 
 _LOCKS = ("django", "celery")
+_SHARING = ("reader", "writer", "semaphore")
 _SILENCE = 2.5  # seconds; a running scheduler records a sample each second
 
 
@@ -70,12 +71,17 @@ class Faults:
 
     def await_recovery(self) -> None:
         before = len(self._shop.samples("scheduler"))
+        began = time.monotonic()
+
+        def all_have_shared() -> bool:
+            return all(any(sample.time > began for sample in self._shop.samples(kind)) for kind in _SHARING)
 
         def has_one_scheduler() -> bool:
             latest = self._shop.samples("scheduler")[before:][-3:]
             return len(latest) == 3 and all(sample.held and sample.holder == latest[0].holder for sample in latest)
 
         self._await_writes()
+        self._shop.until(all_have_shared, "a reader, the writer or the semaphore is stuck")
         self._shop.until(has_one_scheduler, "there is not exactly one scheduler")
         self._shop.until(lambda: self._client.get_prefix("scheduler/").count == 2, "a worker does not campaign")
         self._shop.until(lambda: self._client.get_prefix("/services/shop/").count == 1, "the API is not registered")

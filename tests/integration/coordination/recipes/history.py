@@ -37,6 +37,23 @@ def lock_violations(samples: Sequence[Sample]) -> Iterator[str]:
             yield f"{later.token} was still held after {earlier.token}"
 
 
+def holders_together(samples: Sequence[Sample]) -> Iterator[set[int]]:
+    """Yield the tokens that were held at the time of each sample. A grant holds from its first sample to its last."""
+    held = sorted((sample for sample in samples if sample.held), key=lambda sample: sample.time)
+    last = {sample.token: sample for sample in held}
+    tokens = set()
+    for sample in held:
+        tokens.add(sample.token)
+        yield tokens.copy()
+        if sample is last[sample.token]:
+            tokens.remove(sample.token)
+
+
+def sharing_violations(readers: Sequence[Sample], writers: Sequence[Sample]) -> list[set[int]]:
+    exclusive = {sample.token for sample in writers}
+    return [tokens for tokens in holders_together([*readers, *writers]) if len(tokens) > 1 and tokens & exclusive]
+
+
 def lost_writes(confirmed: Sequence[int], stored: int) -> list[int]:
     """Each write increments a counter. A lost value is confirmed again later, or is missing at the end."""
     repeated = [first for first, second in pairwise(sorted(confirmed)) if first == second]

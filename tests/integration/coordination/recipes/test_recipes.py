@@ -16,7 +16,13 @@ import pytest
 from balancer.client import blocking
 from tests.integration.coordination.recipes.deployment import GUNICORNS, PATIENCE, Deployment
 from tests.integration.coordination.recipes.faults import Faults
-from tests.integration.coordination.recipes.history import Sample, lock_violations, lost_writes
+from tests.integration.coordination.recipes.history import (
+    Sample,
+    holders_together,
+    lock_violations,
+    lost_writes,
+    sharing_violations,
+)
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
 from tests.support.network.ports import free_ports
@@ -58,6 +64,13 @@ def environ(project: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str
     return {**os.environ, "PATH": path, "PYTHONPATH": str(library), "HOME": home, "XDG_RUNTIME_DIR": home}
 
 
+def values_of(client: blocking.Coordination, key: str) -> list[int]:
+    """Return all values that a key has had."""
+    last = client.get(key)
+    with client.watch(key, start_revision=last.create_revision) as watch:
+        return [int(watch.next(PATIENCE).kv.value) for _ in range(last.version)]
+
+
 def play(rounds: Sequence[Round], cluster: Own | Etcd, folder: Path, environ: dict[str, str]) -> None:
     with cluster, blocking.Coordination(cluster.urls, timeout=PATIENCE) as client:
         with ExitStack() as stack:
@@ -70,14 +83,19 @@ def play(rounds: Sequence[Round], cluster: Own | Etcd, folder: Path, environ: di
                     fault(faults)
                 faults.await_recovery()
         position = client.get("export-position")
+        progress = values_of(client, "catalog-progress")
     with closing(sqlite3.connect(folder / "shop.db")) as database:
         (balance,) = database.execute("SELECT balance FROM shop_account").fetchone()
     balances = [value for name in GUNICORNS for value in shop.confirmed(name)]
     assert lost_writes(balances, balance) == []
     assert position is not None
     assert lost_writes(shop.confirmed("celery"), int(position.value)) == []
-    for lock in ("django", "celery", "scheduler"):
+    for lock in ("django", "celery", "scheduler", "writer"):
         assert list(lock_violations(shop.samples(lock))) == [], lock
+    assert sharing_violations(shop.samples("reader"), shop.samples("writer")) == []
+    assert max(map(len, holders_together(shop.samples("semaphore")))) == 3
+    assert len(progress) > 3
+    assert progress == sorted(set(progress))
 
 
 @pytest.mark.real_part("redis-server")
@@ -104,6 +122,8 @@ def test_the_checks_find_a_wrong_history() -> None:
     assert violations((1, "a"), (1, "b")) == ["token 1 was given twice"]
     assert violations((1, "a"), (2, "b"), (1, "a")) == ["1 was still held after 2"]
     assert lost_writes([1, 2, 2, 3], stored=2) == [2, 3]
+    reader = [Sample(time, True, 1, "a", 0) for time in (1, 3)]
+    assert sharing_violations(reader, [Sample(2, True, 2, "b", 0)]) == [{1, 2}]
 
 
 def test_three_machines_run_the_cron_job_once(folder: Path, environ: dict[str, str], url: str) -> None:
@@ -136,4 +156,9 @@ def test_the_hub_of_gevent_exists_before_a_thread_starts(folder: Path, environ: 
 
 def test_mypy_accepts_the_recipes(folder: Path, environ: dict[str, str]) -> None:
     mypy = [sys.executable, "-m", "mypy", "--strict", "--python-executable", RECIPES_PYTHON]
-    subprocess.run([*mypy, "shop/views.py", "shop/api.py", "test_export.py"], cwd=folder, env=environ, check=True)
+    subprocess.run(
+        [*mypy, "shop/views.py", "shop/api.py", "shop/catalog.py", "test_export.py"],
+        cwd=folder,
+        env=environ,
+        check=True,
+    )

@@ -5,6 +5,7 @@ import os
 import signal
 import time
 import uuid
+from collections.abc import Iterator
 from pathlib import Path
 
 from balancer_client import Leadership, blocking
@@ -20,18 +21,35 @@ def export_orders(position: int, grant: blocking.Grant) -> int:
     return position + 1
 
 
+def read_index(grant: blocking.Grant) -> None:
+    _work("reader", grant)
+
+
+def index_pages(grant: blocking.Grant) -> Iterator[int]:
+    """The numbers rise, also from one holder to the next."""
+    holder = uuid.uuid4().hex
+    for page in range(3):
+        _record("writer", holder, grant)
+        yield 3 * grant.token + page
+    _record("writer", holder, grant)
+
+
+def resize_image(grant: blocking.Grant) -> None:
+    _work("semaphore", grant, seconds=0.8)
+
+
 async def send_reminders(leadership: Leadership) -> None:
     _record("scheduler", f"{os.getpid()}-{id(leadership)}", leadership)
 
 
-def _work(lock: str, grant: blocking.Grant) -> None:
+def _work(lock: str, grant: blocking.Grant, seconds: float = 0.05) -> None:
     holder = uuid.uuid4().hex
     _record(lock, holder, grant)
     if _take_order(f"{lock}.kill"):
         os.kill(os.getpid(), signal.SIGKILL)
     if _take_order(f"{lock}.pause"):
         os.kill(os.getpid(), signal.SIGSTOP)
-    time.sleep(grant.lease.ttl + 2 if _take_order(f"{lock}.overrun") else 0.05)
+    time.sleep(grant.lease.ttl + 2 if _take_order(f"{lock}.overrun") else seconds)
     _record(lock, holder, grant)
 
 

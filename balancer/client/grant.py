@@ -1,0 +1,212 @@
+"""A lock or a leadership that this process holds, until it is released or lost, or until the program ends."""
+
+import asyncio
+import atexit
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+from balancer.client.background import LAST_TRY, Cleanup
+from balancer.client.errors import CoordinationError, LeaseLostError, LockLostError, RefusedError
+from balancer.client.kv import TXN, comparison, created_at, delete, prefix_range, transaction
+from balancer.client.lease import Context, Lease
+from balancer.cluster.store.requests import Compare, PutRequest
+from balancer.cluster.store.responses import TxnResponse
+
+PROGRAM_ENDS = "the program ends"
+CLIENT_CLOSED = "its client was closed"
+
+# The holder of a lock begins to watch its own key only after this many seconds, because most locks are released
+# earlier. A watch that begins late still gets all changes.
+_WATCH_AFTER = 0.1
+_TURNS_PER_TTL = 20  # an event loop with fewer turns has no time to open a watch between two renewals
+_CHECK_EVERY = 5.0  # seconds between two reads of a key that has no watch
+
+_unreleased: "dict[Grant, None]" = {}  # of all clients and event loops
+
+
+class Grant:
+    """A lock or a leadership that this client holds.
+
+    `token` is the fencing token: the create_revision of `key`. Each holder has a higher token than the holder before
+    it. So a resource can refuse a write if it has already seen a higher token. To protect a write to a key of the
+    cluster, add `guard` to the conditions of the transaction. The cluster then makes the write only while the grant is
+    valid.
+
+    `lost` is set when the grant ended or may have ended, and `why` has the reason. A lost grant never becomes valid
+    again. Code that blocks the event loop must check `held` before each action, because `held` reads the clock.
+
+    `reusable` means that no late request can create `key` again, so that another lock may use the lease afterwards.
+    """
+
+    def __init__(self, context: Context, lease: Lease, key: bytes, token: int, *, reusable: bool = False) -> None:
+        self.key = key
+        self.token = token
+        self.given_up = False
+        self._context = context
+        self._lease = lease
+        self._reusable = reusable
+        self._unanswered_changes = context.calls.endpoints.unanswered_changes
+        self._watching = context.background.task(self._watch(), f"holding {key!r}")
+        _unreleased[self] = None
+
+    @property
+    def guard(self) -> Compare:
+        """A condition for transactions that is true while this grant is valid."""
+        return created_at(self.key, self.token)
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """An event that is set when the grant is lost. It is not set when the holder releases the grant."""
+        return self._lease.lost
+
+    @property
+    def why(self) -> str:
+        """The reason why the grant is lost, or ""."""
+        return self._lease.why
+
+    @property
+    def held(self) -> bool:
+        """Whether the grant is valid now, by the clock of this process."""
+        return self._lease.held
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the grant would stay valid if the cluster became unreachable now."""
+        return self._lease.remaining
+
+    @property
+    def lease(self) -> Lease:
+        """The lease of the grant. Other keys can be bound to it as well."""
+        self._reusable = False  # those keys must end with the grant
+        return self._lease
+
+    @property
+    def inherited(self) -> bool:
+        """Whether the grant belongs to a parent of this process."""
+        return self._lease.inherited
+
+    def on_loss(self, callback: Callable[[], None]) -> None:
+        """Call `callback` at least once when the grant is lost. Any thread may call this."""
+        self._lease.on_loss(callback)
+
+    @asynccontextmanager
+    async def while_held(self) -> AsyncIterator[None]:
+        """Cancel the code inside the block when the grant is lost, and raise LockLostError."""
+        try:
+            async with self._lease.while_held():
+                yield
+        except LeaseLostError:
+            if self._lease.lost.is_set():
+                raise self.loss() from None
+            raise
+
+    def loss(self) -> LockLostError:
+        return LockLostError(f"{self.key.decode('utf-8', 'replace')} was lost: {self.why or 'it was given up'}")
+
+    async def give_up(self, *also: bytes) -> None:
+        """Release the grant. If it was still valid, delete the keys in `also` as well. Never raises errors of the
+        cluster.
+
+        If the cluster does not answer, the client warns, and goes on trying in the background.
+        """
+        if self.given_up or self.inherited:
+            return
+        self.given_up = True
+        _unreleased.pop(self, None)
+        self._watching.cancel()
+        if not self.held:
+            self._lease.abandon()
+            return
+        self._lease.retire()
+        releasing = self._context.background.insist(Cleanup(partial(self._release, also), self._lease.subject))
+        await asyncio.wait([releasing], timeout=self._context.calls.endpoints.timeout + LAST_TRY)
+
+    async def write(self, request: PutRequest, *, once: bool = False) -> None:
+        """Write a key if the grant is still valid. Raises LockLostError, NotReachedError and OutcomeUnknownError.
+
+        Each write is applied at most once. `once` has no effect, and is accepted for older programs.
+        """
+        answer = await self._context.calls.change(TXN, transaction([self.guard], [request]), TxnResponse)
+        if not answer.succeeded:
+            self._lease.lose("its key is gone")
+            raise self.loss()
+
+    async def _release(self, also: tuple[bytes, ...]) -> None:
+        calls = self._context.calls
+        if also or self._reusable:
+            # The guard keeps a late copy from deleting the next key with this name.
+            release = transaction([self.guard], [delete(key) for key in (self.key, *also)])
+            with suppress(RefusedError):  # the revocation deletes our key, too
+                answer = await calls.repeat(TXN, release, TxnResponse)
+                is_certain = calls.endpoints.unanswered_changes == self._unanswered_changes
+                if is_certain and not answer.succeeded:
+                    self._lease.why = "its key was deleted"  # the end of the block reports it
+                elif is_certain and self._reusable and self._lease.recycle():
+                    return
+        await self._lease.send_revocation()
+
+    async def _watch(self) -> None:
+        """Watch our key, because another client may delete the key while the lease still exists."""
+        await self._until_loop_has_time()
+        context = self._context
+        queue = prefix_range(self.key[: self.key.rindex(b"/") + 1])
+        revision = self.token
+        while not self.why:
+            if context.deletions.has_room(queue):
+                with context.deletions.follow(queue, revision, self._on_deleted) as ended:
+                    await ended.wait()
+            else:
+                await asyncio.sleep(_CHECK_EVERY)
+            if not self.why:
+                revision = await self._check_key() or revision
+        _unreleased.pop(self, None)
+
+    async def _until_loop_has_time(self) -> None:
+        """Wait while the program keeps the GIL for long. Each system call for a new connection would wait for it."""
+        now = asyncio.get_running_loop().time
+        while True:
+            due = now() + _WATCH_AFTER
+            await asyncio.sleep(_WATCH_AFTER)
+            if now() - due < self._lease.ttl / _TURNS_PER_TTL:
+                return
+
+    async def _check_key(self) -> int:
+        """Return the revision at which our key was read, or 0 if the cluster did not answer."""
+        try:
+            async with self._context.background.renewals:
+                answer = await self._context.calls.read(TXN, comparison([self.guard]), TxnResponse, hedged=True)
+        except CoordinationError:
+            await asyncio.sleep(_WATCH_AFTER)
+            return 0
+        if not answer.succeeded:
+            self._on_deleted([self.key])
+        return answer.header.revision
+
+    def _on_deleted(self, keys: list[bytes]) -> bool:
+        if self.key in keys:
+            self._lease.lose("its key was deleted")
+        return bool(self.why)
+
+
+def abandon_grants(context: Context, why: str) -> None:
+    """Mark all that this process holds through a client as lost, and then release it in the background."""
+    for grant in [*_unreleased]:
+        if grant._context is context and not grant.inherited:
+            _unreleased.pop(grant, None)
+            grant._lease.lose_from_any_thread(why)
+            context.background.insist(Cleanup(grant._lease.send_revocation, grant._lease.subject))
+
+
+@atexit.register
+def _release_at_exit() -> None:
+    """The end of an event loop would be too early, because a program may go on working under its lock."""
+    contexts = {grant._context for grant in [*_unreleased] if not grant.inherited}
+
+    async def release() -> None:
+        for context in contexts:
+            abandon_grants(context, PROGRAM_ENDS)
+        await asyncio.gather(*(context.background.finish(context.calls.endpoints.patience) for context in contexts))
+
+    if contexts:
+        asyncio.run(release())

@@ -1,0 +1,402 @@
+"""Locks on a virtual clock, with the real gateway: queues, costs, late requests, and members that hang."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from math import inf
+from pathlib import Path
+from random import Random
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from balancer.client import Coordination, Grant, Lock, LockLostError, NotReachedError, put
+from balancer.client.claim import LONG_QUEUE
+from balancer.client.deletions import WATCHES_MAX
+from balancer.transport.api.http_client import Response
+from tests.support.running.virtual_loop import loop_time
+from tests.unit.daemon.cluster.virtual_store import Store, Wire, run, until
+
+GRANT, REVOKE, TXN, WATCH = "/v3/lease/grant", "/v3/lease/revoke", "/v3/kv/txn", "/v3/watch"
+
+
+class Member(Wire):
+    """While it `stalls`, it keeps requests and gives no answer. `catch_up` applies them late."""
+
+    def __init__(self, store: Store) -> None:
+        super().__init__(store.gateway)
+        self.stalls = False
+        self.kept: list[Callable[[], Awaitable[Response]]] = []
+
+    async def exchange(self, path: str, body: bytes, **options: Any) -> Response:
+        request = partial(super().exchange, path, body, **options)
+        if not self.stalls:
+            return await request()
+        self.kept.append(request)
+        silent = Wire(self._gateway)
+        silent.cut()
+        return await silent.exchange(path, body, **options)
+
+    async def catch_up(self) -> None:
+        assert self.kept
+        for request in self.kept:
+            await request()
+
+
+def with_two_members(store: Store) -> tuple[Coordination, Member]:
+    """Return a client, and the member that it asks first."""
+    client, _ = store.client()
+    first = Member(store)
+    client._endpoints.servers.insert(0, first)
+    return client, first
+
+
+def lock_of(client: Coordination, limit: float) -> Lock:
+    return client.lock("l", shared=True) if limit == inf else client.semaphore("l", int(limit))
+
+
+async def enqueue(lock: Lock) -> "asyncio.Task[Grant]":
+    task = asyncio.create_task(lock.acquire())
+    await until(lambda: task.done() or lock.ahead)
+    return task
+
+
+async def use(client: Coordination, seconds: float = 0.0) -> Grant:
+    async with client.lock("l") as grant:
+        await asyncio.sleep(seconds)
+    return grant
+
+
+# ---- readers and semaphores
+
+
+@pytest.mark.parametrize("limits", [(1, inf, inf), (3,), (1, 2, 3, inf, inf)])
+def test_the_holders_are_the_longest_front_of_the_queue_that_all_of_them_accept(limits: tuple[float, ...]) -> None:
+    async def scenario(store: Store) -> None:
+        rng = Random(1)
+        queue: list[tuple[float, Lock, asyncio.Task[Grant]]] = []
+        async with store.client()[0] as one, store.client()[0] as other:
+            for step in range(70):
+                if step < 60 and rng.randrange(10) >= len(queue):
+                    limit = rng.choice(limits)
+                    lock = lock_of(rng.choice((one, other)), limit)
+                    must_wait = await lock.locked()
+                    queue.append((limit, lock, await enqueue(lock)))
+                    assert queue[-1][2].done() != must_wait
+                elif queue:
+                    _, lock, task = queue.pop(rng.randrange(len(queue)))
+                    if not task.cancel():
+                        await lock.release()
+                await asyncio.sleep(0.01)
+                for count, (_, _, task) in enumerate(queue, 1):
+                    assert task.done() == all(count <= limit for limit, _, _ in queue[:count])
+                tokens = [task.result().token for _, _, task in queue if task.done()]
+                assert tokens == sorted(set(tokens))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("value", [b"", b'{"host": "old", "pid": 1}', b'{"host": "a", "pid": 1, "limit": -1}', b"\xff"])
+@pytest.mark.parametrize("limit", [1, 2, inf])
+def test_the_key_of_another_kind_of_client_excludes_everybody(value: bytes, limit: float) -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            await client.put("l/1", value)
+            lock = lock_of(client, limit)
+            assert await lock.acquire(blocking=False) is False
+            assert (await client.delete_prefix("l/")).deleted == 1
+            assert await lock.acquire(blocking=False)
+
+    run(scenario)
+
+
+def test_a_long_queue_keeps_its_order() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            tasks = [await enqueue(client.lock("l")) for _ in range(LONG_QUEUE + 4)]
+            tasks.pop(-2).cancel()
+            while tasks:
+                await asyncio.sleep(0.01)
+                assert [task for task in tasks if task.done()] == tasks[:1]
+                await tasks.pop(0).result().give_up()
+
+    run(scenario)
+
+
+def test_a_waiter_that_is_deleted_together_with_the_holder_gets_no_lock() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            await client.put("l/0", "")  # its event comes first
+            waiter = await enqueue(client.lock("l"))
+            await client.delete_prefix("l/")
+            await asyncio.wait([waiter])
+            assert "waited in the queue was deleted" in str(waiter.exception())
+
+    run(scenario)
+
+
+def test_a_release_reports_a_deletion_that_the_holder_has_not_noticed() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            with pytest.raises(LockLostError, match="its key was deleted"):
+                async with client.lock("l") as grant:
+                    await client.delete(grant.key)
+
+    run(scenario)
+
+
+# ---- costs
+
+
+def test_a_handover_takes_two_changes_and_no_new_watch() -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client:
+            await asyncio.gather(use(client, 0.2), use(client, 0.2))
+            wire.requests.clear()
+            for _ in range(10):
+                await asyncio.gather(use(client, 0.2), use(client, 0.2))
+                await asyncio.sleep(4)
+            assert [wire.requests.count(path) for path in (GRANT, TXN, WATCH, REVOKE)] == [0, 40, 0, 0]
+            await asyncio.sleep(11)
+            assert wire.requests.count(REVOKE) == 2
+            assert not wire._streams
+
+    run(scenario)
+
+
+def test_many_held_locks_take_few_watches_and_still_notice_a_deletion() -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client:
+            grants = [await client.lock(number).acquire() for number in range(2 * WATCHES_MAX)]
+            await asyncio.sleep(1)
+            assert len(wire._streams) == WATCHES_MAX
+            await client.delete_prefix("")
+            await until(lambda: not any(grant.held for grant in grants), 5)
+
+    run(scenario)
+
+
+def test_a_lease_that_the_program_has_accessed_ends_with_its_lock() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            async with client.lock("l") as grant:
+                await client.put("bound", "", lease=grant.lease)
+            assert await client.get("bound") is None
+
+    run(scenario)
+
+
+def test_a_former_grant_has_no_power_over_the_next_one_with_its_key() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            former = await use(client)
+            async with client.lock("l") as grant:
+                assert grant.key == former.key
+                assert not former.held
+                await former.lease.revoke()
+                with pytest.raises(LockLostError):
+                    await former.write(put("k", "former"))
+                await grant.write(put("k", "next"))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("pause", [0, 5])
+def test_a_spare_lease_that_the_cluster_has_ended_is_replaced(pause: float) -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client:
+            former = await use(client)
+            await wire.exchange(REVOKE, b'{"ID": %d}' % int(former.key[2:], 16), timeout=1)
+            await asyncio.sleep(pause)
+            assert (await use(client)).key != former.key
+
+    run(scenario)
+
+
+# ---- late copies
+
+
+def test_a_late_write_does_not_undo_a_later_one() -> None:
+    async def scenario(store: Store) -> None:
+        client, first = with_two_members(store)
+        async with client, client.lock("l") as grant:
+            await grant.write(put("k", "0"))
+            first.stalls = True
+            await grant.write(put("k", "1"))
+            await grant.write(put("k", "2"))
+            await first.catch_up()
+            assert (await client.get("k")).value == b"2"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("has_spare", [False, True])
+def test_late_requests_for_a_lease_and_a_place_revive_no_key(has_spare: bool) -> None:
+    async def scenario(store: Store) -> None:
+        client, first = with_two_members(store)
+        client._endpoints._prefer = lambda _: setattr(client._endpoints, "_current", 0)  # each request stalls first
+        async with client:
+            if has_spare:
+                await use(client)
+            first.stalls = True
+            await use(client)
+            del first.kept[-1]  # the release
+            await first.catch_up()
+            assert not await client.lock("l").locked()
+
+    run(scenario)
+
+
+def test_a_late_release_does_not_end_the_next_grant() -> None:
+    async def scenario(store: Store) -> None:
+        client, first = with_two_members(store)
+        async with client:
+            async with client.lock("l") as former:
+                first.stalls = True
+            async with client.lock("l") as grant:
+                assert grant.key != former.key
+                await first.catch_up()
+                await grant.write(put("k", "v"))
+
+    run(scenario)
+
+
+# ---- members that hang, and outages
+
+
+@pytest.mark.parametrize("ttl", [1, 2, 4, 10])
+@pytest.mark.parametrize("from_start", [False, True])
+def test_a_member_that_hangs_costs_no_lock(ttl: int, from_start: bool) -> None:
+    async def scenario(store: Store) -> None:
+        client, first = with_two_members(store)
+        first.stalls = from_start
+        async with client, client.lock("l", ttl=ttl, margin=ttl / 2) as grant:
+            assert loop_time() < 0.3
+            first.cut()
+            await asyncio.sleep(3 * ttl)
+            assert grant.held
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("limit", [1, 2, inf])
+def test_a_waiter_at_a_member_that_hangs_gets_the_free_lock(limit: float) -> None:
+    async def scenario(store: Store) -> None:
+        client, first = with_two_members(store)
+        async with client, store.client()[0] as holder:
+            async with holder.lock("l"):
+                waiter = await enqueue(lock_of(client, limit))
+                first.cut()
+            assert (await waiter).held
+            assert loop_time() < 2
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("timeout", "seconds"), [(None, 5), (-1, 5), (0, 1), (20, 20)])
+def test_an_outage_is_reported_when_the_timeout_ends(timeout: float | None, seconds: float) -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client:
+            wire.cut()
+            with pytest.raises(NotReachedError, match="nobody answers"):
+                await client.lock("l").acquire(timeout=timeout)
+            assert loop_time() == pytest.approx(seconds, abs=0.4)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("timeout", [60, inf])
+def test_a_lock_with_a_timeout_outlasts_an_outage(timeout: float) -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client:
+            await use(client)
+            wire.cut()
+            asyncio.get_running_loop().call_later(50, wire.mend)
+            assert (await client.lock("l", timeout=timeout).acquire()).held
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        lambda client: client.lock("l", ttl=600),
+        lambda client: client.lock("l", ttl=600, delay=5),
+        lambda client: client.election("l").campaign("me", ttl=600),
+        lambda client: client.register("l", "10.0.0.5:80", ttl=600),
+    ],
+)
+def test_a_release_is_repeated_until_it_works(block: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(store: Store) -> None:
+        client, wire = store.client()
+        async with client:
+            async with block(client):
+                wire.cut()
+            await asyncio.sleep(60)
+            wire.mend()
+            await asyncio.sleep(1)
+            assert (await client.get_prefix("")).count == 0
+
+    run(scenario)
+    assert caplog.text.count("l is not released yet") == 1
+
+
+def test_a_client_that_closes_marks_its_locks_as_lost_and_releases_them() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+            grant = await client.lock("l").acquire()
+        assert grant.lost.is_set()
+        assert not await store.client()[0].lock("l").locked()
+
+    run(scenario)
+
+
+# ---- habits
+
+
+def test_a_decorated_coroutine_runs_alone_and_is_cancelled_at_a_loss() -> None:
+    async def scenario(store: Store) -> None:
+        async with store.client()[0] as client:
+
+            @client.lock("l", timeout=-1)
+            async def work(*, lose: bool = False) -> float:
+                if lose:
+                    await client.delete_prefix("l/")
+                await asyncio.sleep(2)
+                return loop_time()
+
+            assert sorted(await asyncio.gather(work(), work(), work())) == pytest.approx([2, 4, 6])
+            with pytest.raises(LockLostError):
+                await work(lose=True)
+            assert loop_time() < 7
+
+    run(scenario)
+
+
+def test_a_name_may_be_a_number_a_uuid_or_a_path() -> None:
+    client = Coordination()
+    for name in (0, 42, UUID(int=7), Path("/srv/a")):
+        assert client.lock(name).name == client.election(name).name == str(name).encode()
+
+
+@pytest.mark.parametrize(
+    ("mistake", "words"),
+    [
+        (lambda client: client.lock(None), "a UUID or a path, not None"),
+        (lambda client: client.lock("l", blocking=False, timeout=3), "cannot have a timeout"),
+        (lambda client: client.lock("l", blocking=5), "write timeout=SECONDS"),
+        (lambda client: client.lock("l", shared=True, delay=1), "a lock with one holder"),
+        (lambda client: client.semaphore("l", 0), "at least 1, not 0"),
+        (lambda client: client.semaphore("l", 2.5), "a whole number"),
+        (lambda client: client.lock("l")(print), "not a coroutine function"),
+    ],
+)
+def test_a_mistake_is_explained_at_once(mistake: Callable[[Coordination], object], words: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=words):
+        mistake(Coordination())
