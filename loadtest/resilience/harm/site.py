@@ -1,6 +1,7 @@
 """A simulated site: its clients, and servers with a limited capacity that live through troubles. Times are seconds."""
 
 import math
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,8 +14,9 @@ from balancer.diagnosis.simulation.engine import simulate
 from balancer.diagnosis.simulation.result import Result
 from balancer.diagnosis.simulation.scenario import CHECK, Job, Request, Scenario
 from balancer.diagnosis.simulation.slots import Slots, Work
+from balancer.diagnosis.simulation.supervisor import Supervisor
 from balancer.diagnosis.simulation.timeline import Timeline
-from balancer.errors import COMPLETED, CONNECT_FAILED, UPSTREAM_RESET, Outcome
+from balancer.errors import COMPLETED, CONNECT_FAILED, CONNECT_TIMEOUT, UPSTREAM_RESET, Outcome
 
 START, END = 5.0, 60.0  # earlier requests only warm the balancer up
 SESSION = 60.0  # then another client takes the place
@@ -25,6 +27,8 @@ COLD_REQUESTS, COLD_SECONDS = 50, 10.0  # a restarted server is warm after both
 MAINTENANCE = "maintenance"
 CANARY = "canary"  # this server has a single slot
 POLL = b"/poll"
+SYN_TIMES = (1.0, 3.0, 7.0, 15.0, 31.0)  # at which a lost SYN is sent again (RFC 6298 sections 2.1 and 5.5)
+LIMIT_WINDOW = 60.0
 _score = NormalDist().inv_cdf
 
 
@@ -32,10 +36,10 @@ _score = NormalDist().inv_cdf
 class Fault:
     """What a server does from `start` until `end`.
 
-    `does` is a status, or one of: refuses (new requests), crashes, resets, hangs, crawls (by `factor`), waits (for
-    `factor` seconds, without occupying a slot). The fault hits the share `share` of the requests whose target begins
-    with one of `targets`, and health checks if `in_checks`. A status comes at once, or `after_work`. A fault `by_data`
-    hits only POSTs, and the same ones at each server.
+    `does` is a status, or one of: refuses (new requests), vanishes (from the network), crashes, resets, hangs, crawls
+    (by `factor`), waits (for `factor` seconds, without occupying a slot). The fault hits the share `share` of the
+    requests whose target begins with one of `targets`, and health checks if `in_checks`. A status comes at once, or
+    `after_work`. A fault `by_data` hits only POSTs, and the same ones at each server.
     """
 
     start: float
@@ -76,7 +80,8 @@ class Site:
     """Each server works on `slots` requests at once, each for `mean_time`. After a restart, it needs `cold` times as
     long at first. A site with 0 `pages` has a single page for many records. It holds a request for POLL for
     `poll_time`. The share `patient` of its clients waits PATIENT times as long as `deadline`. With `checks_wait`, a
-    health check needs a slot like any request.
+    health check needs a slot like any request. A server answers `check_limit` checks in each LIMIT_WINDOW, and further
+    ones with 429. It also belongs to `neighbours` other pools.
     """
 
     pool: model.Pool
@@ -93,6 +98,8 @@ class Site:
     posts: float = 0.0
     clients: int = 100
     checks_wait: bool = True
+    check_limit: float = math.inf
+    neighbours: int = 0
     trouble: str = ""
     faults: dict[str, list[Fault]] = field(default_factory=dict)
     extras: list[Extra] = field(default_factory=list)
@@ -105,7 +112,7 @@ class Site:
         names = [each.name for each in (*pool.backends, *(self.fallback.backends if self.fallback else ()))]
         scenario = Scenario(
             requests=lambda _rng: visits.requests,
-            servers={name: partial(Server, self, name, not_found) for name in names},
+            servers={name: partial(self._start_server, pool, name, not_found) for name in names},
             start=START,
             deadline=self.deadline,
             answers_checks=True,
@@ -113,6 +120,15 @@ class Site:
         )
         result = simulate(scenario, pool, fallback=self.fallback, workers=self.workers, seed=visits.seed)
         return discount(result, not_found)
+
+    def _start_server(
+        self, pool: model.Pool, name: str, not_found: set[float], timeline: Timeline, rng: Random
+    ) -> "Server":
+        server = Server(self, name, not_found, timeline, rng, connect_timeout=pool.timeouts.connect)
+        other_pool = model.Pool(name="neighbour", backends=pool.backends[:1], health_check=pool.health_check)
+        for _ in range(self.neighbours):
+            Supervisor(other_pool, [Neighbour(server)], timeline, rng)
+        return server
 
     def visits(self, seed: int) -> Visits:
         rng = Random(f"requests {seed}")
@@ -148,11 +164,15 @@ def target_of(number: int, pages: int) -> bytes:
 class Server:
     """It finishes its work even if the client has left, and its queue has no limit.
 
-    It adds the arrival time of each request that gets 404 to `not_found`.
+    It adds the arrival time of each request that gets 404 to `not_found`. `connect_timeout` is that of the proxy.
     """
 
-    def __init__(self, site: Site, name: str, not_found: set[float], timeline: Timeline, rng: Random) -> None:
+    def __init__(
+        self, site: Site, name: str, not_found: set[float], timeline: Timeline, rng: Random, *, connect_timeout: float
+    ) -> None:
         self._site = site
+        self._connect_timeout = connect_timeout
+        self._checks: Counter[float] = Counter()  # by window
         self._not_found = not_found
         self._timeline = timeline
         self._rng = rng
@@ -170,7 +190,7 @@ class Server:
 
     @property
     def listens(self) -> bool:
-        return not any(fault.does in ("refuses", "crashes") for fault in self._active)
+        return not any(fault.does in ("refuses", "crashes", "vanishes") for fault in self._active)
 
     @property
     def _hangs(self) -> bool:
@@ -195,6 +215,28 @@ class Server:
         self._slots.change(self._count, paused=self._hangs)
 
     def receive(self, job: Job) -> None:
+        gap = next((fault for fault in self._active if fault.does == "vanishes"), None)
+        if gap is not None:
+            self._connect_after(gap, job)
+        elif job.request is CHECK and not self._admit_check():
+            self._reply_at_once(job, COMPLETED, 429)
+        else:
+            self._serve(job)
+
+    def _connect_after(self, gap: Fault, job: Job) -> None:
+        now = self._timeline.now
+        delay = next((each for each in SYN_TIMES if now + each > gap.end), math.inf)
+        if delay < self._connect_timeout:
+            self._timeline.at(now + delay, self.receive, job)
+        else:
+            self._timeline.at(now + self._connect_timeout, partial(job.reply, CONNECT_TIMEOUT), 0)
+
+    def _admit_check(self) -> bool:
+        window = self._timeline.now // LIMIT_WINDOW
+        self._checks[window] += 1
+        return self._checks[window] <= self._site.check_limit
+
+    def _serve(self, job: Job) -> None:
         wait = self._site.poll_time if job.request.target == POLL else 0.0
         for fault in reversed(self._active):  # the latest fault decides
             if fault.does in ("hangs", "crawls") or fault.after_work or not self._hits(fault, job):
@@ -240,6 +282,25 @@ class Server:
         self._served += job.request is not CHECK
         warmth = min(self._served / COLD_REQUESTS, (self._timeline.now - self._started_at) / COLD_SECONDS, 1.0)
         return seconds * (site.cold + (1.0 - site.cold) * warmth), outcome, status
+
+
+class Neighbour(NamedTuple):
+    """Another application on `server`. It has no visitors, and its health checks fail after half the work of a page."""
+
+    server: Server
+
+    def receive(self, job: Job) -> None:
+        self.server.receive(_FailingCheck(job))
+
+
+@dataclass(eq=False)
+class _FailingCheck:
+    job: Job
+    request = Request(0.0, "neighbour", cost=0.5)
+    luck = 0.5
+
+    def reply(self, outcome: Outcome, status: int) -> None:
+        self.job.reply(outcome, 503)
 
 
 def _ending(does: int | str) -> tuple[Outcome, int]:

@@ -107,6 +107,45 @@ def _only_backend_restarts(rng: Random, start: float) -> Site:
     return replace(site, faults=_at(site.pool.backends, *restarts))
 
 
+def _export_at_only_backend(rng: Random, start: float) -> Site:
+    """An export outlasts the timeout. The other slots can carry the site."""
+    site = _site(rng, 1, rng.choice((2, 2, 3)), rng.uniform(0.1, 0.4))
+    timeout = rng.uniform(4.0, 10.0)
+    pool = structs.replace(site.pool, timeouts=model.PoolTimeouts(first_byte=timeout))
+    cost = timeout * rng.uniform(2.0, 3.5) / site.mean_time
+    exports = Extra(start, END - 20.0, 1 / 20, (b"/export",), cost, patience=_LONG_PATIENCE, posts=0.0)
+    return replace(site, pool=pool, extras=[exports])
+
+
+def _frozen_majority(rng: Random, start: float) -> Site:
+    """The one backend that is left can carry the load."""
+    count = rng.choice((3, 3, 4))
+    site = _site(rng, count, 4, rng.uniform(0.1, 0.7) / count, needs_check=rng.random() < 0.5)
+    pool = structs.replace(site.pool, timeouts=model.PoolTimeouts(first_byte=rng.choice((60.0, 60.0, 10.0, 2.0))))
+    freeze = Fault(start, start + rng.uniform(20.0, 50.0), "hangs")
+    return replace(site, pool=pool, faults=_at(pool.backends[1:], freeze))
+
+
+def _limited_checks(rng: Random, start: float) -> Site:
+    """The database is away for a while. The limit is far above the regular checks of each proxy."""
+    site = _site(rng, rng.choice((1, 1, 2)), 4, rng.uniform(0.1, 0.6))
+    pool = structs.replace(site.pool, health_check=model.HealthCheck())
+    outage = Fault(start, start + rng.uniform(15.0, 35.0), rng.choice((503, 500)))
+    return replace(site, pool=pool, check_limit=60, faults=_at(pool.backends, outage))
+
+
+def _network_gap(rng: Random, start: float) -> Site:
+    site = _site(rng, rng.choice((1, 1, 2, 3)), 8, rng.uniform(0.1, 0.3))
+    hit = rng.choice((site.pool.backends, site.pool.backends[:1]))
+    gap = Fault(start, start + rng.uniform(1.0, 12.0), "vanishes")
+    return replace(site, deadline=rng.choice((5.0, 10.0, 30.0)), faults=_at(hit, gap))
+
+
+def _shared_server(rng: Random, _start: float) -> Site:
+    site = _site(rng, 1, 2, rng.uniform(0.5, 0.8), needs_check=True)
+    return replace(site, neighbours=rng.randint(5, 15))
+
+
 TROUBLES: dict[str, Callable[[Random, float], Site]] = {
     "slow error of a page": _slow_error,
     "long exports": _long_exports,
@@ -114,4 +153,9 @@ TROUBLES: dict[str, Callable[[Random, float], Site]] = {
     "rolling restart": _rolling_restart,
     "leaving by the check": _leaving,
     "restart of the only backend": _only_backend_restarts,
+    "export at the only backend": _export_at_only_backend,
+    "frozen majority": _frozen_majority,
+    "limited checks": _limited_checks,
+    "gap in the network": _network_gap,
+    "pools that share a server": _shared_server,
 }

@@ -1,6 +1,6 @@
 """HAProxy with `check`, `option redispatch` and `option allbackups`, and otherwise with its defaults.
 
-Only checks take a backend out, and only refused connections are retried. The checks use HTTP if the site has a health
+Only checks take a backend out, and only failed connections are retried. The checks use HTTP if the site has a health
 check, and otherwise only connect.
 """
 
@@ -9,10 +9,10 @@ from functools import partial
 
 from balancer.config import model
 from balancer.diagnosis.simulation.scenario import CHECK
-from balancer.errors import COMPLETED, CONNECT_FAILED, Outcome
-from loadtest.resilience.harm.models.proxy import Attempt, Exchange, ProxyModel
+from balancer.errors import COMPLETED, Outcome
+from loadtest.resilience.harm.models.proxy import UNSENT, Attempt, Exchange, ProxyModel
 from loadtest.resilience.harm.models.upstreams import Upstream
-from loadtest.resilience.harm.site import Site, Visits
+from loadtest.resilience.harm.site import Neighbour, Site, Visits
 
 INTER = 2.0  # also the timeout of a check
 RISE = 2
@@ -24,6 +24,8 @@ QUEUE_TIMEOUT = 5.0
 
 class Haproxy(ProxyModel):
     """`_queue` has the waiting requests, oldest first, each with the backend that it needs, or None for any."""
+
+    connect_timeout = 5.0
 
     def __init__(self, site: Site, visits: Visits) -> None:
         super().__init__(site, visits)
@@ -39,6 +41,8 @@ class Haproxy(ProxyModel):
         self._inter = INTER if check is None or check == model.HealthCheck() else check.interval
         for number, upstream in enumerate(self.upstreams):
             self.timeline.at(self._inter * number / len(self.upstreams), self._check, upstream)
+            for place in range(site.neighbours):
+                self.timeline.at(self._inter * place / site.neighbours, self._check_neighbour, upstream)
 
     def dispatch(self, exchange: Exchange) -> None:
         if not self._up:
@@ -63,7 +67,7 @@ class Haproxy(ProxyModel):
 
     def attempt_ended(self, exchange: Exchange, outcome: Outcome, status: int) -> None:
         upstream = exchange.tried[-1]
-        if outcome is CONNECT_FAILED and len(exchange.tried) <= RETRIES:
+        if outcome in UNSENT and len(exchange.tried) <= RETRIES:
             self._retry(exchange, upstream)
         else:
             if status and self._sets_cookies and not exchange.over and upstream in self.tiers[0].upstreams:
@@ -120,6 +124,12 @@ class Haproxy(ProxyModel):
         check = Attempt(CHECK, CHECK.luck, partial(self._checked, upstream))
         self.timeline.at(self.timeline.now + self._inter, Attempt.expire, check)
         upstream.server.receive(check)
+
+    def _check_neighbour(self, upstream: Upstream) -> None:
+        def plan_next(_outcome: Outcome, _status: int) -> None:
+            self.timeline.at(self.timeline.now + self._inter, self._check_neighbour, upstream)
+
+        Neighbour(upstream.server).receive(Attempt(CHECK, CHECK.luck, plan_next))
 
     def _checked(self, upstream: Upstream, _outcome: Outcome, status: int) -> None:
         self.timeline.at(self.timeline.now + self._inter, self._check, upstream)

@@ -4,8 +4,8 @@ A status is never a failure. nginx 1.22 has no health checks, no queue and no se
 limits, and keeps sessions by a hash.
 """
 
-from balancer.errors import CLIENT_GONE, CONNECT_FAILED, Outcome
-from loadtest.resilience.harm.models.proxy import Exchange, ProxyModel
+from balancer.errors import CLIENT_GONE, Outcome
+from loadtest.resilience.harm.models.proxy import UNSENT, Exchange, ProxyModel
 from loadtest.resilience.harm.models.upstreams import Upstream
 from loadtest.resilience.harm.site import Site, Visits
 
@@ -14,6 +14,8 @@ FAIL_TIMEOUT = 10
 
 class Nginx(ProxyModel):
     """A failed backend gets one request after each FAIL_TIMEOUT, and returns if that does not fail."""
+
+    connect_timeout = 60.0
 
     def __init__(self, site: Site, visits: Visits) -> None:
         super().__init__(site, visits)
@@ -53,7 +55,7 @@ class Nginx(ProxyModel):
             return
         if len(self.upstreams) > 1:  # an only backend is never skipped
             self._skipped_until[upstream] = self._second + FAIL_TIMEOUT
-        if outcome is CONNECT_FAILED or exchange.request.method != b"POST":
+        if outcome in UNSENT or exchange.request.method != b"POST":
             self.dispatch(exchange)
         else:
             self.respond(exchange, 502)

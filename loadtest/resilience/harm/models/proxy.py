@@ -11,10 +11,11 @@ from balancer.config import model
 from balancer.diagnosis.simulation.result import Result
 from balancer.diagnosis.simulation.scenario import Request
 from balancer.diagnosis.simulation.timeline import Timeline, Timeouts
-from balancer.errors import FIRST_BYTE_TIMEOUT, Outcome
+from balancer.errors import CONNECT_FAILED, CONNECT_TIMEOUT, FIRST_BYTE_TIMEOUT, Outcome
 from loadtest.resilience.harm.models.upstreams import Tier, Upstream
 from loadtest.resilience.harm.site import START, Server, Site, Visits, discount
 
+UNSENT = (CONNECT_FAILED, CONNECT_TIMEOUT)
 _SCRAMBLE = 997.0  # as in the simulator, so that a retry has the same luck behind each proxy
 
 
@@ -49,6 +50,8 @@ class Exchange:
 class ProxyModel(ABC):
     """One run of a site behind a peer, which gets the site's strategy, weights, backups, sessions and timeout."""
 
+    connect_timeout: float
+
     def __init__(self, site: Site, visits: Visits) -> None:
         self.site = site
         self.timeline = Timeline()
@@ -69,7 +72,9 @@ class ProxyModel(ABC):
         upstreams = []
         for each in backends:
             rng = Random(f"server {each.name} {self._visits.seed}")
-            server = Server(self.site, each.name, self._not_found, self.timeline, rng)
+            server = Server(
+                self.site, each.name, self._not_found, self.timeline, rng, connect_timeout=self.connect_timeout
+            )
             upstreams.append(Upstream(each.name, server, each.weight, each.max_connections or math.inf))
         return Tier(upstreams, self.rng)
 
