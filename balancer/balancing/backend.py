@@ -193,6 +193,8 @@ class BackendState:
     def apply(self, standing: "Standing") -> bool:
         """Apply a decision of the supervisor. Returns whether the pool must be rebuilt, which costs O(n log n)."""
         before = self._standing()
+        if self.fails_checks and not standing.fails_checks:
+            self.note_heard()
         self.keeps_sessions, self.backup = standing.keeps_sessions, standing.backup
         self.releases_sessions = standing.releases_sessions
         self.eligible, self.weight, self.share = standing.eligible, standing.weight, standing.share
@@ -242,10 +244,6 @@ class BackendState:
     def set_backoff(self, end: float) -> None:
         """0 ends the backoff. The pool must be rebuilt afterwards."""
         self.backoff_until = end
-
-    def last_target(self, since: float) -> bytes:
-        """Return the target of the last request that the backend answered successfully after `since`, or b""."""
-        return self.answered_target if self.counters.answered_since(since) else b""
 
     def answers(self) -> int:
         """Return the number of attempts of this worker that have succeeded."""

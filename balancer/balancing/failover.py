@@ -2,8 +2,8 @@
 
 A first attempt goes to the backend where the client is logged in, or else to the backend of its session. Next comes a
 backend that needs a trial. Otherwise the strategy picks. A retry goes to a backend that works, a backup that works, the
-fallback pool, a failing backend, an ejected backend, in this order. If all refuse the connection, the request may wait
-out their restart. Work that a backend has already had is repeated only if the retry budget allows it (`_can_afford`).
+fallback pool, a failing backend, in this order. If none accepts a connection, the request may wait out their restart.
+Work that a backend has already had is repeated only if the retry budget allows it (`_can_afford`).
 
 Invariant: a method that returns a backend has reserved room there (`PoolState.claim`), so an attempt must follow. The
 strategy is asked only after all other checks, because each pick advances it.
@@ -21,18 +21,20 @@ from balancer.config import model
 from balancer.errors import (
     ATTEMPT_TIMEOUT,
     BACKEND_UNHEALTHY,
-    COMPLETED,
     CONNECT_FAILED,
+    CONNECT_TIMEOUT,
     FIRST_BYTE_TIMEOUT,
+    NOT_CONNECTED,
     POOL_DOWN,
+    POOL_EMPTY,
     POOL_FULL,
     UPSTREAM_RESET,
     Outcome,
     Retryable,
 )
-from balancer.health.page_faults import page_of
-from balancer.health.recent_failures import url_id
-from balancer.health.retry import RetryRule, failure_reason
+from balancer.health import outage
+from balancer.health.pages import page_of
+from balancer.health.retry import RetryRule
 from balancer.health.retry_budget import Permit, RetryBudget
 
 if TYPE_CHECKING:
@@ -43,7 +45,7 @@ NONE: Final[frozenset[BackendState]] = frozenset()
 # The search is limited in count and in seconds, because a host that is gone may "refuse" only after a while.
 REFUSALS_MAX: Final = 100
 REFUSALS_SECONDS: Final = 2.0
-_ANSWERS_LAG: Final = 1.0  # seconds by which `answered_at` of a backend can be late
+_NO_CONNECTION: Final = (CONNECT_FAILED, CONNECT_TIMEOUT, NOT_CONNECTED, POOL_DOWN)
 
 
 class GiveUp(Enum):
@@ -182,7 +184,7 @@ def takes_any_backend(state: PoolState) -> bool:
     """Whether `Failover.first` would only ask the strategy, for a request without a session, a key or a login. Callers
     then save the object.
     """
-    return not (state.trials or state.failed_pages or state.failed_lately)
+    return not state.trials
 
 
 class Failover:
@@ -206,8 +208,10 @@ class Failover:
         "_rng",
         "_state",
         "_trial",
+        "_unanswered_by",
         "_unsent",
-        "_waits_until",
+        "_waited",
+        "_waits_since",
         "_was_trial",
         "_wasted",
         "tried",
@@ -228,7 +232,9 @@ class Failover:
         self._dropped_by: frozenset[BackendState] = NONE
         self._wasted: float | None = None  # a backend's seconds for the last failure, unless its retry is free
         self._permit: Permit | None = None  # of the running retry, whose result the budget awaits
-        self._waits_until = 0.0  # for a restart
+        self._waited = 0.0  # for a restart, before `_waits_since`
+        self._waits_since = 0.0
+        self._unanswered_by: frozenset[BackendState] = NONE  # these may still work on the request, or have died of it
         self._was_trial = False
         self._trial = False
         # Until this time, a waiting request takes only a preferred backend: that of its session, or one that works.
@@ -242,7 +248,7 @@ class Failover:
 
     def began(self, backend: BackendState) -> bool:
         """Count an attempt. Return whether it is a trial, whose result decides about the backend."""
-        trial = self._trial or (self._attempts > 0 and backend.doubtful and not backend.eligible)
+        trial = self._trial
         self._was_trial = self._trial and not self._attempts
         self._trial = False
         self._attempts += 1
@@ -300,7 +306,7 @@ class Failover:
         if self._attempts:
             backend = self._for_trial(now) or self._for_waiting_retry(now)
         else:
-            found = self._first_choice(now, waiting=True)
+            found = self._first_choice(now)
             backend = found if isinstance(found, BackendState) else None
         if backend is None and now >= self._patient_until:
             return self._state.pick_reserve(exclude=self.tried, rng=self._rng)
@@ -316,28 +322,10 @@ class Failover:
             return None if home.backoff_until else home
         state, key, rng = self._state, self._request.key, self._rng
         backend = state.pick_past_limit(now=now, key=key, exclude=self._unreliable(now), rng=rng)
-        return backend or state.pick_past_limit(now=now, key=key, exclude=NONE, rng=rng)
+        return backend or state.pick_past_limit(now=now, key=key, exclude=self._unanswered_by, rng=rng)
 
-    def _first_choice(self, now: float, *, waiting: bool = False) -> BackendState | Outcome:
-        """Avoid backends that are likely to fail this request. POOL_DOWN may mean that the fallback is better."""
-        backend = self._logged_in() or self._for_trial(now)
-        if backend is not None:
-            return backend
-        if self._state.failed_lately:
-            self._state.recent_failures.forget_old(now)
-        if not waiting and self._skips_pool(now):
-            client = self._displaced_client()
-            backend = self._state.pick_reserve(exclude=self._failing(now), rng=self._rng, client=client)
-            if backend is None and self._fallback_works(now):
-                return POOL_DOWN
-        avoided = NONE if backend is not None else self._avoided(now)
-        if avoided and self._state.has_free(exclude=avoided):
-            backend = self._pick(avoided, now)
-        elif avoided and self._is_any_left(avoided):  # the good backends are full
-            is_patient = now < self._patient_until if waiting else self._may_wait(avoided)
-            if is_patient:
-                return POOL_FULL
-        return backend or self._pick(NONE, now) or self._state.explain(now)
+    def _first_choice(self, now: float) -> BackendState | Outcome:
+        return self._logged_in() or self._for_trial(now) or self._pick(NONE, now) or self._state.explain(now)
 
     def _logged_in(self) -> BackendState | None:
         backend = self._request.login
@@ -387,35 +375,6 @@ class Failover:
         rule = self._pool.retry
         return rule is not None and rule.attempts > 1 and self._request.repeatable and not self._request.uploading
 
-    def _skips_pool(self, now: float) -> bool:
-        """Whether a backup or the fallback pool should get the request at once, because all backends are broken.
-
-        A request that can be retried asks a backend first, unless it would have to wait for a timeout.
-        """
-        state = self._state
-        if not self._pool.avoids_failures or not state.failed_lately:
-            return False
-        failures, url = state.recent_failures, url_id(self._request.target)
-        are_broken = failures.are_broken(state.eligible, now, url, by_timeouts=self._may_retry())
-        return are_broken and not failures.take_probe(now)
-
-    def _avoided(self, now: float) -> Collection[BackendState]:
-        """Return the backends at which this request will probably fail.
-
-        A request that can be retried still goes to failing backends, so that the supervisor soon knows their state.
-        """
-        state, request = self._state, self._request
-        if not self._pool.avoids_failures or state.overloaded or not (state.failed_lately or state.failed_pages):
-            return NONE
-        url, has_retries = url_id(request.target), self._pool.retry is not None and self._pool.retry.attempts > 1
-        avoided = set() if self._may_retry() else state.recent_failures.unreachable(now, refusing=not has_retries)
-        if state.failed_pages:
-            avoided.update(state.page_faults.avoided(self._page(), now, url=url))
-        return avoided
-
-    def _failing(self, now: float) -> set[BackendState]:
-        return self._state.recent_failures.failing(now, url_id(self._request.target))
-
     def _page(self) -> bytes:
         return page_of(self._request.method, self._request.target)
 
@@ -449,8 +408,6 @@ class Failover:
         timed_out = outcome is FIRST_BYTE_TIMEOUT or outcome is ATTEMPT_TIMEOUT
         if unsent:
             self._wasted = None
-        elif timed_out and self._backend_hangs(asked):
-            self._charge(0.0, now)
         else:
             self._charge(now - asked, now)
         if rule is None:
@@ -467,15 +424,15 @@ class Failover:
             return GiveUp.DROPPED
         if unsent and backend not in self._dropped_by:  # otherwise the backend had the request before the resend
             self._unsent += 1
+        elif backend is not None and rule.again == 1:
+            self._unanswered_by |= {backend}
         if outcome is CONNECT_FAILED:
             self._refused_since = self._refused_since if self._refusals else now
             self._refusals += 1
         why = "nothing was sent to the backend" if unsent else "`retry.when` of the pool lists this failure"
         return self._next(rule, outcome.reason, why, now)
 
-    def after_status(
-        self, status: int, now: float, *, kept: bool, asked: float, trial: bool, in_backoff: bool = False
-    ) -> Decision:
+    def after_status(self, status: int, now: float, *, kept: bool, asked: float, in_backoff: bool = False) -> Decision:
         """Decide after a response with an error status. `in_backoff`: its Retry-After has paused the backend."""
         rule, reason = self._pool.retry, f"status_{status}"
         if rule is None:
@@ -486,7 +443,7 @@ class Failover:
         else:
             self.answered()
         if not is_listed:
-            return self._after_unlisted(rule, status, now, trial=trial) if kept else GiveUp.UNLISTED
+            return GiveUp.UNLISTED
         if not self._request.repeatable:
             return GiveUp.UNSAFE
         if not kept:
@@ -499,7 +456,7 @@ class Failover:
         decision = self._next(rule, reason, why, now)
         if decision is not Next.FALL_BACK:
             return decision
-        if in_backoff and self._attempts < rule.again and self._may_wait(NONE):  # all are in backoff
+        if in_backoff and self._attempts < max(rule.again, 2) and self._may_wait(NONE):  # all are in backoff
             return Retry(None, reason, why)
         return decision if self._may_fall_back(now) else GiveUp.NO_BACKEND
 
@@ -547,34 +504,6 @@ class Failover:
             return self._state.pick_at_random(exclude=left_out, rng=self._rng, client=client)
         return self._state.pick_for_copy(now=now, key=self._request.key, exclude=left_out, rng=self._rng)
 
-    def _after_unlisted(self, rule: RetryRule, status: int, now: float, *, trial: bool) -> Decision:
-        """An error that `retry.when` does not list, such as 500, is usually the application's intended answer.
-
-        But if other backends serve the page, one of them gets the request. If the page fails at all of them, a backup
-        or the fallback pool does. There is only one such retry, because the request may be the cause after all. With
-        an affinity, other backends may not know the client.
-        """
-        pool, state, backend = self._pool, self._state, self._last
-        if not rule.statuses or rule.attempts == 1 or self._attempts > 1:
-            return GiveUp.UNLISTED
-        if backend is None or not failure_reason(COMPLETED, status) or not self._request.repeatable:
-            return GiveUp.UNLISTED
-        # While all backends are broken, `page_faults` gets no reports.
-        url = url_id(self._request.target)
-        are_broken = pool.avoids_failures and state.recent_failures.are_broken(state.eligible, now, url)
-        if pool.has_affinity and not trial and (self._request.homes or not are_broken):
-            return GiveUp.UNLISTED
-        reason = f"status_{status}"
-        left_out, other = self._unreliable(now), None
-        if not are_broken and (trial or state.page_faults.is_served_elsewhere(self._page(), backend)):
-            if not pool.lacks_room and self._has_free(left_out) and self._can_afford(reason, now):
-                other = self._pick(left_out, now)
-        elif are_broken or (pool.avoids_failures and state.page_faults.fails_everywhere(self._page(), state.eligible)):
-            other = state.pick_reserve(exclude=left_out, rng=self._rng)
-            if other is None and self._fallback_works(now):
-                return Next.FALL_BACK
-        return GiveUp.UNLISTED if other is None else Retry(other, reason, "other servers may answer it")
-
     def _next(self, rule: RetryRule, reason: str, why: str, now: float) -> Decision:
         tried = self.tried
         allowed = self._has_attempts_left()
@@ -594,16 +523,7 @@ class Failover:
                     return Retry(backend, reason, why)
             if works and self._fallback_works(now):
                 return Next.FALL_BACK
-        if allowed and self._state.ejected(tried) and self._can_afford(reason, now):
-            backend = self._state.pick_ejected(exclude=tried, rng=self._rng)
-            if backend is not None:
-                return Retry(backend, reason, why)
-        if (
-            self._attempts < rule.again
-            and not self._waits_until
-            and self._has_free(NONE)
-            and self._can_afford(reason, now)
-        ):
+        if self._attempts < rule.again and not self._waited and self._has_free(NONE) and self._can_afford(reason, now):
             backend = self._pick(NONE, now)
             if backend is not None or self._may_wait(NONE):
                 return Retry(backend, reason, why)
@@ -628,11 +548,13 @@ class Failover:
         return backend or self._pick(left_out, now)
 
     def _for_waiting_retry(self, now: float) -> BackendState | None:
-        """Prefer an untried backend that works, then any untried backend, then any backend."""
+        """Prefer an untried backend that works, then any untried one, then any that may get the request again."""
         unreliable = self._unreliable(now)
-        backend = self._pick(unreliable, now)
-        if backend is None and (now >= self._patient_until or not self._is_any_left(unreliable)):
-            return self._pick(self.tried, now) or (None if self._is_any_left(self.tried) else self._pick(NONE, now))
+        if now < self._patient_until and self._is_any_left(unreliable):
+            return self._pick(unreliable, now)
+        backend = self._pick(unreliable, now) or self._pick(self.tried, now)
+        if backend is None and not self._is_any_left(self.tried):
+            return self._pick(self._unanswered_by, now)
         return backend
 
     def _has_attempts_left(self) -> bool:
@@ -641,9 +563,7 @@ class Failover:
 
     def _unreliable(self, now: float) -> set[BackendState]:
         """Return the backends that have had this request, that fail, or that serve only because too few are usable."""
-        found = self.tried | self._failing(now) | self._state.doubtful
-        # A second drop would end the request, so failures for other URLs count as well.
-        return found | self._state.recent_failures.without_answers() if self._dropped_by else found
+        return self.tried | self._state.recent_failures.failing(now) | self._state.doubtful
 
     # The retry budget.
 
@@ -671,28 +591,31 @@ class Failover:
             self._permit = budget.permit(reason, self._page(), self._wasted, now)
         return self._permit is not None
 
-    def _backend_hangs(self, asked: float) -> bool:
-        """A first timeout at a backend that answers nothing is a hang. Any other may be a slow request."""
-        if self._last is None or self._permit is not None:
-            return False
-        return bool(self._last.counters.answered_at <= asked + _ANSWERS_LAG)
-
     # A restart of all backends.
 
-    def awaits_restart(self, now: float) -> bool:
-        """Decide when no backend is left. If the request waits, ask `may_start_over` every `outage.POLL` seconds."""
-        was_only_refused = self._attempts == self._refusals == self._unsent
-        if not self._pool.restart_wait or not was_only_refused:
+    def join_outage(self, reason: Outcome, now: float) -> bool:
+        """Decide when no backend is left. If the request waits, ask `may_start_over` every `outage.POLL` seconds, and
+        call `Outage.leave` at the end. Time for connecting does not count as waiting.
+        """
+        state = self._state
+        wait = self._pool.restart_wait
+        is_unreachable = reason in _NO_CONNECTION or (reason is POOL_EMPTY and state.was_emptied)
+        if not wait or self._attempts > self._unsent or not is_unreachable:
             return False
-        began = self._state.outage.note(now, was_down=self._state.down)
-        if not self._waits_until and self._state.outage.admit():
-            self._waits_until = began + self._pool.restart_wait
-        return now < self._waits_until
+        age = state.outage.note(now, was_down=state.down or state.was_emptied)
+        if self._waited >= wait or age - self._waited >= max(outage.LONG, wait):
+            return False
+        if self._fallback is not None and reason is not CONNECT_FAILED and self._fallback.state.eligible:
+            return False  # only a refusal suggests a restart, which should not show a maintenance page
+        self._waits_since = now
+        return state.outage.join(again=self._waited > 0)
 
     def may_start_over(self, now: float) -> bool:
         """Whether the waiting request should call `first` again. All backends then count as untried."""
-        if now < self._waits_until and not self._state.outage.take_probe(now):
+        waited = self._waited + now - self._waits_since
+        if waited < self._pool.restart_wait and not self._state.outage.take_probe(now):
             return False
+        self._waited = waited
         self._attempts = self._refusals = self._unsent = 0
         self.tried.clear()
         return True
@@ -703,7 +626,7 @@ class Failover:
         if self._fallback is None:
             return False
         state = self._fallback.state
-        return state.has_free(exclude=state.recent_failures.failing(now, url_id(self._request.target)) | state.doubtful)
+        return state.has_free(exclude=state.recent_failures.failing(now) | state.doubtful)
 
     def _may_fall_back(self, now: float) -> bool:
         """If the fallback pool fails too, its retry budget must allow the attempt."""

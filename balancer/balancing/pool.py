@@ -24,7 +24,6 @@ from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.config.model import StrategyName
 from balancer.health.outage import Outage
-from balancer.health.page_faults import PageFaults
 from balancer.health.recent_failures import RecentFailures
 from balancer.health.slow_start import lifted
 
@@ -122,8 +121,7 @@ class PoolState:
     - `overloaded`: the backends have no room for further traffic, so no protection moves traffic (see `headroom`).
     - `down`: no backend is usable. `outage` also covers the time in which all refuse connections.
     - `doubtful`: backends that are eligible only because too few are usable.
-    - `failed_pages`: the pages in `page_faults`. While this is empty, fast code skips `page_faults`.
-    - `recent_failures`: which backends have failed in the last seconds. `failed_lately` is its table, for fast code.
+    - `recent_failures`: which backends and URLs have just failed. `broken_urls` is its table, for fast code.
     - `is_awake`: the periodic work of the worker visits this pool. Whoever gives the pool work calls `wake` first.
     - `is_pair`: two backends are usable. With only two, `latency_outliers` needs more evidence.
     - `places`: the sum of the limits of the eligible backends.
@@ -140,12 +138,11 @@ class PoolState:
         "absent",
         "backends",
         "backoff_until",
+        "broken_urls",
         "counts_attempts",
         "doubtful",
         "down",
         "eligible",
-        "failed_lately",
-        "failed_pages",
         "is_awake",
         "is_limited",
         "is_pair",
@@ -154,7 +151,6 @@ class PoolState:
         "name",
         "outage",
         "overloaded",
-        "page_faults",
         "pick",
         "places",
         "recent_failures",
@@ -162,6 +158,7 @@ class PoolState:
         "trials",
         "unary_methods",
         "waiters",
+        "was_emptied",
     )
 
     pick: Pick
@@ -175,6 +172,7 @@ class PoolState:
         self.loads = loads
         self.counts_attempts = strategy.counts_attempts
         self.down = False
+        self.was_emptied = False  # a source such as Docker also removes a server that only restarts
         self.is_awake = True
         self._on_wake: Callable[[PoolState], None] | None = None
         self.outage = Outage()
@@ -182,11 +180,9 @@ class PoolState:
         self.limiter = Limiter()
         self.waiters = Waiters(self.limiter)
         self.trials: dict[BackendState, float] = {}
-        self.page_faults: PageFaults[BackendState] = PageFaults(BackendState.last_target)
         self.unary_methods = UnaryMethods()
-        self.failed_pages = self.page_faults.pages
         self.recent_failures: RecentFailures[BackendState] = RecentFailures(BackendState.answers)
-        self.failed_lately = self.recent_failures.backends
+        self.broken_urls = self.recent_failures.broken_urls
         self.rebuild()
 
     def sleep(self, on_wake: "Callable[[PoolState], None]") -> None:
@@ -200,6 +196,7 @@ class PoolState:
 
     def replace(self, backends: Sequence[BackendState], strategy: Strategy) -> None:
         """From now on, pick only among `backends`, and with `strategy`. O(n log n)."""
+        self.was_emptied = not backends and (self.was_emptied or bool(self.backends))
         self.backends = tuple(backends)
         self.strategy = strategy
         self.counts_attempts = strategy.counts_attempts
@@ -379,18 +376,6 @@ class PoolState:
                 return backend
             free.remove(backend)
         return None
-
-    def pick_ejected(self, *, exclude: Collection[BackendState], rng: "Random") -> BackendState | None:
-        """Choose an ejected backend for a request that has failed at all other backends. The backend with the oldest
-        last failure is chosen. Returns None if no ejected backend has room. O(n log n).
-        """
-        ejected = sorted(self.ejected(exclude), key=self.recent_failures.failed_at)
-        return next((each for each in ejected if self.claim(each, rng)), None)
-
-    def ejected(self, exclude: Collection[BackendState]) -> list[BackendState]:
-        """Return the ejected backends that have room. O(n)."""
-        found = [each for each in self.backends if each.doubtful and not each.eligible and each not in exclude]
-        return [each for each in found if not self.is_full(each)]
 
     def has_free_reserve(self, *, exclude: Collection[BackendState]) -> bool:
         """Whether `pick_reserve` would return a backup now. O(n)."""

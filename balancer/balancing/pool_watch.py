@@ -4,7 +4,7 @@ protections while the other backends are overloaded, and lets the pool's `Limite
 The owner calls `look` many times per second. A look uses counters that exist anyway, and costs about a microsecond per
 backend with waiting requests.
 
-Invariant: silence never gives a backend more than twice the share that the weights of the pool give it.
+Invariant: silence never gives a backend more than GROWTH_MAX times the share that the weights of the pool give it.
 """
 
 import math
@@ -13,7 +13,6 @@ from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.config import model
 from balancer.health.headroom import Headroom, Sample
-from balancer.health.recent_failures import PAUSE
 from balancer.health.silence import NO_EVIDENCE, Silence
 from balancer.health.standing import TRIAL_PATIENCE
 
@@ -21,6 +20,7 @@ EVERY = 0.025  # seconds between two looks
 SAMPLE_EVERY = 0.1  # seconds between two samples for `Headroom`
 SLEEP_AFTER = 1.0  # seconds without requests after which the looks may pause
 EXAMINES = 200e-6  # seconds between two searches for evidence, per waiting request; a search takes 2 us for each
+GROWTH_MAX = 4  # so one backend of four can take over, but a small canary cannot
 BACKENDS_PER_LOOK = 250
 """With more backends in pools with requests, the looks are rarer, which bounds their cost. With 10,000 backends there
 is one look per second. That is enough, because a backend then gets only a few requests per second.
@@ -89,7 +89,7 @@ class PoolWatch:
         """End a pause of the looks, before any counter changes."""
         self._busy_at = self._sampled_at = now
         self._headroom.skip_to(now)
-        self._sample(now)  # other backends may be in use by now, and the next sample needs their totals
+        self._sample()  # other backends may be in use by now, and the next sample needs their totals
 
     def look(self, now: float, elapsed: float, queued: float = 0.0, *, waits: bool = False) -> bool:
         """Return whether the backends in use or their limits have changed. For the arguments, see `Silence.look`,
@@ -105,7 +105,7 @@ class PoolWatch:
         held = self._judge_suspects(now) if self.suspects else {}
         if now >= self._sampled_at + SAMPLE_EVERY:
             self._sampled_at = now
-            sample = self._sample(now)._replace(queued=queued)
+            sample = self._sample()._replace(queued=queued)
             self._headroom.add(sample, now)
             if sample.answers or sample.lost or sample.waiting or queued:
                 self._busy_at = now
@@ -120,19 +120,15 @@ class PoolWatch:
         return changed
 
     def _has_protections(self) -> bool:
-        backends = self._state.backends
-        return len(backends) > 1 and (self._protects or any(each.overflow for each in backends))
+        return self._protects and len(self._state.backends) > 1
 
-    def _sample(self, now: float) -> Sample:
+    def _sample(self) -> Sample:
         """Sum up the backends that get the traffic of protected ones."""
         state, before = self._state, self._totals
         self._totals = {}
         answers = seconds = lost = 0.0
         waiting, latest = [], []
         working = [each for each in state.eligible if each.eligible and not each.silent]
-        if state.failed_lately:  # requests may avoid these
-            failed_at, own = state.recent_failures.failed_at, state.loads.own
-            working = [each for each in working if own[each.slot] or failed_at(each) < now - PAUSE] or working
         top = max([backend.share for backend in working], default=1.0)
         for backend in working:
             if backend.share < top and not backend.start_is_cut:
@@ -180,10 +176,10 @@ class PoolWatch:
         if not silent or state.is_limited:
             return {}
         stalled = {each for each, silence in self.suspects.items() if silence.silent or silence.seconds > self.usual}
-        return silent if self._leaves_half(stalled) else {}
+        return silent if self._leaves_enough(stalled) else {}
 
-    def _leaves_half(self, stalled: set[BackendState]) -> bool:
-        """Whether the backends that answer have half of the weight. The whole includes ejected and unhealthy ones."""
+    def _leaves_enough(self, stalled: set[BackendState]) -> bool:
+        """Whether the backends that answer have enough of the weight, including that of ejected and unhealthy ones."""
         state = self._state
         are_backups = next(iter(stalled)).backup
         whole = left = 0
@@ -192,4 +188,4 @@ class PoolWatch:
                 weight = each.weight if state.strategy.honours_weights else 1
                 whole += weight
                 left += weight if each.eligible and not each.backoff_until and each not in stalled else 0
-        return 2 * left >= whole
+        return GROWTH_MAX * left >= whole

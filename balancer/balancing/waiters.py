@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from balancer.balancing.backend import BackendState
 from balancer.balancing.overload.limiter import Limiter
 from balancer.balancing.overload.long_pages import asks_for_events
-from balancer.health.page_faults import page_of
+from balancer.health.pages import page_of
 from balancer.health.silence import Evidence
 
 LOST_MAX: Final = 256  # far more than a verdict needs; each takes about 150 bytes

@@ -1,11 +1,11 @@
 """Decisions about failing backends. No I/O.
 
-- `checks` judges health checks, and `urgent_checks` adds more of them while no backend works.
+- `checks` judges health checks.
 - `outliers`, `failure_rate` and `latency_outliers` judge real traffic, and `ejection` decides for how long a backend
-  gets no traffic. `trials` lets workers test it. `page_faults` distinguishes broken pages from broken backends.
+  gets no traffic. `trials` lets workers test it.
 - `comparison` is the test that these rules pass before they move traffic.
 - `eligibility` and `pool_standings` combine all rules: panic, roles, backups, drains and weights.
 - `headroom` finds out whether the other backends can carry the traffic that these rules move to them.
 - `retry` and `retry_budget` decide which requests are sent again, and how often. `outage` lets them wait out a restart.
-- `recent_failures` lists the backends that have just failed, so that retries can avoid them.
+- `recent_failures` lists the backends that have just failed, so that retries can avoid them, and the broken URLs.
 """

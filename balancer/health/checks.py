@@ -10,6 +10,7 @@ if TYPE_CHECKING:
 
 # Each interval deviates at random by up to this share, so checks that started together do not stay together.
 JITTER = 0.1
+QUICK_MAX = 300  # checks in a row; at one per second, that outlasts the reboot of a machine
 
 
 class Health(StrEnum):
@@ -68,14 +69,18 @@ class HealthTracker:
         self._passed, self.in_a_row = healthy, 1
         self.state = Health.HEALTHY if healthy else Health.UNHEALTHY
 
-    def next_delay(self, rng: "Random") -> float:
+    def wants_quick_check(self, *, responded: bool) -> bool:
+        """A check that gets no response costs the application nothing. Any other may use up its rate limit."""
+        return not responded and self.state is Health.UNHEALTHY and self.in_a_row < QUICK_MAX
+
+    def next_delay(self, rng: "Random", *, quick: bool = False) -> float:
         """Return the seconds until the next check. This is the interval, or the fast interval while the last result
-        contradicts the state. The delay deviates at random by up to 10 %.
+        contradicts the state or the check is `quick`. The delay deviates at random by up to 10 %.
 
         After the first check, the delay is a random part of the interval. This spreads the checks of a pool over the
         interval. So if many backends return together, some of them are checked long before the interval ends.
         """
-        steady = self.is_steady
+        steady = self.is_steady and not quick
         interval = self._check.interval
         if steady and self._in_step:
             self._in_step = False

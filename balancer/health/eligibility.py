@@ -28,7 +28,6 @@ class Use(IntEnum):
     FAILING = 7  # its health checks fail, and it is ejected
     BUSY = 8  # its health checks time out, but it answers requests
     TERMINATING = 9  # it works, but is about to end; it serves only if no other backend can
-    DECLINING = 10  # it has refused a health check or answered it with an error, and the pool believes it
 
 
 def use_of(
@@ -41,12 +40,11 @@ def use_of(
     proven: bool = True,
     added: bool = False,
     busy: bool = False,
-    declines: bool = False,
 ) -> Use:
     """Judge one backend. `health` None means that the pool has no health checks. `weight` is the current weight.
 
     `proven`: the backend was healthy once, or its pool once had no health checks. `added`: the backend was added after
-    the process started. `half_open`: the time of the ejection is over. `busy`, `declines`: see `Use`.
+    the process started. `half_open`: the time of the ejection is over. `busy`: see `Use`.
     """
     if drained or weight <= 0:
         return Use.BARRED
@@ -55,8 +53,6 @@ def use_of(
             return Use.NEVER_HEALTHY
         if ejected and not half_open:
             return Use.FAILING
-        if declines:
-            return Use.DECLINING
         return Use.BUSY if busy else Use.UNHEALTHY
     if ejected:
         return Use.EJECTED
@@ -102,15 +98,13 @@ class Ruling(msgspec.Struct, frozen=True):
     `uses`.
 
     `panic` means that too few backends are healthy, so unhealthy backends serve, too. `down` means that no backend is
-    usable. But if the pool has no backend with a weight above 0, it is empty, not down. `overflow` means that
-    declining backends serve while the others are overloaded.
+    usable. But if the pool has no backend with a weight above 0, it is empty, not down.
     """
 
     tier: Tier
     uses: frozenset[Use] = frozenset()
     panic: bool = False
     down: bool = False
-    overflow: bool = False
 
     def admits(self, use: Use, *, backup: bool) -> bool:
         return use in self.uses and self.tier is (Tier.BACKUP if backup else Tier.PRIMARY)
@@ -122,15 +116,14 @@ _EJECTED = frozenset({Use.EJECTED})
 _NOT_KNOWN_BAD = frozenset({Use.USABLE, Use.CHECKING})
 _NEW = frozenset({Use.NEW})
 _TERMINATING = frozenset({Use.TERMINATING})
-_NOT_FAILING = frozenset({Use.USABLE, Use.CHECKING, Use.UNHEALTHY, Use.BUSY})
 _MAY_ANSWER = frozenset({Use.EJECTED, Use.BUSY})
-_EXPECTED = _NOT_FAILING | {Use.EJECTED, Use.FAILING, Use.DECLINING}
+_EXPECTED = _NOT_KNOWN_BAD | _MAY_ANSWER | {Use.UNHEALTHY, Use.FAILING}
 
 EMPTY = Ruling(Tier.NONE)
 DOWN = Ruling(Tier.NONE, down=True)
 
 
-def rule(tally: Tally, panic_threshold: float) -> Ruling:
+def rule(tally: Tally, panic_threshold: float, *, is_auto: bool = False) -> Ruling:
     """Decide from the counts which backends are eligible. `panic_threshold` is a share of the primaries; 0 means no
     panic.
 
@@ -140,8 +133,8 @@ def rule(tally: Tally, panic_threshold: float) -> Ruling:
     Newly added backends, and backends that were never healthy, cannot cause a panic. For example, a pool may get ten
     new backends that are not running yet. That pool has not lost any capacity.
 
-    Health checks can be wrong, for example if they wait behind work. So in a panic, backends serve
-    although they fail their health checks. Backends that decline or also fail real requests stay out of use.
+    Health checks can wait behind work. So in a panic, busy backends serve although they fail their checks. Unless the
+    threshold `is_auto`, all unhealthy backends do that are not ejected.
     """
     primaries, backups = tally.primaries, tally.backups
     usable, checking = primaries[Use.USABLE], primaries[Use.CHECKING]
@@ -151,11 +144,11 @@ def rule(tally: Tally, panic_threshold: float) -> Ruling:
             return Ruling(Tier.PRIMARY, _USABLE if usable else _CHECKING)
         if usable + checking >= enough:
             return Ruling(Tier.PRIMARY, _NOT_KNOWN_BAD)
-        overflow = primaries[Use.DECLINING] > 0
-        if (primaries[Use.UNHEALTHY] or primaries[Use.BUSY]) and (usable or not backups[Use.USABLE]):
-            return Ruling(Tier.PRIMARY, _NOT_FAILING, panic=True, overflow=overflow)
+        overruled = {Use.BUSY} if is_auto else {Use.BUSY, Use.UNHEALTHY}
+        if any(primaries[use] for use in overruled) and (usable or not backups[Use.USABLE]):
+            return Ruling(Tier.PRIMARY, _NOT_KNOWN_BAD | overruled, panic=True)
         if usable:
-            return Ruling(Tier.PRIMARY, _USABLE, overflow=overflow)
+            return Ruling(Tier.PRIMARY, _USABLE)
     if backups[Use.USABLE]:
         return Ruling(Tier.BACKUP, _USABLE)
     for use in (_CHECKING, _NEW, _TERMINATING):

@@ -124,11 +124,9 @@ class KnownBackend:
         "address",
         "answered_at",
         "busy",
-        "declined",
         "evidence",
         "failed_at",
         "failing_since",
-        "failures",
         "kept",
         "name",
         "past_grace",
@@ -140,9 +138,7 @@ class KnownBackend:
         "state",
         "tracker",
         "unanswered",
-        "unreachable",
         "up",
-        "urgent_from",
         "use",
         "wanted",
     )
@@ -157,11 +153,6 @@ class KnownBackend:
         self.question: tuple[object, ...] = ()  # the request and the port of the backend's health checks
         self.unanswered = False  # its last health check got neither an answer nor a refusal
         self.busy = False  # it answers requests nevertheless
-        self.declined = False  # its last reaction to a health check was a refusal or an error
-        self.urgent_from = -inf  # the earliest time for an urgent check
-        # Its failed attempts since the last success or passed check, and whether the last of them could not connect.
-        self.failures = 0
-        self.unreachable = False
         self.answered_at = -inf  # the last report of a successful request
         # For sticky pools: its first failure since it last worked, and whether it still failed after the grace period.
         self.failing_since: float | None = None

@@ -1,7 +1,7 @@
-"""The time in which no backend of a pool accepts connections, as one worker sees it.
+"""The time in which a pool has no backend that accepts connections, as one worker sees it.
 
-At its beginning, an outage may be only a restart, so requests that were never sent wait. Later they fail at once. Only
-one waiting request at a time tries the backends, because thousands may wait.
+At its beginning, an outage may be only a restart, so requests that were never sent wait. When it is LONG, they fail at
+once. Only one waiting request at a time tries the backends, because thousands may wait.
 """
 
 import math
@@ -9,9 +9,7 @@ import math
 POLL = 0.125  # seconds between two looks of a waiting request
 PROBE = 0.5  # seconds between two tries of all waiting requests together
 WAITERS_MAX = 1000  # as in the queue of a pool; the backend that returns gets all of them at once
-# Seconds without a refusal, in which the backends may have returned and left again unseen. If they have not, an error
-# only comes later.
-FORGOTTEN = 5.0
+LONG = 10.0  # seconds; HAProxy's checks end its retries after about 6
 
 
 class Outage:
@@ -20,30 +18,30 @@ class Outage:
     def __init__(self) -> None:
         self._began = 0.0
         self._probe_at = 0.0
-        self._waiters = 0  # of this outage, including those that have left
+        self._waiters = 0
         self._seen_at = -math.inf
 
     def note(self, now: float, *, was_down: bool = False) -> float:
-        """No backend is available. Return since when. `was_down`: health checks know that none has returned."""
-        if self._seen_at == -math.inf or (now >= self._seen_at + FORGOTTEN and not was_down):
+        """No backend is available. Return for how long. `was_down`: health checks know that none has returned."""
+        may_have_ended = now >= self._seen_at + LONG and not was_down
+        if self._seen_at == -math.inf or may_have_ended:
             self._began = now
-            self._waiters = 0
+            self._probe_at = now + PROBE
         self._seen_at = now
-        self._probe_at = now + PROBE
-        return self._began
-
-    def confirm(self, now: float) -> None:
-        """Another worker could not connect, so a known outage may still last."""
-        if now < self._seen_at + FORGOTTEN:
-            self._seen_at = now
-
-    def admit(self) -> bool:
-        """Whether one more request may wait."""
-        self._waiters += 1
-        return self._waiters <= WAITERS_MAX
+        return now - self._began
 
     def end(self) -> None:
         self._seen_at = -math.inf
+
+    def join(self, *, again: bool) -> bool:
+        """Return whether one more request may wait. If so, it must call `leave`. One that waits `again` may."""
+        if self._waiters >= WAITERS_MAX and not again:
+            return False
+        self._waiters += 1
+        return True
+
+    def leave(self) -> None:
+        self._waiters -= 1
 
     def take_probe(self, now: float) -> bool:
         """Whether a waiting request should try the backends now."""

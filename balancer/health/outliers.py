@@ -155,7 +155,7 @@ class OutlierDetector:
         """Report a passed check.
 
         Checks often pass while requests fail. So a check ends an ejection early only if the backend was unreachable,
-        or if it `decides`: the check before it has failed, or no other backend works.
+        or if it `decides`: the check before it has failed.
         """
         ends_early = decides or self.reason(slot) in UNREACHABLE
         if not self.is_half_open(slot) and not (self.is_ejected(slot) and ends_early):

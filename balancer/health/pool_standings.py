@@ -31,7 +31,6 @@ from balancer.health.retry import UNREACHABLE, RetryRule
 from balancer.health.slow_start import SlowStart
 from balancer.health.standing import SESSION_GRACE, TRIAL_PATIENCE, Standing
 from balancer.health.trials import TrialKind
-from balancer.health.urgent_checks import UrgentChecks
 
 if TYPE_CHECKING:
     from random import Random
@@ -43,11 +42,6 @@ _MARGIN = 1.0  # ticks continue for this many seconds after the last change is e
 # successes only once per second.
 _ANSWERED_WITHIN = 3.0
 _FAULTS_APART = 120.0  # seconds between two separate faults; an idle backend cannot show that it worked in between
-# After so many failures in a row, a usable backend no longer counts as working. One failed connection is enough, but a
-# proxy in front of a stopped application, such as that of Docker, still accepts connections.
-_FAILURES_MAX = 5
-_FAILS_CHECKS = frozenset({Use.UNHEALTHY, Use.DECLINING, Use.NEVER_HEALTHY, Use.FAILING})  # BUSY ones serve anyway
-_MAY_RETURN = _FAILS_CHECKS | {Use.EJECTED}
 
 # One tick raises the shares of at most this many backends. So no tick takes long, and 10,000 backends in slow start
 # still get their next share within four ticks.
@@ -63,8 +57,6 @@ class PoolStandings:
         self._threshold = 0.0
         self._panic_is_auto = True
         self._check: model.HealthCheck | None = None
-        self._working: set[int] = set()  # the slots of backends that are usable or unchecked, and do not fail now
-        self._urgent = UrgentChecks(self._urgent_candidates)
         self._role: str | None = None  # the role that backends need to serve; the health checks ask for it
         self._settings: model.OutlierDetection | None = None
         self._wanted: dict[str, Wanted] = {}  # by name
@@ -147,15 +139,6 @@ class PoolStandings:
         """Whether operators leave some backends in use, and all of these are up without being spared. O(backends)."""
         in_use = [known for known in self._known.values() if known.wanted.in_use]
         return bool(in_use) and not self.panic and all(each.state is State.UP and not each.kept[1] for each in in_use)
-
-    def has_urgent_checks(self, now: float) -> bool:
-        """Whether each tick must call `take_urgent_checks`."""
-        return self._check is not None and self._urgent.are_on(now, self._check.interval)
-
-    def take_urgent_checks(self, now: float, limit: int) -> list[int]:
-        """Return at most `limit` slots to check now. The caller skips those whose check is still running."""
-        slots = self._urgent.take(now, limit) if self.has_urgent_checks(now) else []
-        return [slot for slot in slots if slot in self._known and now >= self._known[slot].urgent_from]
 
     def wanted(self, name: str) -> Wanted:
         """Return the settings for a backend. Callers must not change them. Raises KeyError for an unknown name."""
@@ -267,7 +250,6 @@ class PoolStandings:
     def _recount(self, now: float) -> None:
         self._tally = Tally()
         self._changes = {slot: change for slot, change in self._changes.items() if slot in self._known}
-        self._working.clear()
         self._watched.clear()
         self._trials.clear()
         for known in self._known.values():
@@ -285,7 +267,6 @@ class PoolStandings:
         if succeeded:
             self._note_result(known, now, works=True)
         self._note_result(known, now, works=False)
-        self._set_failures(known, known.failures + 1, unreachable=reason in UNREACHABLE)
         if self._detector is None:
             return self._settle(now)
         decisions = self._catch_up(self._detector, now)
@@ -315,30 +296,24 @@ class PoolStandings:
         return self._decided(self._detector.answered(slot, now), now)
 
     def checked(
-        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False, seconds: float = 0.0
+        self, slot: int, passed: bool, evidence: str, now: float, *, unanswered: bool = False
     ) -> list[HealthEvent]:
-        """Report the result of a health check that took `seconds`. `unanswered` means that it got neither an answer nor
-        a refusal. Slots without health checks are ignored.
+        """Report the result of a health check. `unanswered` means that it got neither a response nor a refusal. Slots
+        without health checks are ignored.
         """
         known = self._known.get(slot)
         if known is None or known.tracker is None:
             return []
         before = known.tracker.state
-        is_needed = self._urgent.in_outage and self._role is None
+        is_needed = not self._tally.usable and self._role is None
         became = known.tracker.result(passed, is_needed=is_needed)
-        known.urgent_from = now if unanswered else now + seconds  # urgent checks take at most half of a backend's time
         stays_healthy = passed and became is None and known.tracker.in_a_row > 1
-        if stays_healthy and known.up and not known.failures:  # nearly all checks end here
+        if stays_healthy and known.up:  # nearly all checks end here
             return []
-        if passed:
-            self._set_failures(known, 0)
         if not passed or known.tracker.in_a_row == 1:  # checks that pass all the time do not see the trouble
             self._note_result(known, now, works=passed)
         busy = unanswered and self._role is None and now < known.answered_at + known.tracker.timeout + _ANSWERED_WITHIN
         if not passed:
-            # A backend that has left stays out when its machine is switched off.
-            has_left = known.declined and known.tracker.in_a_row > 1 and not busy
-            known.declined = has_left or not unanswered
             known.unanswered, known.busy = unanswered, busy
             self._judge(known, now)
         health_events = []
@@ -356,7 +331,7 @@ class PoolStandings:
             self._judge(known, now)
         if passed and self._detector is not None and known.tracker.state is Health.HEALTHY:
             failed_before = before is Health.UNHEALTHY or (before is Health.HEALTHY and known.tracker.in_a_row == 1)
-            decisions = self._detector.checked_healthy(slot, now, decides=failed_before or is_needed)
+            decisions = self._detector.checked_healthy(slot, now, decides=failed_before)
             health_events += self._apply(decisions, now)
         return health_events + self._settle(now)
 
@@ -460,35 +435,6 @@ class PoolStandings:
         if past_grace != known.past_grace:
             known.past_grace = past_grace
             self._touched[known.slot] = known
-        if works:
-            self._set_failures(known, 0)
-
-    def _set_failures(self, known: KnownBackend, failures: int, *, unreachable: bool = False) -> None:
-        if unreachable != known.unreachable:  # it decides about the overflow
-            self._touched[known.slot] = known
-        known.failures = failures
-        known.unreachable = unreachable
-        self._count_working(known)
-
-    def _count_working(self, known: KnownBackend) -> None:
-        fails = known.unreachable or known.failures >= _FAILURES_MAX
-        if known.use in (Use.USABLE, Use.CHECKING, Use.NEW) and not fails:
-            self._working.add(known.slot)
-        else:
-            self._working.discard(known.slot)
-
-    def _is_outage(self) -> bool:
-        """Whether no backend works, and a health check could bring one back."""
-        tally = self._tally
-        return not self._working and any(tally.primaries[use] or tally.backups[use] for use in _MAY_RETURN)
-
-    def _urgent_candidates(self) -> Iterator[int]:
-        uses = _MAY_RETURN if self._urgent.in_outage and self._role is None else _FAILS_CHECKS
-        for slot, known in self._known.items():
-            # The checks that confirm a role keep their pace, so that `healthy_after` keeps its duration.
-            confirms_role = self._role is not None and known.tracker is not None and known.tracker.last_passed
-            if known.use in uses and not confirms_role:
-                yield slot
 
     def _serves_sessions_while_ejected(self, known: KnownBackend) -> bool:
         """A backend that answers with errors still knows its sessions. A refusal costs nothing if a retry follows."""
@@ -522,8 +468,8 @@ class PoolStandings:
         return self._detector is not None and self._detector.reason(slot) in UNREACHABLE
 
     def _takes_overflow(self, known: KnownBackend) -> bool:
-        if known.use is Use.DECLINING:
-            return self._ruling.overflow and not (known.backup or known.unreachable or known.unanswered)
+        if known.use is Use.BUSY:
+            return self._threshold > 0 and not known.backup
         return known.use is Use.EJECTED and not known.backup and not self._is_unreachable(known.slot)
 
     def _judge(self, known: KnownBackend, now: float) -> None:
@@ -542,7 +488,6 @@ class PoolStandings:
             proven=known.proven,
             added=known.added,
             busy=known.busy,
-            declines=known.declined and self._panic_is_auto,
         )
         if wanted.entry.terminating:
             use = while_terminating(use, needs_role=self._role is not None)
@@ -550,7 +495,6 @@ class PoolStandings:
             self._tally.remove(known.use, backup=known.backup)
             self._tally.add(use, backup=known.backup)
             known.use = use
-        self._count_working(known)
         known.enter(ejected=ejected, half_open=half_open, now=now)
         self._watched.discard(slot)
         self._trials.discard(slot)
@@ -564,11 +508,13 @@ class PoolStandings:
         """Decide again which backends are eligible, and update the standings that change. Returns the events of the
         pool.
         """
-        self._urgent.update(now, in_outage=self._is_outage())
         if not self._touched and self._known:
             return []
         before = self._ruling
-        ruling = rule(self._tally, self._threshold) if self._role is None else rule_by_role(self._tally)
+        if self._role is None:
+            ruling = rule(self._tally, self._threshold, is_auto=self._panic_is_auto)
+        else:
+            ruling = rule_by_role(self._tally)
         self._ruling = ruling
         affected = self._touched if ruling == before else self._known
         for slot, known in affected.items():
@@ -621,9 +567,6 @@ def _counts(tally: Tally) -> str:
 
 
 def _counted(counts: Sequence[int]) -> str:
-    counts = list(counts)
-    counts[Use.UNHEALTHY] += counts[Use.DECLINING]  # operators see one state
-    counts[Use.DECLINING] = 0
     troubled = Use.UNHEALTHY, Use.BUSY, Use.NEVER_HEALTHY, Use.EJECTED, Use.FAILING
     others = [
         f", {counts[use]} {use.name.lower().replace('_', ' ')}"

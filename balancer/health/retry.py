@@ -63,9 +63,9 @@ class RetryRule:
 
     - `attempts`: the maximum number of attempts for one request. Attempts that sent nothing do not count.
     - `total`: the maximum number of attempts for one request, including attempts that sent nothing.
-    - `again`: if no other backend is left, the same backend may be tried again, up to this number of attempts.
+    - `again`: a written number of attempts is used up at the same backends, if no other one is left.
     - `drops`: no attempt follows when this many backends have dropped the request, because they may have died of it.
-    - `wait`: the seconds of an outage in which a request that was never sent waits for a backend.
+    - `wait`: the seconds for which a request that was never sent waits for a backend.
     """
 
     __slots__ = ("_reasons", "again", "attempts", "drops", "statuses", "total", "wait")
@@ -73,7 +73,7 @@ class RetryRule:
     def __init__(self, retry: model.Retry) -> None:
         self.attempts = retry.attempts or ATTEMPTS_MAX
         self.total = max(self.attempts, ATTEMPTS_MAX) if self.attempts > 1 else 1
-        self.again = retry.attempts or 2
+        self.again = retry.attempts or 1
         self.drops = retry.attempts or 2
         self.statuses = frozenset(int(word) for word in retry.when if word.isdigit())
         self._reasons = frozenset(reason for reason, word in WORDS.items() if word in retry.when)
@@ -84,7 +84,7 @@ class RetryRule:
         """Whether a client hardly notices a failure with this reason, if its request can be repeated."""
         if self.attempts == 1 or reason in TIMEOUTS:
             return False
-        return bool(self.statuses) if reason.startswith("status_") else reason in self._reasons
+        return reason in self._reasons or any(reason == f"status_{status}" for status in self.statuses)
 
     def allows(self, outcome: Outcome, status: int, *, repeatable: bool) -> bool:
         """Apply `after_status` if a response has arrived, and `after_failure` if `status` is 0."""

@@ -17,10 +17,10 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     - `trial`: the backend was ejected, and one request decides whether it returns. The worker that gets this standing
       sends its next suitable request to the backend, whatever `eligible` says, and reports the outcome.
     - `trial_patience`: the seconds for which a trial waits for a request that can be repeated. None means no limit.
-    - `overflow`: the backend is ejected or declining, but may still answer. It serves while the others are overloaded.
+    - `overflow`: the backend is ejected or busy, but may still answer. It serves while the others are overloaded.
     - `starting`: the backend is in slow start.
     - `doubtful`: the backend is ejected, or eligible only because too few backends are usable. Retries prefer other
-      backends. If the backend is not eligible, it gets only requests that have failed at all other backends.
+      backends.
     - `reserve`: the backend is a usable backup or is terminating, and other backends serve. It gets only requests that
       have failed at all of these backends.
     - `keeps_sessions`: the backend is drained or was just ejected, but clients with a session there may still use it.

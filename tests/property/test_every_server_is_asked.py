@@ -44,7 +44,7 @@ from balancer.balancing.weighted_random import WeightedRandom
 from balancer.config import model
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.workers.messages import BackendStates, Failure, Outcomes, Successes
-from balancer.health.recent_failures import KEPT, TRUSTED
+from balancer.health.recent_failures import KEPT
 from balancer.health.retry import ATTEMPTS_MAX
 from balancer.health.retry_budget import LIFETIME, TOKEN
 from balancer.proxy.server import ProxyServer
@@ -88,17 +88,15 @@ class Server:
         self.failed_at = -KEPT
         self.failed_last = False
         self.failed_urls: list[bytes | None] = []  # None for a failed connection
-        self.answers = 0
 
     def serve(self, now: float, url: bytes) -> None:
         """Remember how a request ended. Some failures may or may not count: a 500, which can be the right answer to
-        this request, and a failure of a server that has answered many others.
+        this request, and a URL that has failed before.
         """
         if self.does == 200 or (self.pool == "spare" and self.does == 503):
             self.failed_last = False
-            self.answers += 1
         else:
-            self.failed_last = self.does != 500 and self.answers < TRUSTED
+            self.failed_last = self.does != 500 and (self.does in UNSENT or url not in self.failed_urls)
             self.failed_at = now + 2 * TIMEOUT  # the worker notices a timeout later
             self.failed_urls.append(None if self.does in UNSENT else url)
 
@@ -290,8 +288,6 @@ class World:
     def rank(self, server: Server) -> int | None:
         """Return the place of a server in the order. None means that it is not in use."""
         state = self.states[server.slot]
-        if state.doubtful and not state.eligible and server.pool == "main":  # it is ejected
-            return LAST
         if not state.weight or not (state.eligible or (state.reserve and server.pool == "main")):
             return None
         if server.pool == "main":

@@ -3,7 +3,7 @@ messages from the supervisor and its queue.
 
 - `eligible`: a worker picks only eligible backends of its generation, so never a drained one, and an ejected one only
   in panic. There are exceptions for the request of a trial, for a request that is sent again because its old connection
-  was closed, and for the last choices after failures: backups and ejected backends.
+  was closed, and for backups after failures.
 - `limit`: no pick raises a backend above its `max_connections`, even if two workers pick at the same moment.
 - `conservation`: the cells in shared memory equal the numbers of requests at the backends. The row of a killed worker
   keeps its values until the supervisor clears it.
@@ -112,8 +112,6 @@ class RequestLaws:
             world.broken(f"worker {worker.number} picks {backend.name}, which is removed")
         elif held is not None and held.reserve and held.weight > 0 and self._may_stand_in(backend):
             world.happened["backup stood in"] += 1
-        elif held is not None and held.doubtful and not held.eligible and self._is_retry(backend):
-            world.happened["ejected one was asked last"] += 1
         elif held is None or not held.eligible or held.weight <= 0:
             if slot not in worker.trials:
                 world.broken(f"worker {worker.number} picks {backend.name}, which is not eligible: {held}")
@@ -128,14 +126,8 @@ class RequestLaws:
             self._look_at_limit(backend, max(before, most))
 
     def _may_stand_in(self, backend: BackendState) -> bool:
-        """Whether a backup may serve: a request has failed or waited elsewhere, or all other backends fail."""
-        state = self._worker.server.snapshot.pools["p"].state
-        return bool(self._line) or self._failed().issuperset(state.eligible) or self._is_retry(backend)
-
-    def _failed(self) -> set[BackendState]:
-        """Return the backends that have failed requests lately."""
-        state = self._worker.server.snapshot.pools["p"].state
-        return state.failed_lately.keys() | {each for page in state.failed_pages.values() for each in page.failed}
+        """Whether a backup may serve: a request has failed or waited elsewhere."""
+        return bool(self._line) or self._is_retry(backend)
 
     def _is_retry(self, backend: BackendState) -> bool:
         """Whether a request at this backend has failed elsewhere before."""
@@ -329,12 +321,7 @@ class RequestLaws:
     def _unreliable(self) -> set[BackendState]:
         """Return the backends that a request may avoid by waiting."""
         state = self._worker.server.snapshot.pools["p"].state
-        pages = {each for page in state.failed_pages.values() for each in page.failed}
-        failures, now = state.recent_failures, self._world.now
-        failing = {
-            each for url in {one.url for one in failures.backends.values()} for each in failures.failing(now, url)
-        }
-        return failing | state.doubtful | pages
+        return state.recent_failures.failing(self._world.now) | state.doubtful
 
     def _has_room(self, backend: ResolvedBackend) -> bool:
         most = backend.max_connections

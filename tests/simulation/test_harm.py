@@ -14,6 +14,7 @@ from loadtest.resilience.harm.campaign import HARM, compare, guessing
 from loadtest.resilience.harm.draws import described, draw, ordinary_site
 from loadtest.resilience.harm.rules import RULES
 from loadtest.resilience.harm.site import Site
+from loadtest.resilience.harm.small_sites import small_site
 from tests.support.running.tiers import others_in_ci
 
 # Release 776e46a served 3 to 71 points fewer requests of these sites than plain settings.
@@ -32,14 +33,18 @@ ONCE_BEHIND = {
     "leaving by the check": 30,
     "bad POSTs beside a canary": 78,
     "restart of the only backend": 33,
+    # And release de44315 5 to 49 points fewer of these.
+    "export at the only backend": 84,
+    "frozen majority": 21,
+    "limited checks": 123,
+    "gap in the network": 291,
 }
 
 
 @pytest.mark.parametrize(("trouble", "seed"), others_in_ci(ONCE_BEHIND.items(), unpack=True))
 def test_retries_and_checks_do_as_well_as_the_better_peer(trouble: str, seed: int) -> None:
-    result = compare(seed)
-    assert result.trouble == trouble
-    assert not result.is_behind_better, f"see python -m loadtest harm --seed {seed}"
+    result = compare(seed, small_site(trouble, seed))
+    assert not result.is_behind_better, result
 
 
 def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:

@@ -35,7 +35,6 @@ REQUESTS = {
     "cancelled",
     "sent again",
     "backup stood in",
-    "ejected one was asked last",
 }
 LINES = {"waits", "turn", "turn of a retry", "queue timeout", "cancelled in line", "waited for nobody", "turned away"}
 MEETINGS = {"trial", "worker died", "claim withdrawn"}
@@ -105,8 +104,8 @@ def test_the_simulation_finds_a_drain_that_is_overlooked(monkeypatch: pytest.Mon
 
 @pytest.mark.ci
 def test_the_simulation_finds_ejected_backends_that_serve(monkeypatch: pytest.MonkeyPatch) -> None:
-    def generous(tally: Tally, threshold: float) -> Ruling:
-        ruling = eligibility.rule(tally, threshold)
+    def generous(tally: Tally, threshold: float, *, is_auto: bool) -> Ruling:
+        ruling = eligibility.rule(tally, threshold, is_auto=is_auto)
         return Ruling(ruling.tier, ruling.uses | {Use.EJECTED}, ruling.panic, ruling.down)
 
     monkeypatch.setattr(pool_standings, "rule", generous)
@@ -115,7 +114,7 @@ def test_the_simulation_finds_ejected_backends_that_serve(monkeypatch: pytest.Mo
 
 @pytest.mark.ci
 def test_the_simulation_finds_an_unnecessary_panic(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool_standings, "rule", lambda tally, _: eligibility.rule(tally, 2.0))
+    monkeypatch.setattr(pool_standings, "rule", lambda tally, _, **__: eligibility.rule(tally, 2.0))
     found("panic, although")
 
 

@@ -5,6 +5,7 @@ These connections count the requests in flight by the bytes on them, without ask
 
 import asyncio
 import re
+import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +22,8 @@ _LENGTH = re.compile(rb"content-length: (\d+)", re.IGNORECASE)
 
 class _Socket:
     """A socket without a descriptor."""
+
+    family = socket.AF_INET
 
     def setsockopt(self, *_: object) -> None:
         """Do nothing."""

@@ -37,7 +37,7 @@ def test_clients_get_503_at_once_if_a_pool_has_no_healthy_backend(virtual: Virtu
     site = checked(virtual, 1)
     [backend] = site.backends
     backend.check_reply = SICK
-    virtual.advance(NOTICED + 3)  # `retry.wait`
+    virtual.advance(NOTICED + 10)  # until then, requests wait
     call = virtual.begin()
     assert (call.status, call.wait().field("retry-after"), backend.requests) == (503, "1", [])
     virtual.logged(reason="pool_down", attempts=0)
@@ -66,63 +66,48 @@ def test_below_the_panic_threshold_a_failed_request_succeeds_at_another_backend(
     assert virtual.metric("balancer_panic", pool="app") == 0
 
 
-@pytest.mark.parametrize(("checks", "serving"), [([SICK], "a"), ([SICK, SILENT], "a"), ([SILENT], "abc")])
-def test_by_default_a_panic_overrules_only_checks_without_an_answer(
-    virtual: VirtualDaemon, checks: list[Reply], serving: str
-) -> None:
+@pytest.mark.parametrize("check", [SICK, SILENT])
+def test_by_default_a_majority_that_says_no_or_answers_nothing_stays_out(virtual: VirtualDaemon, check: Reply) -> None:
     site = checked(virtual, 3)
-    for check in checks:
-        site.backends[1].check_reply = site.backends[2].check_reply = check
-        virtual.advance(NOTICED + 3 * TIMEOUT)
-    assert (site.up(), set(site.answers(12))) == ("a", set(serving))
-
-
-@pytest.mark.parametrize(
-    ("setting", "helps"),
-    others_in_ci([("", True), ("outlier_detection: off", True), ("panic_threshold: off", False)], unpack=True),
-)
-def test_backends_that_say_no_serve_while_the_rest_is_overloaded(
-    virtual: VirtualDaemon, setting: str, helps: bool
-) -> None:
-    site = Site(virtual, 3, f"health_check: /healthz, {setting}")
-    virtual.advance(1)
-    for backend in site.backends:
-        backend.reply, backend.capacity = Reply(after=0.05), 1
-    site.backends[1].check_reply = site.backends[2].check_reply = SICK
-    virtual.advance(NOTICED)
-    virtual.traffic(15, 4)
-    assert site.backends[1].requests == []
-    virtual.traffic(40, 3)
-    assert bool(site.backends[1].requests) == helps
-    virtual.advance(20)
-    site.backends[1].requests.clear()
-    virtual.traffic(5, 2)
-    assert site.backends[1].requests == []
+    site.backends[1].check_reply = site.backends[2].check_reply = check
+    virtual.advance(NOTICED + 3 * TIMEOUT)
+    assert (site.up(), site.answers(12)) == ("a", {"a": 12})
 
 
 @pytest.mark.parametrize("setting", ["", "outlier_detection: off"])
-def test_one_refused_request_brings_back_a_backend_that_has_restarted(virtual: VirtualDaemon, setting: str) -> None:
+def test_a_request_outlasts_a_hasty_restart_of_two_backends(virtual: VirtualDaemon, setting: str) -> None:
     site = checked(virtual, 2, setting)
     first, second = site.backends
     first.crash()
     site.ask_until(lambda: virtual.events("backend.became_unhealthy"), rate=2)
     site.repair(first)
     second.crash()
-    virtual.begin()
-    virtual.advance(0.25)
     assert site.ask() == "a"
 
 
-def test_backends_that_recover_together_all_return_within_a_second(virtual: VirtualDaemon) -> None:
-    site = checked(virtual, 4)
-    for backend in site.backends:
-        backend.check_reply = SICK
-    virtual.advance(10)
-    site.repair(*site.backends)
-    virtual.advance(0.4)
-    assert site.up()
-    virtual.advance(0.4)
-    assert site.up() == "abcd"
+@pytest.mark.parametrize(("refuses", "per_minute"), [(False, 10 * 12), (True, 60 + 9 * 12)])
+def test_only_a_server_without_responses_gets_quick_checks_and_only_from_one_pool(
+    virtual: VirtualDaemon, refuses: bool, per_minute: int
+) -> None:
+    pools = ", ".join(f"{name}: {{backends: [10.0.0.1:80], health_check: /{name}}}" for name in ("app", *"bcdefghij"))
+    virtual.start(f"pools: {{{pools}}}")
+    server = virtual.backend("10.0.0.1:80")
+    server.check_reply, server.connects = SICK, "refuse" if refuses else "accept"
+    virtual.advance(NOTICED)
+    before = virtual.metric("balancer_health_checks_total")
+    virtual.advance(60)
+    assert virtual.metric("balancer_health_checks_total") - before == pytest.approx(per_minute, abs=8)
+    server.check_reply, server.connects = Reply(), "accept"
+    virtual.advance(1.2 * (FAST_INTERVAL if refuses else INTERVAL))
+    assert virtual.metric("balancer_backend_up") == 10
+
+
+@pytest.mark.parametrize("limit", ["health.checks.QUICK_MAX", "daemon.health.quick_checks.SERVERS_MAX"])
+def test_quick_checks_are_bounded(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    monkeypatch.setattr(f"balancer.{limit}", 0)
+    checked(virtual, 1).backends[0].crash()
+    virtual.advance(10 * INTERVAL)
+    assert virtual.metric("balancer_health_checks_total") <= 15
 
 
 @pytest.mark.parametrize(

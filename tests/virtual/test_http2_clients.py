@@ -265,7 +265,9 @@ def test_an_unprocessed_call_that_is_too_large_to_repeat_is_refused(virtual, bac
 
 
 def test_a_call_is_not_refused_if_an_earlier_attempt_may_have_processed_it(virtual, backend) -> None:
-    virtual.start(configuration() + "    routes: [{name: all, pool: app, retry_non_idempotent: true}]")
+    virtual.start(
+        configuration("retry: {attempts: 2}") + "    routes: [{name: all, pool: app, retry_non_idempotent: true}]"
+    )
     backend.on_call = lambda call: call.abort(2 if len(backend.calls) == 1 else ErrorCodes.REFUSED_STREAM)
     sent = Channel(virtual).call()
     virtual.until(lambda: sent.done)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.virtual.backends import Reply
+from tests.support.virtual.backends import HOLD, Reply
 from tests.support.virtual.clock import on_time
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
@@ -30,7 +30,7 @@ def test_a_connection_is_replaced_within_a_tenth_of_max_age(virtual: VirtualDaem
         assert (site.answers(2), len(site.backends[0].connections)) == ({"a": 2}, connections)
 
 
-def test_a_post_avoids_a_connection_that_the_backend_may_close_soon(virtual: VirtualDaemon) -> None:
+def test_a_request_avoids_a_connection_that_the_backend_may_close_soon(virtual: VirtualDaemon) -> None:
     [backend] = Site(virtual, 1).backends
     virtual.ask()
     virtual.advance(2)
@@ -38,4 +38,21 @@ def test_a_post_avoids_a_connection_that_the_backend_may_close_soon(virtual: Vir
     for pause, method in ((0, "GET"), (0.5, "POST"), (2, "GET"), (2, "POST")):
         virtual.advance(pause)
         assert virtual.ask(method=method).status == 200
-    assert [each.connection for each in backend.requests] == [1, 2, 2, 2, 3]
+    assert [each.connection for each in backend.requests] == [1, 2, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("status", "connections"), [(500, [1, 2]), (503, [1, 1]), (404, [1, 1])])
+def test_a_connection_is_not_used_again_after_a_500(virtual: VirtualDaemon, status: int, connections: list) -> None:
+    site = Site(virtual, 1)
+    site.answer_with(Reply(status), "/bug")
+    assert [site.ask(target, method="POST") for target in ("/bug", "/order")] == [str(status), "a"]
+    assert [each.connection for each in site.backends[0].requests] == connections
+
+
+def test_a_request_that_has_killed_a_worker_is_not_sent_there_again(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 1)
+    site.answer_with(HOLD, "/poison")
+    virtual.ask()
+    call = virtual.begin("/poison")
+    site.backends[0].take().close()
+    assert (call.wait().status, site.backends[0].targets) == (502, ["/", "/poison"])

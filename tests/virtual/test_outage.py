@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.running.tiers import others_in_ci
-from tests.support.virtual.backends import HOLD
+from tests.support.virtual.backends import HOLD, Reply
 from tests.support.virtual.daemon import VirtualDaemon
 from tests.support.virtual.site import Site
 
@@ -19,7 +19,7 @@ def test_clients_get_503_at_once_and_200_within_a_check_after_the_return(virtual
     virtual.traffic(20, 2)
     for backend in virtual.backends():
         backend.crash()
-    virtual.traffic(20, 3.5)  # three checks must fail
+    virtual.traffic(4, 10.5)
     assert {(call.status, call.seconds < 0.001) for call in virtual.traffic(20, 3)} == {(503, True)}
     for backend in virtual.backends():
         backend.connects = "accept"
@@ -67,22 +67,53 @@ def test_a_large_body_arrives_whole_after_the_restart(virtual: VirtualDaemon, po
     assert call.wait().status == 200
 
 
-def test_nobody_waits_beyond_the_first_seconds_of_an_outage(virtual: VirtualDaemon) -> None:
+def test_each_request_waits_its_own_time_until_the_outage_is_long(virtual: VirtualDaemon) -> None:
     crashed(virtual)
-    calls = virtual.traffic(1, 6)
-    assert [(call.status, round(call.seconds)) for call in calls] == [(502, each) for each in (3, 2, 1, 0, 0, 0)]
+    calls = virtual.traffic(1 / 3, 18)
+    assert [(call.status, round(call.seconds)) for call in calls] == [(502, each) for each in (3, 3, 3, 3, 0, 0)]
 
 
-@pytest.mark.parametrize(("other_worker_fails", "status"), [(False, 0), (True, 502)])
-def test_after_a_quiet_time_a_refusal_may_be_a_new_restart(virtual: VirtualDaemon, other_worker_fails, status) -> None:
-    site = crashed(virtual, workers=2)
-    assert virtual.ask(worker=0).status == 502
-    virtual.traffic(int(other_worker_fails), 7, worker=1)
-    call = virtual.begin(worker=0)
-    virtual.advance(1)
-    assert call.status == status
+def test_requests_outlast_a_gap_in_the_network(virtual: VirtualDaemon) -> None:
+    site = crashed(virtual)
+    site.backends[0].connects = "drop"
+    call = virtual.begin(method="POST")
+    virtual.advance(8)
     site.repair(*site.backends)
-    assert call.wait().status == (status or 200)
+    assert call.wait().status == 200
+
+
+def test_a_short_restart_comes_before_the_fallback(virtual: VirtualDaemon) -> None:
+    site = crashed(virtual, route="fallback: sorry")
+    calls = virtual.traffic(0.5, 4, method="POST")
+    site.repair(*site.backends)
+    assert [call.wait().body for call in calls] == [b"sorry", b"a"]
+
+
+def test_the_fallback_serves_at_once_when_checks_have_failed(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 1, "health_check: /healthz", route="fallback: sorry")
+    site.backends[0].check_reply = Reply(503)
+    virtual.until(lambda: virtual.events("pool.went_down"))
+    call = virtual.begin()
+    assert (call.wait().body, round(call.seconds)) == (b"sorry", 0)
+
+
+def test_a_request_waits_for_the_successor_of_the_last_backend(virtual: VirtualDaemon) -> None:
+    site = Site(virtual, 1)
+    site.reload(0)
+    call = virtual.begin()
+    virtual.advance(1)
+    site.reload(1)
+    assert call.wait().status == 200
+
+
+@pytest.mark.parametrize(("pool", "waits"), [("", True), ("health_check: /healthz", False)])
+def test_after_a_quiet_time_only_checks_know_that_the_outage_is_long(virtual: VirtualDaemon, pool, waits) -> None:
+    crashed(virtual, pool=pool)
+    virtual.ask()
+    virtual.advance(20)
+    call = virtual.begin()
+    virtual.advance(1)
+    assert call.done != waits
 
 
 def test_the_status_reports_no_failing_pool_after_a_restart(virtual: VirtualDaemon) -> None:
@@ -104,7 +135,7 @@ def test_waiting_requests_take_turns_to_try_the_backend(virtual: VirtualDaemon) 
     crashed(virtual)
     calls = [virtual.begin() for _ in range(30)]
     virtual.advance(4)
-    assert sum(line["attempts"] for line in virtual.log(status=502)) in range(3 * len(calls), 3 * len(calls) + 7)
+    assert sum(line["attempts"] for line in virtual.log(status=502)) in range(2 * len(calls), 2 * len(calls) + 7)
 
 
 @pytest.mark.parametrize(
@@ -114,7 +145,7 @@ def test_waiting_requests_take_turns_to_try_the_backend(virtual: VirtualDaemon) 
         ("retry: off", "", 502),
         ("retry: {when: [503]}", "", 502),
         ("health_check: {path: /primary, role: primary}", "", 502),
-        ("", "fallback: sorry", 200),
+        ("retry: {wait: off}", "fallback: sorry", 200),
         ("", "timeout: 50ms", 504),
     ],
 )

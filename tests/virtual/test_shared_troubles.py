@@ -57,28 +57,12 @@ def test_one_bad_record_sends_no_other_record_to_the_fallback(
     assert virtual.events("backend.ejected") == []
 
 
-@pytest.mark.parametrize(("method", "seconds"), [("GET", 0), ("POST", 1)])
-def test_the_maintenance_page_ends_with_the_outage(
-    virtual: VirtualDaemon, workers: int, method: str, seconds: int
-) -> None:
-    """A GET asks a backend first. A POST cannot be retried, so only one per second does."""
+def test_the_maintenance_page_ends_with_the_outage(virtual: VirtualDaemon, workers: int) -> None:
     site = Site(virtual, 3, route=FALLBACK, workers=workers)
     site.answer_with(Reply(503), "/cart")
-    site.answers(9 * workers, "/cart", method=method)  # three failures at each backend
-    assert site.answers(10, "/cart", method=method) == {"sorry": 10}
+    assert site.answers(10, "/cart") == {"sorry": 10}
     site.repair(*site.backends)
-    virtual.advance(seconds)
-    assert set(site.answers(10, "/cart", method=method)) <= set("abc")
-
-
-def test_the_fallback_serves_while_all_backends_answer_500_to_all_pages(virtual: VirtualDaemon, workers: int) -> None:
-    site = Site(virtual, 2, route=FALLBACK, workers=workers)
-    site.answers(4)
-    site.answer_with(Reply(500))
-    site.answers(6 * workers)
-    assert site.answers(10) == {"sorry": 10}
-    site.repair(*site.backends)
-    assert set(site.answers(4)) <= set("ab")
+    assert set(site.answers(10, "/cart")) <= set("abc")
 
 
 def test_the_fallback_serves_rare_pages_too_while_all_backends_drop_requests(

@@ -1,4 +1,4 @@
-"""A silent backend gets only trials, while the others answer and have half of the weight."""
+"""A silent backend gets only trials, while the others answer and have a quarter of the weight."""
 
 from itertools import pairwise
 from random import Random
@@ -97,19 +97,19 @@ def test_clients_that_leave_do_not_hide_a_hang(virtual: VirtualDaemon, patience:
     ("weights", "hanging", "is_held"),
     others_in_ci(
         [
-            ((50, 49, 1), [0], True),
-            ((51, 48, 1), [0], False),
+            ((75, 24, 1), [0], True),
+            ((76, 23, 1), [0], False),
             ((99, 1), [0], False),
             ((99, 1), [1], True),
             ((1, 1), [0, 1], False),
-            ((1, 1, 1), [0, 1], False),
+            ((1, 1, 1), [0, 1], True),
             ((1, 1, 1, 1), [0, 1], True),
         ],
         2,
         unpack=True,
     ),
 )
-def test_no_backend_gets_more_than_twice_its_share(
+def test_no_backend_gets_more_than_four_times_its_share(
     virtual: VirtualDaemon, weights: tuple[int, ...], hanging: list[int], is_held: bool
 ) -> None:
     backends = start(virtual, *weights)
@@ -117,13 +117,13 @@ def test_no_backend_gets_more_than_twice_its_share(
         backends[number].reply = SILENT
     virtual.traffic(200, 3 if weights[hanging[0]] * 20 < sum(weights) else 0.3)
     for count, weight in zip(shares(virtual, 200, 0.5), weights, strict=True):
-        assert count <= 2 * 100 * weight / sum(weights) + 1
+        assert count <= 4 * 100 * weight / sum(weights) + 1
     assert bool(silent(virtual)) == is_held
 
 
 @pytest.mark.parametrize(("how", "is_held"), [("crash", False), ("drain", True)])
 def test_the_share_of_a_failed_backend_counts_as_moved(virtual: VirtualDaemon, how: str, is_held: bool) -> None:
-    gone, bad, _ = start(virtual, 1, 1, 1)
+    gone, bad, _ = start(virtual, 3, 1, 1)
     if how == "crash":
         gone.crash()
     else:
@@ -318,3 +318,16 @@ def test_cancelled_long_polls_are_no_problem(virtual: VirtualDaemon, patience: f
         virtual.ask("/")
     virtual.advance(10)
     assert list(problems(virtual)) == kinds
+
+
+def test_a_hang_ends_when_checks_that_had_failed_pass_again(virtual: VirtualDaemon) -> None:
+    [only] = start(virtual, 1, more="health_check: /healthz")
+    virtual.traffic(6, 1)
+    only.reply = only.check_reply = SILENT
+    for call in virtual.traffic(1, 7):
+        call.leave()
+    virtual.advance(20)
+    assert hangs(virtual)
+    only.check_reply = QUICK
+    virtual.advance(5)
+    assert "backend_hangs" not in problems(virtual)

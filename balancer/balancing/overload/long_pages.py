@@ -9,7 +9,7 @@ An ordinary page can be that slow once. So a page is forgotten after many short 
 import re
 from typing import Final
 
-from balancer.health.page_faults import page_of
+from balancer.health.pages import page_of
 
 LONG_POLL: Final = 5.0  # seconds; servers hold a poll for 20 s or more
 OVERTAKEN: Final = 4.0  # a long poll takes this many times as long as the latest responses

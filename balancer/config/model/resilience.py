@@ -84,4 +84,4 @@ class Retry(Struct, frozen=True, kw_only=True):
     # limit.
     budget: float | None = 0.15
     budget_min: float = 3.0  # retries per second that are allowed in addition to `budget`
-    wait: float | None = 3.0  # seconds of an outage in which requests that were never sent wait
+    wait: float | None = 3.0  # seconds for which a request that was never sent waits for a backend

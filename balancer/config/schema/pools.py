@@ -357,9 +357,8 @@ class Pool(Base):
     panic_threshold: Annotated[float | str, or_auto(share_or_off("1%", "100%", off=0.0))] = key(
         "auto",
         description="If fewer backends than this share are usable, backends that only fail their health checks are "
-        "used, too; or off. auto: like 50% for checks without an answer, which may only wait behind work. A backend "
-        "that refuses its check or answers it with an error may be leaving, and is used only while the usable ones "
-        "are overloaded.",
+        "used, too; or off. auto: like 50%, but only for backends that still answer requests while their checks "
+        "time out, because checks can wait behind work.",
     )
     queue_timeout: Annotated[float | None, duration_or_off("1ms", "1h")] = key(
         "5s",

@@ -276,9 +276,9 @@ class HealthCheck(Base):
     )
     fast_interval: Annotated[float, duration("10ms", "24h")] = key(
         "1s",
-        description="Time between two checks before the first result, and while results differ from the present "
-        "state. It is never longer than `interval`. 1s: a change is confirmed within seconds, and costs "
-        "more only then.",
+        description="Time between two checks before the first result, while results differ from the present "
+        "state, and while the backend does not respond. It is never longer than `interval`. 1s: a change is "
+        "confirmed within seconds, and costs more only then.",
     )
     timeout: Annotated[float, duration("1ms", "10m")] = key(
         "2s",
@@ -324,7 +324,7 @@ class OutlierDetection(Base):
     silent_after: Annotated[float | None, duration_or_off("10ms", "1h")] = key(
         "100ms",
         description="If five or more requests wait at a backend for this time without any response, while the other "
-        "backends answer theirs, it gets only single requests until it responds; or off. This affects at most half of "
+        "backends answer theirs, it gets only single requests until it responds; or off. This affects at most 75 % of "
         "the weight of a pool. 100ms: it is unusual that none of five requests is answered within this time, and it "
         "is much shorter than any timeout.",
     )
@@ -356,7 +356,7 @@ class Retry(Base):
         None,
         description="Most attempts for one request, including the first one. 1 means no retries. Attempts that sent "
         "nothing do not count. Without this key, each backend is tried at most once, up to seven backends that do not "
-        "refuse the connection, and the only backend of a pool twice. But no attempt follows when two backends have "
+        "refuse the connection. But no attempt follows when two backends have "
         "dropped the request, because it may crash them.",
     )
     when: Annotated[list[Retried], OneOrMany()] = key(
@@ -366,8 +366,7 @@ class Retry(Base):
         "timeout: `first_byte` or `attempt` was exceeded, or the health checks of the backend get no "
         "answer. Statuses from 400 to 599 are possible as well. If a part of the request was sent, only idempotent "
         "methods are repeated, unless the route allows more. These: all of them are failures of the backend. A 500 is "
-        "not in the list, because it is usually the application's answer to this request. If other backends answer "
-        "such requests, it is repeated nevertheless.",
+        "not in the list, because it is usually the application's answer to this request.",
     )
     budget: Annotated[float | None, share_or_off("0.1%", "100%")] = key(
         "15%",
@@ -383,7 +382,7 @@ class Retry(Base):
     )
     wait: Annotated[float | None, duration_or_off("100ms", "1m")] = key(
         "3s",
-        description="If all backends refuse connections or fail their checks, requests that were never sent wait for "
-        "one to return, until the outage has lasted this long. At most 1,000 wait in a worker. With off they get "
-        "their error at once. 3s: enough for most restarts, and as long as HAProxy tries.",
+        description="Time for which each request waits if no backend accepts a connection or passes its checks. New "
+        "requests no longer wait when the outage has lasted for 10 s and for this time. At most 1,000 wait in a "
+        "worker. off means no wait. 3s: enough for most restarts, and as long as HAProxy tries.",
     )

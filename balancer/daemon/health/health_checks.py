@@ -135,7 +135,6 @@ class HealthChecks:
             await self._states.until_ticks_are_needed()
             await asyncio.sleep(TICK - (monotonic() - ticked_at) % TICK)  # a pause delays no tick
             self._states.tick()
-            self._schedule.probe_now(self._states.take_urgent_checks())
 
     def _unable(self, slot: int, evidence: str) -> None:
         # Log this only once, because every probe fails until an operator has removed the cause.

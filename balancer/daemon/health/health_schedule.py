@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from balancer.clock import monotonic
 from balancer.config.model import HealthCheck
+from balancer.daemon.health.quick_checks import QuickChecks
 from balancer.health.checks import HealthTracker
 from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
 
@@ -50,6 +51,10 @@ class Check(NamedTuple):
     health_check: HealthCheck
     tls: Tls | None
     tracker: HealthTracker
+
+    @property
+    def server(self) -> tuple[object, ...]:
+        return self.target.address, self.health_check.port
 
 
 class _Entry:
@@ -94,6 +99,7 @@ class HealthSchedule:
         self._heap: list[tuple[float, int, _Entry]] = []
         self._numbers = count()  # keeps the order of probes that are due at the same time
         self._running: dict[int, _Entry] = {}
+        self._quick = QuickChecks()
         self._slice = SLICE
         self._waker: asyncio.Future[None] | None = None
         self._wakes_at = math.inf
@@ -114,6 +120,7 @@ class HealthSchedule:
             entry = entries.get(slot)
             if entry is not None and not (slot in checks and _is_same(entry.check, checks[slot])):
                 del entries[slot]
+                self._quick.end(entry.check.server, slot)
                 if entry.task is not None:
                     entry.task.cancel()
         for slot, check in checks.items():
@@ -176,6 +183,7 @@ class HealthSchedule:
                 continue
             if self._ends(check.slot):
                 del self._entries[check.slot]
+                self._quick.end(check.server, check.slot)
                 continue
             entry.task = loop.create_task(self._probe(check.target, check.health_check, check.tls))
             running[check.slot] = entry
@@ -208,6 +216,7 @@ class HealthSchedule:
     def _ended(self, entry: _Entry, task: asyncio.Task[ProbeResult]) -> None:
         slot = entry.check.slot
         entry.task = None
+        quick = False
         try:
             if not task.cancelled() and self._entries.get(slot) is entry:
                 done = task.result()
@@ -215,15 +224,23 @@ class HealthSchedule:
                     self._unable(slot, done.evidence)
                 else:
                     self._result(slot, done.passed, done.evidence, done.unanswered, done.seconds)
+                    quick = self._plan_quick_check(entry.check, done)
         finally:
             del self._running[slot]
             current = self._entries.get(slot)
             if current is not None:
                 if current is entry:
-                    entry.due = self._now() + entry.check.tracker.next_delay(self._rng)
+                    entry.due = self._now() + entry.check.tracker.next_delay(self._rng, quick=quick)
                 heapq.heappush(self._heap, (current.due, next(self._numbers), current))
                 if current.due + TICK < self._wakes_at:
                     self._wake()
+
+    def _plan_quick_check(self, check: Check, result: ProbeResult) -> bool:
+        """Return whether the next check of this slot is a quick one."""
+        if check.tracker.wants_quick_check(responded=result.passed or result.responded):
+            return self._quick.join(check.server, check.slot)
+        self.probe_now(self._quick.end(check.server, check.slot))
+        return False
 
 
 def _is_same(old: Check, new: Check) -> bool:

@@ -35,7 +35,6 @@ from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import ANY_URL
 from balancer.health.standing import Standing
 from balancer.health.trials import Trials
-from balancer.health.urgent_checks import CHECKS_PER_TICK
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -98,7 +97,6 @@ class Standings:
         self._troubled: set[str] = set()  # at least the result of `troubled_pools`
         self._stirred = asyncio.Event()
         self._unsent: dict[str, PoolStandings] = {}  # pools that may have changes to send
-        self._urgent: dict[PoolStandings, None] = {}  # pools with urgent checks, in the order of their turns
         # The names of the pools without a usable backend, in the order in which they went down.
         self._down: dict[str, None] = {}
         self._down_sent: tuple[str, ...] = ()
@@ -197,7 +195,6 @@ class Standings:
         self._down = {names[pool]: None for pool in map(self._pools.__getitem__, self._down) if pool in names}
         self._awake = {names[pool]: pool for pool in self._awake.values() if pool in names}
         self._unsent = {names[pool]: pool for pool in self._unsent.values() if pool in names}
-        self._urgent = {pool: None for pool in self._urgent if pool in names}
         self._configured = {pool: given for pool, given in self._configured.items() if pool in names}
         self._pools = {name: standings for standings, name in names.items()}
         for name, standings in self._pools.items():
@@ -281,7 +278,7 @@ class Standings:
         self._count(metrics.HEALTH_CHECKS, place, "passed" if passed else "failed")
         now, same_port = self._now(), slot not in self._checked_elsewhere
         self._records.results(slot).checked(passed, evidence, seconds, now, wall() - now, same_port=same_port)
-        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered, seconds=seconds)
+        health_events = place.pool.checked(slot, passed, evidence, now, unanswered=unanswered)
         if place.pool.has_changes:
             self._unsent[place.pool.name] = place.pool
             self._stirred.set()
@@ -366,7 +363,7 @@ class Standings:
             self._happened(standings, standings.end_sessions(name, now))
 
     async def until_ticks_are_needed(self) -> None:
-        has_pools = self._awake or self._unsent or self._urgent
+        has_pools = self._awake or self._unsent
         if not (has_pools or self._trials.slots or self._with_sessions or self._gauges):
             self._stirred.clear()
             await self._stirred.wait()
@@ -388,19 +385,6 @@ class Standings:
         self._set_gauges()
         self._send()
         self._sent_since_tick = False
-
-    def take_urgent_checks(self) -> list[int]:
-        """Return the slots to check now, because their pools have no working backend. Call this after each `tick`."""
-        now = self._now()
-        slots: list[int] = []
-        for pool in list(islice(self._urgent, POOLS_PER_TICK)):
-            del self._urgent[pool]
-            if pool.has_urgent_checks(now):
-                self._urgent[pool] = None
-                slots += pool.take_urgent_checks(now, CHECKS_PER_TICK - len(slots))
-            if len(slots) == CHECKS_PER_TICK:
-                break
-        return slots
 
     # ---- handing over to the next supervisor
 
@@ -593,8 +577,6 @@ class Standings:
         self._troubled.add(pool.name)
         self._stirred.set()
         self._unsent[pool.name] = pool
-        if pool.has_urgent_checks(self._now()):
-            self._urgent[pool] = None
         for event in health_events:
             if event.slot is None:
                 self._pool_happened(pool, event)

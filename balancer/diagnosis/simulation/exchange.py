@@ -177,26 +177,31 @@ class Exchange:
         if full:
             self._end(None, self._last)
             return
+        if not self._await_restart(self.worker.state.explain(self.worker.machine.timeline.now)):
+            self._fall_back()
+
+    def _fall_back(self) -> None:
         if self._fallback is None:
-            self._wait_or_fail()
+            self._end(None, self._last)
             return
         decisions = self._decisions()
         self.worker, self._fallback, self.fell_back = self._fallback, None, True
         decisions.update(self.worker.policy, self._facts(), None)
         self._enter_pool()
 
-    def _wait_or_fail(self) -> None:
+    def _await_restart(self, reason: Outcome) -> bool:
         timeline = self.worker.machine.timeline
-        if (self.attempts or self.worker.state.down) and self._decisions().awaits_restart(timeline.now):
-            timeline.at(timeline.now + POLL, Exchange._start_over, self)
-        else:
-            self._end(None, self._last)
+        if not self._decisions().join_outage(reason, timeline.now):
+            return False
+        timeline.at(timeline.now + POLL, Exchange._start_over, self)
+        return True
 
     def _start_over(self) -> None:
         timeline = self.worker.machine.timeline
         if self.over:
-            return
-        if self._decisions().may_start_over(timeline.now):
+            self.worker.state.outage.leave()
+        elif self._decisions().may_start_over(timeline.now):
+            self.worker.state.outage.leave()
             self._enter_pool()
         else:
             timeline.at(timeline.now + POLL, Exchange._start_over, self)
@@ -213,8 +218,9 @@ class Exchange:
         elif not status:
             attempt.end(outcome, 0, now)
             decision = self._decisions().after_failure(outcome, now, kept=True, asked=attempt.started)
-            if not self._follow(decision, now):
-                self._wait_or_fail()
+            waits = not isinstance(decision, Retry) and self._await_restart(outcome)
+            if not waits and not self._follow(decision, now):
+                self._end(None, self._last)
         elif status < 400 or (self.fell_back and status == 503):
             self._pass_on(attempt, status, now)
         else:
@@ -225,9 +231,7 @@ class Exchange:
         rule = self.worker.policy.retry
         if status < 500 and rule is not None and status in rule.statuses:
             attempt.account.note_listed_status(now)
-        decision = self._decisions().after_status(
-            status, now, kept=True, asked=attempt.started, trial=attempt.account.trial
-        )
+        decision = self._decisions().after_status(status, now, kept=True, asked=attempt.started)
         if isinstance(decision, failover.GiveUp):
             self._pass_on(attempt, status, now)
         else:
@@ -236,7 +240,7 @@ class Exchange:
 
     def _follow(self, decision: failover.Decision, now: float) -> bool:
         if decision is Next.FALL_BACK:
-            self.refuse(full=False)
+            self._fall_back()
         elif not isinstance(decision, Retry):
             return False
         elif decision.backend is not None:

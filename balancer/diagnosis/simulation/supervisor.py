@@ -17,7 +17,6 @@ from balancer.diagnosis.simulation.timeline import Ticker, Timeline
 from balancer.errors import FIRST_BYTE_TIMEOUT, Outcome
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.trials import Trials
-from balancer.health.urgent_checks import CHECKS_PER_TICK
 
 if TYPE_CHECKING:
     from balancer.diagnosis.simulation.worker import Worker
@@ -49,7 +48,6 @@ class Supervisor:
     __slots__ = (
         "_check",
         "_check_rngs",
-        "_due",
         "_rng",
         "_servers",
         "_standings",
@@ -79,22 +77,21 @@ class Supervisor:
         self._check_rngs = {
             slot: Random(rng.random()) for slot in self._trackers
         }  # so other settings do not move checks
-        self._due: dict[int, float] = {}  # the time of the next check, for slots without a running one
         for slot in self._trackers:
-            self._plan_check(slot, 0.0)
+            timeline.at(0.0, self._begin_check, slot)
 
     def succeeded(self, backends: Iterable[BackendState]) -> None:
         """Report the successes of one worker at these backends since its last report."""
         now = self._timeline.now
         for backend in backends:
-            count, times = backend.counters.take_successes(now)
+            count, times = backend.counters.take_successes()
             if count:
                 self._standings.succeeded(backend.slot, count, times, now)
         self._reported()
 
     def failed(self, backend: BackendState, reason: str) -> None:
         now = self._timeline.now
-        self._standings.failed(backend.slot, reason, backend.counters.take_successes(now)[0], now)
+        self._standings.failed(backend.slot, reason, backend.counters.take_successes()[0], now)
         self._reported()
 
     def answered(self, backend: BackendState) -> None:
@@ -102,26 +99,21 @@ class Supervisor:
         self._standings.answered(backend.slot, self._timeline.now)
         self._reported()
 
-    def _plan_check(self, slot: int, when: float) -> None:
-        self._due[slot] = when
-        self._timeline.at(when, self._begin_check, slot)
-
     def _begin_check(self, slot: int) -> None:
         assert self._check is not None
-        if self._due.get(slot) != self._timeline.now:  # an urgent check has replaced this one
-            return
-        del self._due[slot]
-        check = _Check(partial(self._checked, slot, self._timeline.now))
+        check = _Check(partial(self._checked, slot))
         self._servers[slot].receive(check)
         self._timeline.at(self._timeline.now + self._check.timeout, _Check.expire, check)
 
-    def _checked(self, slot: int, began: float, outcome: Outcome, status: int) -> None:
+    def _checked(self, slot: int, outcome: Outcome, status: int) -> None:
         now, unanswered = self._timeline.now, outcome is FIRST_BYTE_TIMEOUT
         passed = 200 <= status < 400
-        events = self._standings.checked(slot, passed, outcome.reason, now, unanswered=unanswered, seconds=now - began)
+        events = self._standings.checked(slot, passed, outcome.reason, now, unanswered=unanswered)
         if events or not passed:
             self._reported()
-        self._plan_check(slot, now + self._trackers[slot].next_delay(self._check_rngs[slot]))
+        tracker = self._trackers[slot]
+        delay = tracker.next_delay(self._check_rngs[slot], quick=tracker.wants_quick_check(responded=status > 0))
+        self._timeline.at(now + delay, self._begin_check, slot)
 
     def _reported(self) -> None:
         self._ticker.wake()
@@ -131,10 +123,7 @@ class Supervisor:
     def _tick(self, now: float) -> bool:
         self._standings.tick(now)
         self.publish()
-        for slot in self._standings.take_urgent_checks(now, CHECKS_PER_TICK):
-            if slot in self._due:
-                self._plan_check(slot, now)
-        return self._standings.awake(now) or self._standings.has_urgent_checks(now)
+        return self._standings.awake(now)
 
     def publish(self) -> None:
         """Pass the changed standings to all workers, and each trial to one of them."""

@@ -116,9 +116,7 @@ class Worker:
         count = self._shared[backend.slot] = self._shared.get(backend.slot, 0) + 1
         for other in self.machine.supervisor.workers if count <= SHARED_MAX else ():
             if other is not self:
-                other.state.recent_failures.add_foreign(
-                    other.state.backends[backend.slot], self.machine.timeline.now, url
-                )
+                other.state.recent_failures.add(other.state.backends[backend.slot], self.machine.timeline.now)
 
 
 def _backends(pool: model.Pool) -> list[BackendState]:

@@ -17,7 +17,6 @@ from balancer.balancing.queue_board import QueueBoard
 from balancer.balancing.queue_tables import QueueTables, size_of
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.health.recent_failures import ANY_URL
 from balancer.health.retry_budget import RetryBudget
 from balancer.health.standing import SESSION_GRACE, Standing
 from balancer.proxy.plans.snapshot import Snapshot
@@ -204,13 +203,11 @@ class LiveStates:
     def failed_elsewhere(self, failures: Iterable[tuple[int, int]]) -> None:
         """Record that other workers have seen these failures, each with a slot and a `url_id`."""
         now = monotonic()
-        for slot, url in failures:
+        for slot, _url in failures:
             backend = self._backends.get(slot)
             if backend is not None:
                 state = self._plans[backend.pool].state
-                state.recent_failures.add_foreign(backend, now, url)
-                if url == ANY_URL:
-                    state.outage.confirm(now)
+                state.recent_failures.add(backend, now)
 
     def _apply(self, changes: Iterable[Standing], *, again: bool = False) -> None:
         """Apply standings to the backends. `again` means that earlier decisions are applied to a new generation."""
@@ -219,9 +216,11 @@ class LiveStates:
             backend = self._backends.get(standing.slot)
             if backend is None:
                 continue
+            state = self._plans[backend.pool].state
+            if backend.fails_checks and backend.unanswered:  # its recovery ends a hang
+                state.wake()
             if backend.apply(standing):
                 touched[backend.pool] = None
-            state = self._plans[backend.pool].state
             if standing.trial:
                 state.offer_trial(backend, monotonic(), standing.trial_patience)
                 # A reload applies standings again, but the trial request must not be offered twice.

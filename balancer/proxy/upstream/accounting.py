@@ -19,7 +19,7 @@ from balancer.balancing.pool import PoolState
 from balancer.balancing.response_times import ResponseTimes
 from balancer.balancing.waiters import Waiter
 from balancer.errors import OVERTAKEN, STALE_CONNECTION, STREAM_REFUSED, Outcome
-from balancer.health.page_faults import page_of
+from balancer.health.pages import page_of
 from balancer.proxy.upstream.backend_counters import BackendCounters
 from balancer.proxy.upstream.judging import Reports, judge, note_listed_status
 from balancer.proxy.upstream.stopwatch import Stopwatch
@@ -238,7 +238,6 @@ class Account(Waiter):
             backend,
             outcome,
             status,
-            method=self.method,
             target=self.target,
             first_byte=first_byte,
             excused=self.excused,

@@ -1,6 +1,5 @@
 """The counters of one backend in this worker: for the metrics, and for the reports to the supervisor."""
 
-import math
 from typing import Final
 
 from balancer.errors import Outcome
@@ -21,8 +20,7 @@ class BackendCounters:
 
     Two sums cover only responses with a status below 300: `first_byte` adds up the times to the first byte, and
     `first_byte_logs` the logarithms of these times. `spoiled` counts attempts that failed although their status was
-    good. `answered_at` is the time when `take_successes` last found a success.
-    `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
+    good. `open_streams` counts the attempts in `codes` that have not ended yet. Their status is below 300.
     `succeeded_at` is the time of the last success. `untimed` counts the successes without a response, as with UDP.
     """
 
@@ -35,7 +33,6 @@ class BackendCounters:
         "_reported_logs",
         "_reported_success",
         "_reported_timed",
-        "answered_at",
         "codes",
         "duration",
         "first_byte",
@@ -53,7 +50,6 @@ class BackendCounters:
         self.first_byte = self.last_first_byte = 0.0
         self.first_byte_logs = 0.0
         self.spoiled = self.open_streams = self.untimed = 0
-        self.answered_at = -math.inf
         self._reported = self.successes()
         self._reported_timed = self.timed()
         self._reported_first_byte = 0.0
@@ -95,12 +91,6 @@ class BackendCounters:
         self._reported_success, self._failures = self.succeeded_at, NO_STREAK
         return self.succeeded_at, failures
 
-    def answered_since(self, time: float) -> bool:
-        """Whether the backend has successfully answered a request since `time`. The check is not exact: an answer up to
-        one second before `time` may count, too.
-        """
-        return self.successes() > self._reported or self.answered_at >= time
-
     def count_stream(self, status: int, seconds: float, answered_at: float) -> None:
         self.succeeded_at = max(self.succeeded_at, answered_at)  # the stream may last for days
         self.count(status, seconds)
@@ -111,7 +101,7 @@ class BackendCounters:
         if status >= 500:  # a call of gRPC has its status at the end
             self.spoiled += 1
 
-    def take_successes(self, now: float) -> tuple[int, AnswerTimes]:
+    def take_successes(self) -> tuple[int, AnswerTimes]:
         """Return the number of successful attempts since the last call, and their response times. The times include
         only responses with a status below 300.
         """
@@ -119,7 +109,6 @@ class BackendCounters:
         count = good - self._reported
         if count <= 0:
             return 0, NO_TIMES
-        self.answered_at = now
         times = AnswerTimes(
             max(timed - self._reported_timed, 0),
             self.first_byte - self._reported_first_byte,

@@ -5,8 +5,8 @@
     loop:
         if all backends are full: wait for one               _join_queue         QUEUED
         if there is no backend:                              _finds_other_way
-            start over in the fallback pool,                 _fall_back
-            or when the backends have restarted,             _awaits_restart     AWAITING_RESTART
+            start over when the backends have restarted,     _awaits_restart     AWAITING_RESTART
+            or in the fallback pool,                         _fall_back
             or return an error
         run an attempt                                       _start              ATTEMPTING
         if the requester accepts the response: return it     accept, complete
@@ -25,6 +25,7 @@ Invariants:
 """
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer import errors
@@ -49,7 +50,7 @@ from balancer.errors import (
     Outcome,
     Retryable,
 )
-from balancer.health.outage import POLL
+from balancer.health.outage import POLL, Outage
 from balancer.protocols import grpc
 from balancer.protocols.http1.message import ResponseHead
 from balancer.proxy.upstream.accounting import TUNNEL
@@ -235,9 +236,9 @@ class Dispatch:
             self._start_again(backend, monotonic(), fresh=True)
             self._context.count_retry(backend.pool, outcome.reason)
             return True
-        if action is Next.FALL_BACK and self._fall_back(POOL_DOWN, now):
+        if action is not GiveUp.NO_CLIENT and self._awaits_restart(outcome, now):
             return True
-        if outcome is CONNECT_FAILED and action is not GiveUp.NO_CLIENT and self._awaits_restart(now):
+        if action is Next.FALL_BACK and self._fall_back(POOL_DOWN, now):
             return True
         self._note((action if isinstance(action, GiveUp) else GiveUp.NO_BACKEND).value)
         return False
@@ -366,7 +367,7 @@ class Dispatch:
         self.requester.open_journal().left_queue(seconds)
 
     def got_no_backend(self, reason: Outcome, now: float) -> None:
-        """A wait has ended in vain. Try the fallback pool, await a restart, or fail with `reason`."""
+        """A wait has ended in vain. Await a restart, try the fallback pool, or fail with `reason`."""
         self.give_up()
         if not self._finds_other_way(reason, now):
             self.fail(reason)
@@ -374,7 +375,7 @@ class Dispatch:
     # A pool without a backend.
 
     def _finds_other_way(self, unavailable: Outcome, now: float) -> bool:
-        return self._fall_back(unavailable, now) or (unavailable is POOL_DOWN and self._awaits_restart(now))
+        return self._awaits_restart(unavailable, now) or self._fall_back(unavailable, now)
 
     def _fall_back(self, unavailable: Outcome, now: float) -> bool:
         """If `unavailable` shows that no backend can serve the request, return whether the fallback pool takes it."""
@@ -394,11 +395,11 @@ class Dispatch:
         requester.resume_upload()  # an earlier attempt may have paused it
         return self.enter_pool(fallback, request, now, True) is None
 
-    def _awaits_restart(self, now: float) -> bool:
+    def _awaits_restart(self, reason: Outcome, now: float) -> bool:
         requester = self.requester
         if requester.destination is None or self.replay.request is None or not requester.may_wait():
             return False
-        if not self.picker.failover().awaits_restart(now):
+        if not self.picker.failover().join_outage(reason, now):
             return False
         self._note("repeated after a pause: the backends may be restarting")
         requester.open_journal().begin_wait(RESTART, now)
@@ -406,6 +407,7 @@ class Dispatch:
             requester.pause_upload()
         self.state = AWAITING_RESTART
         self._task = self._context.loop.create_task(self._start_over(requester.destination, self.replay.request))
+        self._task.add_done_callback(partial(_leave_outage, self.picker.pool.state.outage))
         return True
 
     async def _start_over(self, destination: Destination, request: BackendRequest) -> None:
@@ -553,7 +555,7 @@ class Dispatch:
             attempt.account.note_listed_status(now)
         is_kept = self.replay.request is not None
         action = self.picker.failover().after_status(
-            status, now, kept=is_kept, asked=attempt.asked, trial=attempt.account.trial, in_backoff=in_backoff
+            status, now, kept=is_kept, asked=attempt.asked, in_backoff=in_backoff
         )
         if isinstance(action, GiveUp):
             if status >= 500 or action not in (GiveUp.UNLISTED, GiveUp.OFF):  # a usual 404 needs no explanation
@@ -685,3 +687,7 @@ class Dispatch:
             self.hedge.stop()
         self.replay.forget()
         self.picker.clear()
+
+
+def _leave_outage(outage: Outage, _task: "asyncio.Task[None]") -> None:
+    outage.leave()

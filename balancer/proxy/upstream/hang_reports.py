@@ -1,6 +1,7 @@
 """Logs the backends of one pool that hang, as one worker sees them. The status builds its problem from these events.
 
-Invariant: a hang lasts until its backend is heard, also while no request waits there. Its end is logged.
+Invariant: a hang lasts until its backend answers a request, or passes the health checks that it had failed. Its end is
+logged.
 """
 
 from collections.abc import Collection

@@ -12,9 +12,8 @@ from balancer.balancing.backend import BackendState
 from balancer.balancing.pool import PoolState
 from balancer.errors import Outcome, Phase
 from balancer.health.latency_outliers import INSTANT
-from balancer.health.page_faults import page_of
 from balancer.health.recent_failures import ANY_URL, url_id
-from balancer.health.retry import TIMEOUTS, failure_reason
+from balancer.health.retry import failure_reason
 from balancer.proxy.upstream.backend_counters import UNTIMED, BackendCounters
 
 COMPLETED: Final = errors.COMPLETED  # compiled code would look up an imported constant at each use
@@ -43,7 +42,6 @@ def judge(
     outcome: Outcome,
     status: int,
     *,
-    method: bytes,
     target: bytes,
     first_byte: float,
     excused: bool,
@@ -63,7 +61,7 @@ def judge(
             if 100 <= status < 500:
                 counters.spoiled += 1  # the status of this attempt was already counted as a success
             url = ANY_URL if outcome.phase is Phase.CONNECT else url_id(target)
-            _blame(reports, state, backend, reason, now, page=page_of(method, target), url=url, trial=tests)
+            _blame(reports, state, backend, reason, now, url=url)
     elif status:
         backend.answered_target = target
         if status < 300 and first_byte == UNTIMED:
@@ -73,50 +71,26 @@ def judge(
             counters.last_first_byte = first_byte
             if state.is_pair:  # the logarithm takes 0.4 % of the instructions of a request
                 counters.first_byte_logs += log(max(first_byte, INSTANT))
-        if state.failed_pages:
-            failures = state.page_faults.answered(page_of(method, target), backend, now, url=url_id(target))
-            _report(reports, state, failures, backend if tests else None)
+        if state.broken_urls:
+            state.recent_failures.url_answered(url_id(target), now)
     if tests and outcome is COMPLETED and status < 500 and not backend.eligible:
         reports.answered(backend)
     if trial:
         reports.succeeded((backend,))
 
 
-def _blame(
-    reports: Reports,
-    state: PoolState,
-    backend: BackendState,
-    reason: str,
-    now: float,
-    *,
-    page: bytes,
-    url: int,
-    trial: bool,
-) -> None:
-    state.recent_failures.add(backend, now, url, timed_out=reason in TIMEOUTS)
-    reports.failing(backend, url)
-    failures: Iterable[tuple[BackendState, str]] = ((backend, reason),)
-    # The page may be broken at all backends, so the report waits for the results of other backends. But if all backends
-    # fail for several URLs, the supervisor must know it, to end the ejections.
-    is_shared = state.recent_failures.are_broken(state.eligible, now, ANY_URL)
-    if url != ANY_URL and not is_shared and state.has_other_than(backend):
-        failures = state.page_faults.failed(page, backend, reason, now, url=url, trial=trial)
-    _report(reports, state, failures, backend if trial else None)
+def _blame(reports: Reports, state: PoolState, backend: BackendState, reason: str, now: float, *, url: int) -> None:
+    # The last backend cannot be ejected, and its failures end the ejections of the others.
+    may_be_url = url != ANY_URL and state.has_other_than(backend)
+    if may_be_url and not state.recent_failures.url_failed(url, backend.slot, now):
+        return
+    if backend in state.backends:  # the slot of a removed backend may have a new owner
+        state.recent_failures.add(backend, now)
+        reports.failing(backend, url)
+        reports.failed(backend, reason)
 
 
 def note_listed_status(reports: Reports, state: PoolState, backend: BackendState, target: bytes, now: float) -> None:
     """Note a status below 500 that `retry.when` lists. `judge` will count it as a success."""
-    state.recent_failures.add(backend, now, url_id(target), counted=True)
+    state.recent_failures.add(backend, now, counted=True)
     reports.failing(backend, url_id(target))
-
-
-def _report(
-    reports: Reports, state: PoolState, failures: Iterable[tuple[BackendState, str]], trial: BackendState | None
-) -> None:
-    """Report failures, except those of backends that were ejected or removed in the meantime. A failure from before an
-    ejection does not show how the backend works now, and the slot of a removed backend may have a new owner.
-    """
-    for backend, reason in failures:
-        in_use = backend.eligible or backend.reserve or backend.keeps_sessions or backend is trial
-        if in_use and backend in state.backends:
-            reports.failed(backend, reason)

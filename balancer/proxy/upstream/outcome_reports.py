@@ -17,8 +17,7 @@ if TYPE_CHECKING:
 
 EVERY = 0.005  # seconds between two reports of failures
 ANSWERS_EVERY = 1.0  # seconds between two reports of successes
-# A worker reports at most this many failures per backend and second to the others. After three failures in a row, a
-# worker is sure that a backend is failing (`SURE` in health.recent_failures).
+# A worker reports at most this many failures per backend and second to the others, which need only the latest.
 SHARED_MAX = 3
 FAILURES_MAX = 1000  # failures per report; a worker cannot have more failures than this in 5 ms
 
@@ -50,7 +49,7 @@ class OutcomeReports:
         if self.send is None or len(self._failures) >= FAILURES_MAX:
             return
         now = monotonic()
-        self._failures.append((backend.slot, reason, backend.counters.take_successes(now)[0]))
+        self._failures.append((backend.slot, reason, backend.counters.take_successes()[0]))
         self._send_soon(now)
 
     def failing(self, backend: "BackendState", url: int) -> None:
@@ -92,9 +91,8 @@ class OutcomeReports:
         if self.send is None:
             return
         reports: list[SuccessReport] = []
-        now = monotonic()
         for backend in backends:
-            count, times = backend.counters.take_successes(now)
+            count, times = backend.counters.take_successes()
             if count > 0:
                 reports.append((backend.slot, count, times))
         if reports:

@@ -261,7 +261,7 @@ class WaitQueue:
         state, lane = self._pool.state, ticket.lane
         if state.trials or (isinstance(lane, BackendState) and not lane.eligible):
             return True
-        has_failures = lane is RETRIES or not state.eligible or bool(state.failed_lately or state.failed_pages)
+        has_failures = lane is RETRIES or not state.eligible
         return (has_failures or now >= ticket.since + self.seconds / 2) and state.has_free_reserve(exclude=())
 
     def _refuse(self, now: float) -> None:

@@ -63,7 +63,7 @@ class Target(NamedTuple):
 class ProbeResult(NamedTuple):
     """The result of a check. `evidence` is a short text for operators. `ours` means that this machine could not make
     the check, so the result says nothing about the backend. `unanswered` means that nothing came back, not even a
-    refusal.
+    refusal. `responded` means that the application has sent a response, good or bad.
     """
 
     passed: bool
@@ -71,6 +71,7 @@ class ProbeResult(NamedTuple):
     seconds: float
     ours: bool = False
     unanswered: bool = False
+    responded: bool = False
 
 
 async def probe(target: Target, check: HealthCheck, tls: Tls | None) -> ProbeResult:
@@ -219,7 +220,7 @@ class _Probe:
         else:
             farewells(self._loop).take(sock, self._left, self._http2)
         if not self.done.done():
-            self.done.set_result(ProbeResult(passed, evidence, monotonic() - self._began, ours, unanswered))
+            self.done.set_result(ProbeResult(passed, evidence, monotonic() - self._began, ours, unanswered, answered))
 
     def _pass(self, what: str) -> None:
         self._finish(True, f"{what} in {_shown(max(0.001, monotonic() - self._began))}", answered=True)

@@ -13,8 +13,8 @@ from balancer.balancing import pool as pools
 from balancer.balancing.failover import Failover
 from balancer.config import model
 from balancer.health import headroom, latency_outliers, pool_standings
+from balancer.health.checks import HealthTracker
 from balancer.health.outliers import OutlierDetector
-from balancer.health.page_faults import PageFaults
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import RecentFailures
 
@@ -42,10 +42,6 @@ def _patched(owner: object, name: str, value: object) -> Switch:
     return Switch(patch=partial(patch.object, owner, name, value))
 
 
-def _count_at_once(_faults: object, _page: bytes, backend: object, reason: str, *_: object, **__: object) -> object:
-    return [(backend, reason)]
-
-
 RULES: dict[str, Switch] = {
     "failures in a row": _detection(consecutive_failures=None),
     "failure rate": _detection(failure_rate=False),
@@ -57,10 +53,10 @@ RULES: dict[str, Switch] = {
     "slow start": Switch(settings=lambda pool: replace(pool, slow_start=None)),
     "adaptive concurrency": Switch(settings=lambda pool: replace(pool, adaptive_concurrency=False)),
     "latency in a pair": _returns(latency_outliers, "_judge_of_two", None),
-    "page hold-back": _patched(PageFaults, "failed", _count_at_once),
-    "page avoidance": _returns(PageFaults, "avoided", []),
-    "avoidance after a connect timeout": _returns(RecentFailures, "unreachable", set()),
-    "skip pool": _returns(Failover, "_skips_pool", False),
+    "a broken URL counts once": _returns(RecentFailures, "url_failed", True),
+    "failing backends last": _returns(RecentFailures, "failing", set()),
+    "copies": _returns(Failover, "for_rescue", None),
+    "quick checks": _returns(HealthTracker, "wants_quick_check", False),
     "early trials": _returns(PoolStandings, "_gets_early_trials", False),
     "others do better": _returns(OutlierDetector, "_has_better", True),
     "headroom": _patched(headroom, "GAP", math.inf),

@@ -5,9 +5,8 @@ What "no more" means depends on the condition. So a test fails because of the pr
 - If every request can be answered by a second attempt, nginx has no errors, and the balancer must have none either.
 - Otherwise, the first requests can fail before a proxy knows the faulty backends. How many of the requests under way
   reach them is chance. So as many errors are allowed as requests are sent at a time, which is one in half of the cells.
-- A backend counts as failing for all URLs only after a second URL has failed. A request that two backends have dropped
-  is not repeated, so such errors can come in two rounds.
-- A POST avoids a failing backend only for a second. So POST requests can fail until the backend is ejected.
+- A request that two backends have dropped is not repeated, so such errors can come in two rounds.
+- POST requests can fail until the backend is ejected.
 - With `sticky: address`, a backend that is ejected for error statuses keeps its clients for longer than a load lasts.
   Their requests fail, unless they can be repeated.
 - If only one page is broken, nginx never avoids the backend. The number of errors is then drawn by chance in both

@@ -84,8 +84,6 @@ SHORT_TIMEOUT: dict[str, Any] = {
     "nginx": "proxy_read_timeout 200ms;",
 }
 """A hanging backend would otherwise cost 60 s, here and behind nginx."""
-MOST_500 = 30
-"""A 500 can be the right answer to a request. So a few are needed until it is clear that the backends are at fault."""
 
 
 def _mains(
@@ -134,8 +132,8 @@ _TWO = {
 
 _BOTH: dict[str, tuple[str, Behaviour, dict[str, Any]]] = {
     "503": ("answer 503", ANSWERS_503, {}),
-    "500": ("answer 500 on all of 15 pages", ANSWERS_500, {"most": MOST_500}),
-    "500_only_page": ("answer 500 on the only page", ANSWERS_500, {"most": MOST_500, "pages": PAGES[:1]}),
+    "500": ("answer 500 on all of 15 pages", ANSWERS_500, {}),
+    "500_only_page": ("answer 500 on the only page", ANSWERS_500, {"pages": PAGES[:1]}),
     "close": ("close the connection without an answer", CLOSES, {}),
     "hang": ("do not answer", HANGS, SHORT_TIMEOUT),
     "refuse": ("refuse connections", REFUSES, {}),

@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration.conditions.cells import AT_ONCE, WORKERS, Cell, Outcome, Side, all_cells, run_cells
 from tests.integration.conditions.judge import problem
-from tests.integration.conditions.table import CONDITIONS, MOST_500, STRATEGIES
+from tests.integration.conditions.table import CONDITIONS, STRATEGIES
 from tests.support.running.tiers import sampled
 
 pytestmark = [
@@ -82,7 +82,6 @@ def outcome(condition: str, ours: int, nginx: int, at_once: int = 1, served: int
         outcome("one_closes_post", 7, 1),
         outcome("two_close", 3, 1),
         outcome("one_500_page", 20, 7),
-        outcome("backup_500", MOST_500 + 1, 300),
         outcome("full", 1, 250),
         outcome("returns", 0, 0, served=0),
     ],
@@ -102,7 +101,6 @@ def test_the_check_reports_a_result_with_too_many_errors(breach: Outcome) -> Non
         outcome("one_closes_post", 6, 1),
         outcome("two_close", 2, 1),
         outcome("one_500_page", 10, 7),
-        outcome("backup_500", MOST_500, 300),
     ],
     ids=lambda right: str(right.cell),
 )

@@ -241,18 +241,10 @@ def test_the_only_backend_is_tried_again(scene: Scene, bad: Origin) -> None:
     assert [message.field("x-balancer-attempt") for message in bad.seen("/only/third")] == ["", "2", "3"]
 
 
-def test_an_error_status_that_is_not_listed_is_retried_if_another_backend_succeeds(
-    scene: Scene, bad: Origin, good: Origin
-) -> None:
-    """At first, the client gets the error, because it may be the answer of the application."""
+def test_an_error_status_that_is_not_listed_reaches_the_client(scene: Scene, bad: Origin, good: Origin) -> None:
     bad.on("/usual/page", lambda talk, _: bool(talk.send(ok(status="500 Internal Server Error"))))
     statuses = [scene.ask("plain", "/usual/page").status for _ in range(6)]
-    assert (statuses[:2].count(500), statuses[2:]) == (1, [200] * 4)
-    asked = len(bad.seen("/usual/page"))
-    assert asked > 1, "it is asked until its state is clear"
-    assert scene.metric("balancer_retries_total", pool="usual", reason="status_500") == asked - 1
-    good.on("/usual/page", lambda talk, _: bool(talk.send(ok(status="500 Internal Server Error"))))
-    assert scene.ask("plain", "/usual/page").status == 500
+    assert sorted(statuses) == [200] * 3 + [500] * 3
 
 
 def test_failures_that_are_not_listed_are_not_retried(scene: Scene, bad: Origin, good: Origin) -> None:

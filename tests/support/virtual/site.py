@@ -72,7 +72,7 @@ class Site:
     # ---- clients
 
     def new_page(self) -> str:
-        """The failures of a single page do not count against a backend."""
+        """A URL that no backend answers counts only once against each of them."""
         return f"/page/{next(self._pages)}".translate(_AS_LETTERS)
 
     def ask(self, target: str = "", *fields: str, **options: Any) -> str:

@@ -83,7 +83,7 @@ class Site:
         self, backend: BackendState, outcome: Outcome, status: int = 0, target: bytes = b"/", now: float = NOW
     ) -> None:
         backend.counters.codes[status // 100] += 1
-        facts: dict[str, Any] = {"method": b"GET", "target": target, "first_byte": 0.01, "trial": False}
+        facts: dict[str, Any] = {"target": target, "first_byte": 0.01, "trial": False}
         judge(self.reports, self.state, backend, outcome, status, now=now, excused=False, **facts)
 
     def search(self, outcome: Outcome, *, takes: float = 0.0) -> tuple[list[int], Decision]:
@@ -134,54 +134,27 @@ def test_an_early_trial_waits_until_the_previous_one_has_ended() -> None:
 # ---- recent failures
 
 
-def test_a_post_avoids_a_backend_only_after_a_failure_that_no_request_can_cause() -> None:
+def test_a_url_counts_once_against_each_backend_until_one_answers_it() -> None:
     site = Site()
-    site.end(site.backends[0], CONNECT_TIMEOUT)
-    site.end(site.backends[1], COMPLETED, 500)
-    site.end(site.backends[2], UPSTREAM_RESET)
-    assert site.firsts(b"POST", now=NOW + 0.9) == "bc"
-    assert site.firsts(b"GET") == site.firsts(b"POST", now=NOW + 1.0) == "abc"
+    for backend in site.backends * 10:
+        site.end(backend, FIRST_BYTE_TIMEOUT, target=b"/item/666")
+    assert site.reports.failures == list("abc")
+    site.end(site.backends[1], COMPLETED, 200, target=b"/item/666")
+    site.end(site.backends[0], FIRST_BYTE_TIMEOUT, target=b"/item/666")
+    assert site.reports.failures == list("abca")
 
 
-def test_a_post_avoids_no_backend_while_the_others_are_overloaded() -> None:
+@pytest.mark.parametrize("outcome", [FIRST_BYTE_TIMEOUT, UPSTREAM_RESET])
+@pytest.mark.parametrize(("attempts", "runs"), [(None, 1), (3, 3)])
+def test_the_only_backend_gets_a_request_again_only_with_written_attempts(outcome, attempts, runs) -> None:
+    assert Site(1, retry=model.Retry(attempts=attempts)).search(outcome)[0] == [0] * runs
+
+
+def test_a_failure_of_a_removed_backend_is_not_reported_because_its_slot_may_have_a_new_owner() -> None:
     site = Site()
-    site.end(site.backends[0], UPSTREAM_RESET)
-    site.state.hold_back(set(), overloaded=True)
-    assert site.firsts(b"POST") == "abc"
-
-
-def failing_site(spare: str, outcome: Outcome, targets: Iterable[bytes]) -> Site:
-    """Return a site whose backends a and b have failed these requests. `spare` is the backup c or the fallback -."""
-    site = Site(3) if spare == "c" else Site(2, fallback=Site(1))
-    if spare == "c":
-        site.take_out(2, reserve=True)
-    for target in targets:
-        for backend in site.backends[:2]:
-            site.end(backend, outcome, target=target)
-    return site
-
-
-@pytest.mark.parametrize("spare", "c-")
-def test_one_bad_url_sends_no_other_url_to_a_backup_or_fallback(spare: str) -> None:
-    site = failing_site(spare, FIRST_BYTE_TIMEOUT, [b"/item/666"] * 10)
-    assert site.firsts(b"GET", b"/item/1") == site.firsts(b"POST", b"/item/1") == "ab"
-    assert spare in site.firsts(b"GET", b"/item/666")
+    site.state.replace(site.backends[1:], site.state.strategy)
+    site.end(site.backends[0], COMPLETED, 500)
     assert site.reports.failures == []
-
-
-@pytest.mark.parametrize("spare", "c-")
-@pytest.mark.parametrize(
-    ("method", "outcome", "skips"),
-    [(b"GET", UPSTREAM_RESET, False), (b"GET", FIRST_BYTE_TIMEOUT, True), (b"POST", UPSTREAM_RESET, True)],
-)
-def test_a_repeatable_request_asks_broken_backends_first_unless_they_time_out(
-    spare: str, method: bytes, outcome: Outcome, skips: bool
-) -> None:
-    site = failing_site(spare, outcome, (b"/x", b"/y", b"/z"))
-    if outcome is FIRST_BYTE_TIMEOUT:
-        assert site.request(method).first(NOW) in site.backends[:2], "one request per second tests the backends"
-    assert site.firsts(method) == (spare if skips else "ab")
-    assert site.request(method).first(NOW + 1.0) in site.backends[:2]
 
 
 # ---- sessions
@@ -296,14 +269,6 @@ def test_overloaded_backends_get_no_copies() -> None:
     assert failover.for_rescue(NOW, NOW, is_victim=True) is None
 
 
-def test_a_500_is_not_repeated_at_overloaded_backends() -> None:
-    site = Site()
-    site.state.hold_back(set(), overloaded=True)
-    failover = site.request(b"GET")
-    failover.began(site.backends[0])
-    assert failover.after_status(500, NOW, kept=True, asked=NOW, trial=True) is GiveUp.UNLISTED
-
-
 class Watched(Site):
     """A site whose backends answer 50 requests per second each. Backend d is ejected."""
 
@@ -367,13 +332,11 @@ def test_a_request_that_a_backend_has_got_is_repeated_only_if_that_is_allowed_an
     method: bytes, kept: bool, settings: dict[str, Any], reason: GiveUp
 ) -> None:
     assert asked_once(method, **settings).after_failure(UPSTREAM_RESET, NOW, kept=kept, asked=NOW) is reason
-    assert asked_once(method, **settings).after_status(503, NOW, kept=kept, asked=NOW, trial=False) is reason
+    assert asked_once(method, **settings).after_status(503, NOW, kept=kept, asked=NOW) is reason
 
 
-def test_an_unlisted_status_is_passed_on_if_the_request_is_unsafe_or_has_only_one_attempt() -> None:
-    once = model.Retry(attempts=1)
-    for failover in (asked_once(b"POST"), asked_once(retry=once)):
-        assert failover.after_status(500, NOW, kept=True, asked=NOW, trial=False) is GiveUp.UNLISTED
+def test_an_unlisted_status_is_passed_on() -> None:
+    assert asked_once().after_status(500, NOW, kept=True, asked=NOW) is GiveUp.UNLISTED
 
 
 def test_a_request_past_the_limit_keeps_its_home_unless_that_has_asked_for_a_pause() -> None:

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
@@ -317,19 +316,6 @@ def test_only_backups_that_are_neither_full_nor_excluded_count_as_a_free_reserve
     assert pool.has_free_reserve(exclude=())
     assert pool.has_free_reserve(exclude=[full])
     assert not pool.has_free_reserve(exclude=[free])
-
-
-def test_the_last_resort_is_the_free_ejected_backend_whose_failure_is_oldest() -> None:
-    in_use, full, tried, late, early = backends = make_backends([1] * 5, max_connections=1)
-    for backend in backends:
-        backend.doubtful, backend.eligible = True, backend is in_use
-    pool = pool_of(backends, LoadTable([0, 1, 0, 0, 0]))
-    late.counters = SimpleNamespace(successes=lambda: 0)
-    pool.recent_failures.add(late, 1.0)
-    assert pool.ejected([tried]) == [late, early]
-    picks = [pool.pick_ejected(exclude=[tried], rng=Random(1)) for _ in range(3)]
-    assert picks == [early, late, None]
-    assert pool.loads.own[full.slot] == 1
 
 
 @pytest.mark.parametrize("name", ["round_robin", "weighted"])

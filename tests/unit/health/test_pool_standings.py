@@ -1155,69 +1155,28 @@ def healthy(names: str, health_check: HealthCheck = CHECK, **settings: object) -
     return standings
 
 
-def urgent(standings: PoolStandings, now: float = 1.0) -> str:
-    return "".join(map(chr, standings.take_urgent_checks(now, 20)))
-
-
-@pytest.mark.parametrize(("reason", "times"), [("connect_failed", 1), ("upstream_reset", 5)])
-def test_an_outage_begins_when_the_last_backend_and_its_backup_fail(reason: str, times: int) -> None:
-    standings = healthy("abcD")
-    standings.set_drained("c", True, 1.0)
-    for name in "bc":
-        check(standings, name, False, False, False)
-    fail(standings, "a", times, reason=reason)
-    fail(standings, "D", times - 1, reason=reason)
-    assert urgent(standings) == ""
-    fail(standings, "D", 1, reason=reason)
-    assert urgent(standings) == "b"
-    for name in "cb":
-        check(standings, name, True)
-    assert eligible(standings) == "ab"
-
-
-def test_in_an_outage_a_passed_check_ends_any_ejection() -> None:
-    standings = healthy("ab", outlier_detection=EJECT)
-    fail(standings, "b", reason="status_500")
-    assert check(standings, "b", True) == []
-    fail(standings, "a", 1, reason="connect_failed")
-    assert (urgent(standings), check(standings, "b", True)) == ("b", [EventKind.RETURNED])
-
-
-def test_urgent_checks_become_rarer_and_resume_for_a_moment_when_a_backend_returns() -> None:
+def test_one_passed_check_is_enough_only_while_no_backend_is_usable() -> None:
     standings = healthy("ab")
     for name in "ab":
         check(standings, name, False, False, False)
-
-    def rounds(start: int) -> int:
-        return sum("b" in urgent(standings, start + tick / 10) for tick in range(90))
-
-    assert [rounds(1), rounds(240), rounds(610)] == [30, 5, 0]
-    check(standings, "a", True, now=700)
-    assert [rounds(700), rounds(710)] == [17, 0]
-
-
-def test_urgent_checks_spare_a_backend_that_is_busy_or_answers_them_slowly() -> None:
-    standings = healthy("ab")
-    standings.succeeded(ord("a"), 1, AnswerTimes(1, 0.01, 0.0), 1.0)
-    time_out(standings, "a")
-    for _ in range(3):
-        standings.checked(ord("b"), False, "503", 1.0, seconds=1.5)
-    assert (urgent(standings, 2.0), urgent(standings, 2.5)) == ("", "b")
+    for name in "ab":
+        check(standings, name, True)
+    assert eligible(standings) == "a"
 
 
 def test_an_outage_does_not_shorten_the_confirmation_of_a_role() -> None:
     standings = healthy("ab", HealthCheck(role="primary", healthy_after=2, unhealthy_after=1))
     for name in "ab":
         check(standings, name, False)
-    assert urgent(standings) == "ab"
     check(standings, "b", True)
-    assert (eligible(standings), urgent(standings, 2.0)) == ("", "a")
+    assert eligible(standings) == ""
 
 
-def test_a_declining_backend_takes_overflow_only_below_the_threshold_and_while_it_is_reachable() -> None:
-    standings = healthy("abc")
+def test_of_the_unhealthy_backends_only_busy_ones_take_overflow() -> None:
+    standings = healthy("abcdef")
+    for name in "ab":
+        standings.succeeded(ord(name), 1, AnswerTimes(1, 0.01, 0.0), 1.0)
+    time_out(standings, "a")
     check(standings, "b", False, False, False)
-    assert not standings.standing(ord("b")).overflow
-    check(standings, "c", False, False, False)
-    fail(standings, "c", 1, reason="connect_failed")
-    assert [each.overflow for each in standings.standings()] == [False, True, False]
+    time_out(standings, "c")
+    assert [chr(each.slot) for each in standings.standings() if each.overflow] == ["a"]

@@ -162,7 +162,7 @@ def test_only_listed_statuses_are_retried_and_only_if_the_retry_is_safe() -> Non
 
 @pytest.mark.parametrize(
     ("configured", "attempts", "total", "again"),
-    [(None, 7, 7, 2), (1, 1, 1, 1), (2, 2, 7, 2), (3, 3, 7, 3), (9, 9, 9, 9)],
+    [(None, 7, 7, 1), (1, 1, 1, 1), (2, 2, 7, 2), (3, 3, 7, 3), (9, 9, 9, 9)],
 )
 def test_the_setting_attempts_determines_all_retry_limits(
     configured: int | None, attempts: int, total: int, again: int

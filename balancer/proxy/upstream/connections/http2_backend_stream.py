@@ -282,8 +282,7 @@ class Http2Stream(BackendStream):
         elif goaway > 0:
             outcome, detail = self._goaway_error(GOAWAY_ERROR)
             self.fail(outcome, detail)
-        elif self._connection.may_be_stale:
-            self.dropped = monotonic() - self._sent_at > AT_ONCE
+        elif self._connection.may_be_stale and monotonic() - self._sent_at <= AT_ONCE:
             self.fail(STALE_CONNECTION, "a reused connection was closed before a response")
         else:
             self.fail(UPSTREAM_RESET, CUT_HEAD)

@@ -144,8 +144,8 @@ class BackendConnections:
         """Return a stream on a connection that seems to be open, or None. Remove closed connections from `idle`.
         O(1 + removed connections), with a `server_name` O(max_idle).
 
-        With `poll`, first ask the kernel whether the connection is still open, and take no connection that the backend
-        may close soon. Set `poll` for requests that may be unsafe to repeat. `owner` comes from `owner_for`.
+        No connection is taken that the backend may close soon. With `poll`, first ask the kernel whether it is still
+        open. Set `poll` for requests that may be unsafe to repeat. `owner` comes from `owner_for`.
         """
         idle = self.idle
         while idle:
@@ -158,7 +158,7 @@ class BackendConnections:
                 upstream.close()
                 self.stale[0] += 1
                 continue
-            if poll and self._may_close_soon(upstream, now):
+            if self._may_close_soon(upstream, now):
                 # The other connections are even older. This one stays, to show when the backend closes connections,
                 # unless the new connection needs its place.
                 if len(idle) + 1 < self.max_idle:

@@ -13,7 +13,8 @@ a failure if the backend has recently closed other connections after the same or
 Some servers close all their connections at once when they replace a process. So if many connections are lost together,
 only a few count as failures: too few to cause an ejection.
 
-A request that cannot be repeated fails on a stale connection. So it avoids connections that the backend may close soon.
+A request that cannot be repeated fails on a stale connection. Any other can fail too, if a relay such as Docker's has
+acknowledged it. So all requests avoid connections that the backend may close soon.
 """
 
 import math
@@ -46,7 +47,7 @@ class IdleClosings:
     It stores two values: the shortest idle time after which the backend closed a connection in the last minute, and the
     number of connections that were lost together.
 
-    `safe_idle` is the longest idle time of a connection for a request that cannot be repeated. It does not expire with
+    `safe_idle` is the longest idle time after which a connection is still used for a request. It does not expire with
     time, because the requests after a pause need it most. It ends when the backend keeps a connection open for longer.
     """
 

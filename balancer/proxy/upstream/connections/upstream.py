@@ -29,7 +29,7 @@ from balancer.errors import (
 from balancer.protocols.http1.message import ResponseHead
 from balancer.protocols.http1.response import announced_idle_timeout
 from balancer.proxy.upstream.connections.small_reads import SmallReads
-from balancer.proxy.upstream.connections.stale_connections import dropped_request, with_margin
+from balancer.proxy.upstream.connections.stale_connections import AT_ONCE, dropped_request, with_margin
 from balancer.proxy.upstream.stream import HIGH_WATER, BackendStream, ResponseReceiver
 from balancer.transport.scheduling.timers import LATE
 from balancer.transport.sockets.lingering import end_after_delivery
@@ -84,6 +84,7 @@ class Upstream(BackendStream):
 
     __slots__ = (
         "_got_fin",
+        "_is_spoiled",
         "_may_be_stale",
         "_on_flushed",
         "_persists",
@@ -121,6 +122,7 @@ class Upstream(BackendStream):
         self._sent_at = 0.0
         self._request_ended = False
         self._may_be_stale = False  # the connection was idle, and the backend has sent nothing since
+        self._is_spoiled = False
         self._persists = False  # the connection can be reused once the response is complete
         self._got_fin = False
         self._salvage: Salvage | None = None
@@ -192,6 +194,9 @@ class Upstream(BackendStream):
         if not self._may_be_stale:
             return UPSTREAM_RESET, CUT_HEAD
         self.dropped = dropped_request(self, error, self._sent, self._sent_at)
+        was_read = error is None or monotonic() - self._sent_at > AT_ONCE  # closing with unread data gives a reset
+        if self.dropped and was_read:
+            return UPSTREAM_RESET, CUT_HEAD
         return STALE_CONNECTION, "a reused connection was closed before a response"
 
     def _close_salvage(self) -> None:
@@ -273,6 +278,8 @@ class Upstream(BackendStream):
         self._persists = head.keep_alive and (
             not had_body or (self._request_ended and not self.transport.get_write_buffer_size())
         )
+        # After an exception, uvicorn sends 500 and then closes without notice. The next request would be lost.
+        self._is_spoiled = head.status == 500 and self.logins is None
 
     def _enter_tunnel(self) -> None:
         self.state = IN_TUNNEL
@@ -350,7 +357,10 @@ class Upstream(BackendStream):
         if self.receiver is None:
             return
         if self.state == ANSWERED and self._persists:
-            self.connections.give_back(self, now)
+            if self._is_spoiled:
+                self.abort()  # after a FIN, a flood of 500s would leave all our ports in TIME_WAIT
+            else:
+                self.connections.give_back(self, now)
         elif self.state == IN_TUNNEL:
             self._flush(now, reset=False)
         else:

@@ -32,7 +32,10 @@ class Tracker:
         self.delay = delay
         self.log = log if log is not None else []
 
-    def next_delay(self, rng: Random) -> float:
+    def wants_quick_check(self, *, responded: bool) -> bool:
+        return False
+
+    def next_delay(self, rng: Random, *, quick: bool) -> float:
         self.log.append("next_delay")
         return self.delay * rng.uniform(0.9, 1.1)
 

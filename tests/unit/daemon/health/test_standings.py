@@ -614,22 +614,6 @@ def test_each_change_is_logged_once_with_its_evidence() -> None:
     assert by_event[events.PANIC_BEGAN]["evidence"] == "1 of 4 usable, 2 unhealthy, 1 ejected"
 
 
-def test_pools_in_an_outage_take_turns_within_one_limit_of_urgent_checks() -> None:
-    config = config_of(**{f"p{n}": {"backends": "abcdefgh", "health_check": CHECK} for n in range(20)})
-    fleet, slots = Fleet(config), {each.slot for each in resolved(config)}
-    for slot in slots:
-        fleet.states.checked(slot, False, "refused")
-    for _ in range(20):
-        fleet.tick()
-        taken = fleet.states.take_urgent_checks()
-        assert len(taken) == 20
-        slots -= set(taken)
-    assert not slots
-    after = config_of(other={"backends": "z"})
-    fleet.states.configure(after, resolved(after))
-    assert fleet.states.take_urgent_checks() == []
-
-
 # ---- the invariant, with random operations
 
 

@@ -27,7 +27,6 @@ from balancer.proxy.plans.snapshot import Snapshot
 from balancer.proxy.server import ProxyServer
 from balancer.proxy.upstream.attempt import Attempt
 from balancer.proxy.upstream.connections.pool import BackendConnections
-from balancer.proxy.upstream.outcome_reports import FailureReport
 from balancer.proxy.upstream.pool_plan import Destination, PoolPlan
 from balancer.telemetry import metrics
 from balancer.telemetry.registry import Known, Registry
@@ -584,27 +583,6 @@ def test_a_connection_on_which_a_client_logged_in_is_closed_like_other_connectio
         it.origins["a"].go.set()
         assert (await client.answer())[0] == 200
         await it.until(lambda: it.origins["a"].open == 0)
-
-    run(work)
-
-
-def test_a_failure_of_a_removed_backend_does_not_count_against_its_successor() -> None:
-    async def work(it: Scene) -> None:
-        it.use(it.config("ab"))
-        await it.listen()
-        client = await it.client()
-        it.origins["a"].status = b"500 Oops"
-        failures: list[FailureReport] = []
-        it.server.reports.send = lambda failed, _: failures.extend(failed)
-        pages = iter(["/one", "/two", "/three", "/four"])
-        page = next(pages)
-        while (await client.get(page))[0] != 500:
-            page = next(pages)
-        it.use(it.config("bc"))
-        await it.until(it.quiet)
-        assert (await client.get(page))[0] == 200
-        await asyncio.sleep(0)
-        assert not failures, "the slot may be another backend's now"
 
     run(work)
 

@@ -65,7 +65,7 @@ def test_bodies_are_streamed_both_ways_and_a_slow_side_pauses_the_other() -> Non
 
 def test_a_client_does_not_notice_a_retry() -> None:
     async def story(proxy: Proxy) -> None:
-        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(when=("503",)))
+        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(attempts=2, when=("503",)))
         scene = Scene(proxy, GET)
         scene.upstream.data_received(b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n")
         assert (scene.client.status, scene.exchange.attempt.number) == (0, 2)

@@ -38,7 +38,7 @@ def only(proxy: Proxy) -> RequestRecord:
 
 def test_only_requests_that_failed_or_were_repeated_or_were_slow_are_recorded() -> None:
     async def story(proxy: Proxy) -> None:
-        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(when=("503",)))
+        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(attempts=2, when=("503",)))
         exchange(proxy, 404)
         exchange(proxy, 503, 200)
         exchange(proxy, 200, seconds=-100.0)  # fast even on a busy machine
@@ -63,7 +63,7 @@ def test_only_requests_that_failed_or_were_repeated_or_were_slow_are_recorded() 
     [
         (None, GET, "`retry: off`"),
         (model.Retry(when=("502",)), GET, "does not list"),
-        (model.Retry(when=("503",)), GET.replace(b"GET", b"POST"), "not idempotent"),
+        (model.Retry(attempts=2, when=("503",)), GET.replace(b"GET", b"POST"), "not idempotent"),
         (model.Retry(when=("503",), attempts=1), GET, "no other backend"),
     ],
 )
@@ -115,7 +115,7 @@ def test_many_failures_of_one_kind_do_not_push_out_other_failures() -> None:
 
 def test_each_backend_gets_the_span_of_its_attempt_as_the_trace_parent(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(proxy: Proxy) -> None:
-        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(when=("503",)))
+        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(attempts=2, when=("503",)))
         proxy.server.tracer = Tracer(model.Tracing(collector="", sample=1.0), Random(1))
         sent = exchange(proxy, 503, 200).decode()
         record = only(proxy)

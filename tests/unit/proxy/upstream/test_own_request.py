@@ -119,7 +119,7 @@ def test_an_incomplete_response_is_not_returned() -> None:
 
 def test_configured_statuses_and_stale_connections_are_retried() -> None:
     async def story(proxy: Proxy) -> None:
-        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(when=("503",)))
+        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(attempts=2, when=("503",)))
         asked = Asked(proxy)
         result = await asked.after(
             b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n", b"HTTP/1.1 204 No Content\r\n\r\n"
@@ -128,7 +128,7 @@ def test_configured_statuses_and_stale_connections_are_retried() -> None:
         assert b"\r\nX-Balancer-Attempt: 2\r\n" in bytes(wire_of(asked.upstream).written)
         stale = Asked(proxy)
         await asyncio.sleep(0)
-        stale.upstream.connection_lost(None)
+        stale.upstream.connection_lost(ConnectionResetError())
         while stale.request.attempt.stream is None:
             await asyncio.sleep(0)
         stale.request.attempt.stream.data_received(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -165,7 +165,7 @@ def test_a_response_cancelled_by_the_client_does_not_count_as_a_backend_success(
 
 def test_an_unwanted_upgrade_is_retried() -> None:
     async def story(proxy: Proxy) -> None:
-        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry())
+        proxy.server.snapshot.pools["p"].policy.retry = RetryRule(model.Retry(attempts=2))
         asked = Asked(proxy)
         await asyncio.sleep(0)
         asked.upstream.data_received(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: a\r\nConnection: upgrade\r\n\r\n")

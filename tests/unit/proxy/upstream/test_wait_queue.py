@@ -12,7 +12,6 @@ from balancer.balancing.pool import PoolState, make_strategy
 from balancer.balancing.queue_board import QueueBoard
 from balancer.config import model
 from balancer.errors import COMPLETED, QUEUE_TIMEOUT, STALE_CONNECTION, UPSTREAM_RESET, UPSTREAM_TRUNCATED, Outcome
-from balancer.health.recent_failures import PAUSE
 from balancer.health.retry_budget import RetryBudget
 from balancer.health.standing import Standing
 from balancer.protocols.http1.message import RequestHead
@@ -285,20 +284,6 @@ def test_a_waiting_retry_does_not_block_new_requests() -> None:
     assert len(scene.queue) == 1
 
 
-def test_posts_wait_for_a_full_but_working_backend_rather_than_use_an_unreachable_one() -> None:
-    scene = Scene(2)
-    failing = scene.exchange()
-    failed, other = failing.backend, scene.other(failing)
-    scene.other_worker[other.slot] = 1
-    assert scene.retry(failing)
-    scene.pool.state.recent_failures.add(failed, 0.0, timed_out=True)
-    waits = [scene.exchange(method=b"POST") for _ in range(2)]
-    scene.wake(PAUSE - 0.1)
-    assert [each.backend for each in waits] == [None, None]
-    scene.wake(PAUSE)
-    assert [each.backend for each in waits] == [failed, None]
-
-
 @pytest.mark.parametrize("retry_first", [True, False])
 def test_retries_and_new_requests_are_served_in_the_order_of_their_arrival(retry_first: bool) -> None:
     scene = Scene(2)
@@ -436,22 +421,19 @@ def test_requests_older_than_an_ejection_do_not_decide_the_trial() -> None:
     good, bad, cut, trial = [scene.exchange() for _ in range(4)]
     scene.eject(backend)
     trial.attempt.end(COMPLETED, 200, 0.0)
-    backend.counters.take_successes(0.0)
+    backend.counters.take_successes()
     good.attempt.end(COMPLETED, 200, 0.0)
     bad.attempt.end(UPSTREAM_RESET, 0, 0.0)
     cut.attempt.end(UPSTREAM_TRUNCATED, 200, 0.0)
     assert scene.failures == []
-    assert backend.counters.take_successes(0.0)[0] == 0
+    assert backend.counters.take_successes()[0] == 0
 
 
 def test_a_failure_from_before_the_ejection_does_not_decide_the_trial() -> None:
     scene = Scene(2)
-    failing, good = scene.exchange(), scene.exchange()
-    failing.attempt.end(UPSTREAM_RESET, 0, 0.0)
-    assert scene.failures == [], "the page may be broken"
-    assert failing.backend is not None
+    failing = scene.exchange()
     scene.eject(failing.backend)
-    good.attempt.end(COMPLETED, 200, 0.0)
+    failing.attempt.end(UPSTREAM_RESET, 0, 0.0)
     assert scene.failures == []
 
 
@@ -463,7 +445,7 @@ def test_the_result_of_a_trial_is_reported(outcome: Outcome, status: int) -> Non
     scene.pool.state.offer_trial(backend, 0.0, 1.0)
     scene.exchange().attempt.end(outcome, status, 0.0)
     assert len(scene.failures) == (status == 0)
-    assert backend.counters.take_successes(0.0)[0] == (status == 200)
+    assert backend.counters.take_successes()[0] == (status == 200)
     assert scene.returned == [backend] * (status == 200)
 
 
