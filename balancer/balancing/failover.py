@@ -112,12 +112,11 @@ class Queue(Protocol):
 class PoolPolicy:
     """A pool with the settings that decide about its attempts. `budget` and `queue` survive a reload."""
 
-    __slots__ = ("avoids_failures", "budget", "has_affinity", "queue", "restart_wait", "retry", "state")
+    __slots__ = ("budget", "has_affinity", "queue", "restart_wait", "retry", "state")
 
     def __init__(self, pool: model.Pool, state: PoolState) -> None:
         self.state = state
         self.retry = None if pool.retry is None else RetryRule(pool.retry)
-        self.avoids_failures = pool.outlier_detection is not None and pool.outlier_detection.mode == "enforce"
         self.has_affinity = pool.sticky is not None or pool.strategy == "consistent_hash"
         has_roles = pool.health_check is not None and pool.health_check.role is not None
         self.restart_wait = 0.0 if self.retry is None or has_roles else self.retry.wait
@@ -127,11 +126,6 @@ class PoolPolicy:
     def attach(self, budget: RetryBudget | None, queue: Queue | None) -> None:
         self.budget = budget
         self.queue = queue
-
-    @property
-    def lacks_room(self) -> bool:
-        """Whether an overload limits retries. Without outlier detection, it only ends slow starts."""
-        return self.avoids_failures and self.state.overloaded
 
     def take_token(self, now: float) -> bool:
         """Pay for an attempt whose result does not matter to the budget. Return False if the budget is used up."""
@@ -418,7 +412,7 @@ class Failover:
             return GiveUp.UNSAFE
         if not kept:
             return GiveUp.NOT_KEPT
-        if timed_out and self._pool.lacks_room:  # the backend may still work on it, and no other has room for that
+        if timed_out and self._state.overloaded:  # the backend may still work on it, and no other has room for that
             return GiveUp.OVERLOADED
         if outcome is UPSTREAM_RESET and self.note_drop():
             return GiveUp.DROPPED
@@ -471,7 +465,7 @@ class Failover:
             return None
         if self._permit is not None or not self._has_attempts_left() or not self._has_room_for_copy(now):
             return None
-        if self._pool.lacks_room:  # checks also time out in an overload, which copies would spread
+        if self._state.overloaded:  # checks also time out in an overload, which copies would spread
             return None
         if not is_victim and not self._page_is_served(within=(now - asked) / 2):
             return None

@@ -127,7 +127,8 @@ class PoolWatch:
         state, before = self._state, self._totals
         self._totals = {}
         answers = seconds = lost = 0.0
-        waiting, latest = [], []
+        latest = []
+        waiting: dict[BackendState, int] = {}
         working = [each for each in state.eligible if each.eligible and not each.silent]
         top = max([backend.share for backend in working], default=1.0)
         for backend in working:
@@ -141,11 +142,8 @@ class PoolWatch:
             lost += totals[2] - last[2]
             if totals[0] > last[0]:
                 latest.append(counters.last_first_byte)
-            waiting.append(state.loads.own[backend.slot] - backend.answering)
-        if len(waiting) > 1:  # one slow backend is no overload
-            waiting.sort()
-            waiting[-1] = waiting[-2]
-        return Sample(max(answers, 0.0), seconds, lost, sum(waiting), latest)
+            waiting[backend] = state.loads.own[backend.slot] - backend.answering
+        return Sample(max(answers, 0.0), seconds, lost, _without_outlier(waiting), latest)
 
     def _look_at(self, backend: BackendState, elapsed: float) -> None:
         silence = self._silences.get(backend)
@@ -189,3 +187,11 @@ class PoolWatch:
                 whole += weight
                 left += weight if each.eligible and not each.backoff_until and each not in stalled else 0
         return GROWTH_MAX * left >= whole
+
+
+def _without_outlier(waiting: dict[BackendState, int]) -> int:
+    """Sum up the waiting requests. One slow backend is no overload, unless it has most of the weight."""
+    ranked = sorted(waiting, key=waiting.__getitem__)
+    if len(ranked) < 2 or ranked[-1].weight > sum(each.weight for each in ranked[:-1]):
+        return sum(waiting.values())
+    return sum(waiting[each] for each in ranked[:-1]) + waiting[ranked[-2]]

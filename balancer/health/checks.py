@@ -22,11 +22,12 @@ class Health(StrEnum):
 class HealthTracker:
     """The health checks of one backend. `in_a_row` counts how many results in a row were the same."""
 
-    __slots__ = ("_check", "_in_step", "_passed", "in_a_row", "state")
+    __slots__ = ("_check", "_in_step", "_is_needed", "_passed", "in_a_row", "state")
 
     def __init__(self, check: HealthCheck) -> None:
         self._check = check
         self._passed = False
+        self._is_needed = False
         # True until a random delay has separated this backend's checks from the checks of other backends.
         self._in_step = True
         self.in_a_row = 0
@@ -56,6 +57,7 @@ class HealthTracker:
         """
         self.in_a_row = self.in_a_row + 1 if passed == self._passed else 1
         self._passed = passed
+        self._is_needed = is_needed and not passed
         state = Health.HEALTHY if passed else Health.UNHEALTHY
         healthy_after = 1 if is_needed else self._check.healthy_after
         required = healthy_after if passed else self._check.unhealthy_after
@@ -82,6 +84,8 @@ class HealthTracker:
         """
         steady = self.is_steady and not quick
         interval = self._check.interval
+        if self._is_needed:  # half of the default is still fewer checks than HAProxy makes
+            interval = max(interval / 2, min(interval, self._check.fast_interval))
         if steady and self._in_step:
             self._in_step = False
             return interval * max(JITTER, rng.random())

@@ -47,6 +47,12 @@ def test_retries_and_checks_do_as_well_as_the_better_peer(trouble: str, seed: in
     assert not result.is_behind_better, result
 
 
+@pytest.mark.ci
+def test_a_canary_does_not_hide_the_overload_after_an_ejection() -> None:
+    result = compare(200_299)
+    assert (result.trouble, result.is_behind_better) == ("outage, one", False)
+
+
 def gain_on_plain(site: Site, pool: Pool, seed: int) -> float:
     """The points that `pool` wins over a pool without outlier detection and adaptive concurrency."""
     plain = replace(site.pool, outlier_detection=None, adaptive_concurrency=False)

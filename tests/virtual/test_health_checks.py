@@ -85,7 +85,7 @@ def test_a_request_outlasts_a_hasty_restart_of_two_backends(virtual: VirtualDaem
     assert site.ask() == "a"
 
 
-@pytest.mark.parametrize(("refuses", "per_minute"), [(False, 10 * 12), (True, 60 + 9 * 12)])
+@pytest.mark.parametrize(("refuses", "per_minute"), [(False, 10 * 24), (True, 60 + 9 * 24)])
 def test_only_a_server_without_responses_gets_quick_checks_and_only_from_one_pool(
     virtual: VirtualDaemon, refuses: bool, per_minute: int
 ) -> None:
@@ -107,7 +107,7 @@ def test_quick_checks_are_bounded(virtual: VirtualDaemon, monkeypatch: pytest.Mo
     monkeypatch.setattr(f"balancer.{limit}", 0)
     checked(virtual, 1).backends[0].crash()
     virtual.advance(10 * INTERVAL)
-    assert virtual.metric("balancer_health_checks_total") <= 15
+    assert virtual.metric("balancer_health_checks_total") <= 25
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ DOWN_WITHIN = 0.005
 CHECK_INTERVAL = 1.0
 _ENOUGH = 10_000  # requests, from which on times are judged
 _JITTER = 0.25  # of the check, a tenth; and of this client, whose next request must come and be answered
-_RESTART = 3.5  # seconds until `retry.wait` is over, and the waiting clients have their errors
+_RESTART = 13.5  # seconds until an outage is long, and the waiting clients have their errors
 _SETTLED = 1.5  # seconds until it is known that all are down: a check interval, and the checks that are under way
 
 

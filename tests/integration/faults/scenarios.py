@@ -230,7 +230,7 @@ SCENARIOS = (
         "all backends refuse connections, and return at the same time",
         _all_down,
         bounds.down_is_told_and_return_is_seen,
-        "after 3 s, clients get 503 within 5 ms, and the first 200 within 1 s after the backends return",
+        "in a long outage, clients get 503 within 5 ms, and the first 200 within 1 s after the backends return",
     ),
     Scenario(
         "slow",

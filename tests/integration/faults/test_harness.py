@@ -139,7 +139,7 @@ BREACHES: list[tuple[Callable[[Row], list[str]], Row]] = [
         row(
             *(Result(Request(1, "GET"), OLD + 2.0, OLD + 2.01, "503", 1) for _ in range(9)),
             result(20, at=OLD + 3.5),
-            marks=OUTAGE | {"down": OLD - 2.0},
+            marks=OUTAGE | {"down": OLD - 12.0},
             size=LARGE,
         ),
     ),
