@@ -91,6 +91,7 @@ class Endpoints:
         self._given = len(self.servers)
         self._retired: list[Server] = []  # removed servers that still have requests in progress
         self._current = 0
+        self._latency = 0.0  # seconds that recent answers took: it rises at once, and halves with each quick answer
         self._closed = False
         self._serving = True  # whether the last request was answered by a member that can serve
 
@@ -168,7 +169,9 @@ class Endpoints:
             send = partial(self._ask, path, body, token, until, repeatable=repeatable, change=change, doubtful=doubtful)
             try:
                 if hedged:
-                    return await self._hedge(send, min(HEDGE_AFTER, seconds / 4), change=change)
+                    # If all members are slow, copies would only add to their load.
+                    delay = max(HEDGE_AFTER, 3 * self._latency)
+                    return await self._hedge(send, min(delay, seconds / 4), change=change)
                 return await send()
             except RefusedError as error:
                 if not is_old(error) or self._login is None or not left:
@@ -253,6 +256,7 @@ class Endpoints:
         """Do the work of `ask` with this token. `doubtful` means that an earlier attempt may have been applied."""
         failures: dict[str, str] = {}
         began = self._clock()
+        now = asyncio.get_running_loop().time
         for attempt in count(1):
             if self._closed and not doubtful:
                 raise ClosedError
@@ -261,8 +265,10 @@ class Endpoints:
             server = self.current
             try:
                 share = self._share(until, repeatable=repeatable)
+                sent_at = now()
                 answer = await server.exchange(path, body, timeout=share, headers=_authorization(token))
                 if answer.status == 200:
+                    self._latency = max(now() - sent_at, self._latency / 2)
                     self._prefer(server)
                     return answer.body
                 error = refusal(answer.status, answer.body)

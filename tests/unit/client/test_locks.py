@@ -27,12 +27,15 @@ class Member(Wire):
     def __init__(self, store: Store) -> None:
         super().__init__(store.gateway)
         self.stalls = False
+        self.latency = 0.0
         self.kept: list[Callable[[], Awaitable[Response]]] = []
 
     async def exchange(self, path: str, body: bytes, **options: Any) -> Response:
         request = partial(super().exchange, path, body, **options)
         if not self.stalls:
-            return await request()
+            response = await request()
+            await asyncio.sleep(self.latency)
+            return response
         self.kept.append(request)
         silent = Wire(self._gateway)
         silent.cut()
@@ -293,6 +296,19 @@ def test_a_waiter_at_a_member_that_hangs_gets_the_free_lock(limit: float) -> Non
                 first.cut()
             assert (await waiter).held
             assert loop_time() < 2
+
+    run(scenario)
+
+
+def test_a_cluster_that_is_slow_everywhere_gets_no_more_copies() -> None:
+    async def scenario(store: Store) -> None:
+        client, first = with_two_members(store)
+        second = client._endpoints.servers[1] = Member(store)
+        first.latency = second.latency = 0.6
+        async with client:
+            for _ in range(10):
+                await use(client)
+            assert second.requests == [GRANT]
 
     run(scenario)
 
