@@ -5,6 +5,7 @@ The version, the examples, the compiled parts, a copy of libnghttp2, and no old 
 
 import ctypes
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -71,6 +72,8 @@ An interpreted class cannot inherit from a compiled one.
 GROUP = "balancer.data_path"
 DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
 """Options of gcc and clang. Without them, each call between two compiled functions goes through a table of symbols."""
+TOP_LEVEL = re.compile(rb"^char CPyDef_\w+___top_level__\(void\) \{", re.MULTILINE)
+"""The function in which mypyc puts the statements of a module. These functions are a sixth of the C code."""
 
 
 def data_path() -> list[str]:
@@ -82,6 +85,12 @@ def data_path() -> list[str]:
         else:
             files.append(f"balancer/{folder}{word}.py")
     return files
+
+
+def leave_top_level_unoptimised(source: Path) -> None:
+    """It runs only once, at the import, and long functions cost gcc the most time."""
+    attribute = b'#ifndef __clang__\n__attribute__((optimize("O0")))\n#endif\n'
+    source.write_bytes(TOP_LEVEL.sub(lambda found: attribute + found[0], source.read_bytes()))
 
 
 def fill_in_commit(folder: str) -> None:
@@ -151,12 +160,32 @@ class BuildModules(build_py):
 class BuildDataPath(build_ext):
     """The extensions that mypyc made: a large one with all code, and a small one for each module."""
 
+    def build_extensions(self) -> None:
+        """Parse Python.h once for all small extensions, because that is nearly all of their work."""
+        small = [extension for extension in self.extensions if len(extension.sources) == 1]
+        folder = Path(self.build_temp, "python_header")
+        folder.mkdir(parents=True)
+        source = folder / "header.c"
+        source.write_text("#include <Python.h>\n")
+        (precompiled,) = self.compiler.compile(
+            [str(source)], self.build_temp, extra_preargs=["-x", "c-header"], extra_postargs=small[0].extra_compile_args
+        )
+        shutil.move(precompiled, folder / "Python.h.gch")
+        for extension in small:
+            extension.include_dirs = [str(folder), *extension.include_dirs]
+        super().build_extensions()
+
     def build_extension(self, ext: Extension) -> None:
         """Compile the sources of an extension side by side, because there are many and each takes seconds."""
         if len(ext.sources) > 1:
             self._precompile_headers(ext)
+            for source in ext.sources:
+                leave_top_level_unoptimised(Path(source))
+            # With the largest first, no core is idle at the end. The linker gets the original order.
+            by_size = sorted(ext.sources, key=os.path.getsize, reverse=True)
             with ThreadPoolExecutor(CORES) as threads:
-                ext.extra_objects = list(threads.map(lambda source: self._compile(source, ext), ext.sources))
+                objects = {source: threads.submit(self._compile, source, ext) for source in by_size}
+            ext.extra_objects = [objects[source].result() for source in ext.sources]
             ext.sources = []
         super().build_extension(ext)
 
