@@ -1,6 +1,7 @@
-"""What a function sees of a request: the header fields of the backend, and those that are only hidden from it.
+"""What a function sees of a request: the client's header fields, with verified values in place of claimed ones.
 
-Invariant: a function never sees a client's value in a field that the balancer or a login sets.
+Invariant: a function never sees a client's value in a field that the balancer or a login sets, except for a
+credential that `headers.request` replaces.
 """
 
 from collections.abc import Sequence
@@ -8,7 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from balancer.config import model
-from balancer.config.model.value_names import is_known, needed_values
+from balancer.config.model.function_fields import is_shown, spelling, stays_as_sent
+from balancer.config.model.value_names import is_known
 from balancer.protocols.http1.field_lines import field_names, has_field
 from balancer.protocols.http1.forwarding import remaining_lines, replace_host
 from balancer.proxy.functions import messages
@@ -66,26 +68,19 @@ def _visible_edits(
     listener: model.Listener, route: model.Route, captures: Sequence[str], host: model.RouteHeaders | None
 ) -> RouteEdits:
     steps = [headers.request for headers in (listener.headers, host, route.headers) if headers is not None]
-    written = {_spelling(name) for step in steps for name in (*step.set, *step.add, *step.default)}
-    written.discard("host")  # it stays the host that has selected the route
+    written = [name for step in steps for name in (*step.set, *step.add, *step.default)]
+    replaced = {spelling(name) for name in written if not stays_as_sent(name)}
     visible = []
     for step in steps:
         edits = model.HeaderEdits(
-            remove=tuple(name for name in (*step.remove, *step.set) if _spelling(name) in written),
-            set=_known_before_call(step.set, listener),
-            add=_known_before_call(step.add, listener),
-            default=_known_before_call(step.default, listener),
+            remove=tuple(name for name in (*step.remove, *step.set) if spelling(name) in replaced),
+            set=_shown(step.set),
+            add=_shown(step.add),
+            default=_shown(step.default),
         )
         visible.append(model.RouteHeaders(request=edits))
     return RouteEdits.of(*visible, captures=captures)
 
 
-def _spelling(name: str) -> str:
-    return name.lower().replace("_", "-")
-
-
-def _known_before_call(fields: dict[str, str], listener: model.Listener) -> dict[str, str]:
-    def needs_result(text: str) -> bool:
-        return any(name.startswith("python.") for name in needed_values(text, listener.maps))
-
-    return {name: text for name, text in fields.items() if name.lower() != "host" and not needs_result(text)}
+def _shown(fields: dict[str, str]) -> dict[str, str]:
+    return {name: text for name, text in fields.items() if is_shown(name, text)}

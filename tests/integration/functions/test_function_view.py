@@ -32,13 +32,20 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     edits = {
         "set": {"X-Verify": "{tls.verify}", "X-Tenant": "t-{python.tenant}", "X-Key": "ours", "Host": "inner"},
         "remove": ["X-Hidden", "X-Added", "X-Forwarded-For"],
-        "add": {"X-Added": "ours"},
+        "add": {"X-Added": "{method}"},
+    }
+    credentials = {
+        "set": {"Authorization": "Bearer inner", "X-Api-Key": "inner", "X-Token": "{python.token}", "X-Pass": "inner"},
+        "add": {"Cookie": "id=inner", "X-Second": "inner"},
+        "default": {"X-Third": "inner"},
     }
     values = {"key": "{header.X-Key}", "name": "{user}"}
     routes: dict[str, dict[str, Any]] = {
         "service": {"forward_auth": service, "pool": "app"},
         "office": {"forward_auth": service, "pool": "app", "allow": "127.0.0.0/8", "satisfy": "any"},
         "edited": {"headers": {"request": edits}, "pool": "app", "python": function(values)},
+        "swapped": {"headers": {"request": credentials}, "pool": "app"},
+        "issued": {"forward_auth": service | {"copy_headers": ["Authorization"]}, "pool": "app"},
         "token": {
             "jwt": {"issuer": "https://i.test", "audiences": "a", "keys_file": "keys.json"}
             | {"headers": {"X-Who": "sub", "X-Role": "role"}},
@@ -49,7 +56,7 @@ def scene(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     settings = {
         "workers": 1,
         "listeners": {"web": {"bind": "127.0.0.1:0"}},
-        "hosts": {"a": {"headers": {"request": {"set": {"X-Site": "a"}}}}},
+        "hosts": {"a": {"headers": {"request": {"set": {"X-Site": "{host}"}}}}},
         "routes": [{"match": {"path_prefix": f"/{name}"}, "python": function({}), **routes[name]} for name in routes],
         "pools": {"app": {"backends": [f"127.0.0.1:{origin.port}"]}},
     }
@@ -79,7 +86,7 @@ def test_the_fields_of_the_balancer_are_its_own(scene: Scene) -> None:
     forged = "X-Forwarded-For X-Forwarded-Proto X-Real-IP Forwarded X-Verify X-Tenant X-Added X-Site"
     got = seen(scene, "/x/../edited?%61", forged=forged)
     names = ("x-forwarded-for", "x-forwarded-proto", "x-verify", "x-tenant", "x-added", "x-site", "host")
-    assert [got.get(name) for name in names] == ["127.0.0.1", "http", "NONE", None, "ours", "a", "a"]
+    assert [got.get(name) for name in names] == ["127.0.0.1", "http", "NONE", None, "GET", "a", "a"]
     assert got["url"] == ["http", "/x/../edited?%61"]
 
 
@@ -88,7 +95,18 @@ def test_hidden_fields_stay_visible_and_replaced_ones_can_be_values(scene: Scene
     claimed = "Authorization: Basic YWxpY2U6dGVzdA=="
     got = seen(scene, "/edited", "X-Hidden: 1", "X-Key: theirs", claimed, *upgrade, forged="X-Hop")
     names = ("x-hidden", "upgrade", "x-key", "key", "name")
-    assert [got[name] for name in names] == ["1", "websocket", "ours", "theirs", ""]
+    assert [got.get(name) for name in names] == ["1", "websocket", None, "theirs", ""]
+
+
+def test_the_credentials_of_the_backend_are_never_shown(scene: Scene) -> None:
+    assert "inner" not in str(seen(scene, "/swapped", forged="X-Pass"))
+
+
+def test_the_credentials_of_the_client_stay_unless_a_login_sets_them(scene: Scene) -> None:
+    names = ("authorization", "x-api-key", "x-token", "cookie")
+    got = seen(scene, "/swapped", *(f"{name}: theirs" for name in names))
+    assert {got[name] for name in names} == {"theirs"}
+    assert "authorization" not in seen(scene, "/issued", forged="Authorization")
 
 
 def test_a_token_gives_fields_and_claims_also_without_a_pool(scene: Scene) -> None:

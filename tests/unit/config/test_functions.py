@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from balancer.config.model import Function
+from balancer.config.model.function_fields import is_shown
 from balancer.daemon.loading.config_file import read_config
 from balancer.daemon.loading.loader_main import read
 from balancer.daemon.loading.loader_messages import RUNS_FUNCTIONS, BadConfig, GoodConfig
@@ -68,6 +69,28 @@ def test_mistakes_are_refused(route: str, problem: str) -> None:
 
 def test_a_value_without_a_function_gets_a_warning() -> None:
     assert "always empty without `python`" in str(loaded("pool: a, headers: {request: {set: {A: '{python.x}'}}}"))
+
+
+@pytest.mark.parametrize("text", ["secret", "secret-{host}", "{{secret}}", "{map.keys}", "{python.key}"])
+def test_a_function_sees_no_text_that_may_be_the_credential_of_the_backend(text: str) -> None:
+    assert not is_shown("X-Pass", text)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "is_absent"),
+    [
+        ("X-Pass", "secret", True),
+        ("X-Tenant", "{python.tenant}", True),
+        ("X-Api-Key", "secret", False),
+        ("X-Url", "{scheme}://{host}", False),
+        ("X-Forwarded-Proto", "https", False),
+    ],
+)
+def test_reading_an_absent_field_gets_a_warning(name: str, text: str, is_absent: bool) -> None:
+    Path("rules.py").write_text(f"def check(request): print(request.headers.get({name!r}))")
+    answer = loaded(f"{VALID}, headers: {{request: {{set: {{{name}: '{text}'}}}}}}")
+    assert isinstance(answer, GoodConfig)
+    assert (f"{{header.{name}}}" in str(answer.warnings)) == is_absent
 
 
 def test_an_older_supervisor_never_gets_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
