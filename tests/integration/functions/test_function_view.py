@@ -84,10 +84,10 @@ def test_the_fields_of_a_login_service_are_verified(scene: Scene) -> None:
 
 def test_the_fields_of_the_balancer_are_its_own(scene: Scene) -> None:
     forged = "X-Forwarded-For X-Forwarded-Proto X-Real-IP Forwarded X-Verify X-Tenant X-Added X-Site"
-    got = seen(scene, "/x/../edited?%61", forged=forged)
+    got = seen(scene, "/edited/x/../y?%61", forged=forged)
     names = ("x-forwarded-for", "x-forwarded-proto", "x-verify", "x-tenant", "x-added", "x-site", "host")
     assert [got.get(name) for name in names] == ["127.0.0.1", "http", "NONE", None, "GET", "a", "a"]
-    assert got["url"] == ["http", "/x/../edited?%61"]
+    assert got["url"] == ["http", "/edited/x/../y?%61"]
 
 
 def test_hidden_fields_stay_visible_and_replaced_ones_can_be_values(scene: Scene) -> None:
